@@ -6,10 +6,12 @@ from collections.abc import Sequence
 
 _ONE = "a mesh is one cluster without parts: run one for each"
 _KUBERNETES = "give -type jwt, with the public keys of the cluster as JWTValidationPubKeys in -config"
-_NO_PEERS = "clusters are not peered. Register what is outside as a service of a node of its own: docs/http-api.md"
+_NO_PEERS = (
+    "clusters are not peered. Register what is outside as a service of a node of its own: docs/reference/http-api.md"
+)
 
 COMMANDS = {
-    "acl translate-rules": "rules of Consul before 1.4 are not read. docs/acl.md shows today's",
+    "acl translate-rules": "rules of Consul before 1.4 are not read. docs/tasks/acl.md shows today's",
     "connect envoy pipe-bootstrap": "lictor connect envoy starts Envoy itself",
     "connect redirect-traffic": "traffic is not redirected: apps call localhost. See lictor connect env",
     "exec": "agents run no commands that others send. Use ssh, or on each host: lictor watch -type event PROGRAM",
@@ -26,7 +28,7 @@ COMMANDS = {
     "services export": _NO_PEERS,
     "services exported-services": _NO_PEERS,
     "services imported-services": _NO_PEERS,
-    "troubleshoot": "see the calls to a service by lictor tap SERVICE, and docs/troubleshooting.md",
+    "troubleshoot": "see the calls to a service by lictor tap SERVICE, and docs/tasks/troubleshooting.md",
 }
 """By the words of a command."""
 
@@ -47,18 +49,18 @@ FLAGS = {
     "connect mesh-gateway": "there are no mesh gateways, which lead to other datacenters",
     "connect node-name": "a sidecar runs on the node of its app",
     "connect no-central-config": "configuration entries always count",
-    "connect omit-deprecated-tags": "metrics have the names of docs/metrics.md",
+    "connect omit-deprecated-tags": "metrics have the names of docs/reference/metrics.md",
     "connect proxy-id": "give -sidecar-for with the id of the app's instance",
     "connect pprof-addr": "-admin-port serves metrics and statistics",
     "connect register-id": "the sidecar is part of the service's registration (Connect.SidecarService)",
     "connect wan-address": "there is one datacenter: give -address",
     "debug archive": "the result is always an archive",
     "namespace": "there are no namespaces",
-    "operator disable-upgrade-migration": "servers are replaced one by one: docs/operations.md",
+    "operator disable-upgrade-migration": "servers are replaced one by one: docs/tasks/rolling-upgrade.md",
     "operator last-contact-threshold": "a server is well while the others hear it",
     "operator redundancy-zone-tag": "every server votes",
     "operator server-stabilization-time": "a server gets its vote once it has caught up",
-    "operator upgrade-version-tag": "servers are replaced one by one: docs/operations.md",
+    "operator upgrade-version-tag": "servers are replaced one by one: docs/tasks/rolling-upgrade.md",
     "partition": "there are no partitions",
     "segment": "there are no network segments",
     "services kind": "write the definition of a proxy into a file",

@@ -376,7 +376,7 @@ def _refusal(status: int, body: bytes) -> CliError:
     text = body.decode("utf-8", "replace").strip() or http.client.responses.get(status, str(status))
     lowered = text.lower()
     if DOWN in lowered:
-        return NoLeader(f"{text}. Start one of them; if their disks are lost: docs/operations.md, Lost quorum")
+        return NoLeader(f"{text}. Start one of them; if their disks are lost: docs/tasks/operations.md, Lost quorum")
     if "no cluster leader" in lowered:
         return NoLeader(f"{text}: the servers have elected none in time. See: lictor members; lictor cluster status")
     if "outcome" in lowered and "unknown" in lowered:
@@ -392,5 +392,5 @@ def _refusal(status: int, body: bytes) -> CliError:
     if status in (429, 503):
         return _Busy(text)
     if "acl support disabled" in lowered:
-        text += ". To turn it on: acl_enabled = true in cluster.toml, then restart each agent (docs/acl.md)"
+        text += ". To turn it on: acl_enabled = true in cluster.toml, then restart each agent (docs/tasks/acl.md)"
     return Refused(text, status)

@@ -1,4 +1,4 @@
-"""The pages of ``docs/`` that are made of declarations: ``commands.md`` and ``metrics.md``.
+"""The pages of ``docs/reference/`` that are generated from declarations: ``commands.md`` and ``metrics.md``.
 
 ``python -m cli.reference`` writes them anew; a test fails while they differ from the declarations.
 """
@@ -13,7 +13,7 @@ from cli.connection import VARIABLES
 from cli.flags import Command, Flag, synopsis
 from cli.main import FAMILIES, load
 
-DOCS = Path(__file__).parents[1] / "docs"
+DOCS = Path(__file__).parents[1] / "docs" / "reference"
 _HEAD = """\
 # Commands
 
@@ -22,7 +22,7 @@ Generated from the commands' declarations by `python -m cli.reference`; `lictor 
 Flags are typed `-name VALUE`, `-name=VALUE` or `--name VALUE`, anywhere on the line; `--` ends them. A flag without
 VALUE is a switch: `-name` or `-name=false`. Durations are written `500ms`, `10s`, `1m30s`.
 
-Each exit code and what to do: [troubleshooting.md](troubleshooting.md#a-command-fails).
+[Troubleshooting](../tasks/troubleshooting.md#a-command-fails) lists the exit codes.
 """
 
 _ASKING = """
@@ -95,7 +95,7 @@ of Consul's agent. Where Consul's agent has a metric of the same meaning, it is 
 Consul's unit, so that dashboards made for Consul fill. With access control on, the scraper's token needs
 `agent:read`.
 
-[examples/monitoring](../examples/monitoring) has a configuration for Prometheus, alerts, and a Grafana dashboard.
+[examples/monitoring](../../examples/monitoring) has a configuration for Prometheus, alerts, and a Grafana dashboard.
 
 ## Nodes
 
@@ -104,8 +104,8 @@ A metric named `…_seconds` of the type histogram has the series `_bucket`, `_s
 _SIDECARS = """
 ## Sidecars
 
-A sidecar that runs with `-admin-port` shows these at `GET /metrics` of that port; [sidecar.md](sidecar.md) explains
-their labels.
+A sidecar started with `-admin-port` serves these at `GET /metrics` on that port.
+[Monitoring](../concepts/sidecars.md) explains their labels.
 """
 
 

@@ -67,7 +67,7 @@ def warnings(checks: Rows) -> Iterator[Finding]:
 
 _HINTS = {
     "clock": "run an NTP client there",
-    "certificate": "docs/certificates.md",
+    "certificate": "docs/tasks/node-certificates.md",
     "disk": "make room there, or a server stops",
 }
 
@@ -84,7 +84,7 @@ def raft(health: Mapping[str, Any]) -> Iterator[Finding]:
             )
     if not leader:
         yield Finding(
-            "raft", FAILED, "there is no leader", "start the missing servers: docs/operations.md#lost-quorum"
+            "raft", FAILED, "there is no leader", "start the missing servers: docs/tasks/operations.md#lost-quorum"
         )
         return
     tolerance = health["FailureTolerance"]

@@ -168,7 +168,7 @@ def _asked(
         yield from judge(api.get(path, accepted=accepted).json())
     except NoLeader as error:
         yield Finding(
-            name, FAILED, str(error), "see that a majority of the servers runs: docs/operations.md#lost-quorum"
+            name, FAILED, str(error), "see that a majority of the servers runs: docs/tasks/operations.md#lost-quorum"
         )
     except Refused as error:
         hint = "give a token that may read it: -token-file FILE" if error.status == 403 else ""

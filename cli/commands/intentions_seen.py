@@ -44,7 +44,7 @@ def _look(api: Api) -> None:
 def learn(args: Args) -> None:
     """Show the smallest set of intentions that allows the calls which were seen.
 
-    Intentions that deny stay. See docs/traffic.md for how long calls are remembered, and for paths.
+    Intentions that deny stay. See docs/tasks/live-traffic.md for how long calls are remembered, and for paths.
     """
     import msgspec
 

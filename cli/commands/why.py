@@ -66,7 +66,7 @@ def _from_outside(args: Args, service: str) -> int:
         raise UsageError(f"lictor why: {service} is a gateway: name a service behind it")
     if not ways:
         say(Styled(f"nobody outside of the mesh can call {service}: no gateway leads to it", "red"))
-        say("To mend it: write an http-route or a tcp-route: docs/gateways.md")
+        say("To mend it: write an http-route or a tcp-route: docs/tasks/ingress.md")
         return status
     rows = [
         (

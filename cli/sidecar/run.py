@@ -324,7 +324,7 @@ class Runner:
                 self._say_of("", f"It leads nowhere: write a terminating-gateway entry named {self.plan.service}")
         elif self.plan.gateway and config.upstreams_known and not config.upstreams:
             missing = f"It has no listener: write an {self.plan.gateway} entry named {self.plan.service}"
-            self._say_of("", f"{missing} (docs/gateways.md)")
+            self._say_of("", f"{missing} (docs/tasks/ingress.md)")
         for spec in config.upstreams:
             if spec.error:
                 line = f"upstream {spec.name}: {spec.error}"

@@ -71,7 +71,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The node certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          action: "It should have been renewed by itself: see its log, and docs/certificates.md"
+          action: "It should have been renewed by itself: see its log, and docs/tasks/node-certificates.md"
 
       - alert: LictorApiErrors
         expr: sum by (instance, path) (rate(lictor_api_requests_total{status=~"5.."}[5m])) > 0.1

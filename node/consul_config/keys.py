@@ -189,7 +189,7 @@ REFUSED = {
         telemetry.circonus_check_tags:text telemetry.circonus_submission_interval:time
         telemetry.circonus_submission_url:text
     """,
-    "put a reverse proxy before the API that does it, or use access control: docs/acl.md": """
+    "put a reverse proxy before the API that does it, or use access control: docs/tasks/acl.md": """
         http_config.block_endpoints:texts http_config.allow_write_http_from:texts http_config.response_headers:map
     """,
     "the API keeps a bound of its own: leave the key out": """

@@ -69,7 +69,7 @@ def hindrances(one: Party, service: str) -> Iterator[Reason]:
         yield Reason(
             "outside",
             f"{service} is outside of the mesh, and no terminating gateway that runs leads there",
-            f"name {service} in a terminating-gateway entry, and run lictor gateway with its name: docs/way-out.md",
+            f"add {service} to a terminating-gateway entry and start it with lictor gateway: docs/tasks/egress.md",
         )
     if one.sidecar:
         yield Reason(

@@ -396,7 +396,7 @@ def _outside(mesh: Mesh) -> Iterator[Trouble]:
             if text:
                 gateways.setdefault((one["Service"], text, level), set()).add(sidecar["Instance"])
     for (service, text, level), names in gateways.items():
-        remedy = "see to it there, or to its part of the terminating-gateway entry: docs/way-out.md"
+        remedy = "see to it there, or to its part of the terminating-gateway entry: docs/tasks/egress.md"
         yield Trouble("outside", level, f"{service}, as {named(sorted(names))} finds it: {text}", remedy, service)
 
 

@@ -155,7 +155,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
         yield Reason(
             "route",
             f"no route of the gateway {facts.source} leads to {facts.destination}",
-            "write an http-route or a tcp-route: docs/gateways.md",
+            "write an http-route or a tcp-route: docs/tasks/ingress.md",
         )
     if not facts.has_upstream:
         yield Reason(
@@ -223,7 +223,7 @@ def _errors(facts: Facts) -> Iterator[Reason]:
     for met in facts.met:
         if met.token:
             text = f"{met.service} refuses requests of {facts.source}: {met.token.rstrip('.')}"
-            yield Reason("token", text, "send a valid token with each request: docs/tokens.md")
+            yield Reason("token", text, "send a valid token with each request: docs/tasks/jwt.md")
         if met.errors >= ERRORS_MIN * met.calls > 0:
             share = f"{100 * met.errors / met.calls:.0f} %"
             remedy = f"see its log, and the requests that fail: lictor tap {met.service} -status 5xx"
@@ -319,7 +319,7 @@ _CERTIFICATE = frozenset(
         "peer-rejects-us",
     )
 )
-_WAY_OUT = "see the service's part of the terminating-gateway entry: docs/way-out.md"
+_WAY_OUT = "see the service's part of the terminating-gateway entry: docs/tasks/egress.md"
 _PORT = frozenset(("refused", "timeout", "closed", "lost", "plain-text", "tls", "tls-version", "wrong-identity"))
 
 

@@ -13,7 +13,7 @@ from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry
 from raftstate.model.public_certificate import PublicCertificate
 
-REMEDY = "see that its hosts lead to the gateways; writing the entry with a change orders at once: docs/https.md"
+REMEDY = "check that its hosts resolve to the gateways; change the entry to retry now: docs/tasks/automatic-https.md"
 
 
 class CertificateStatus(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""What docs/sidecar.md shows can be done: every entry on it is written, and every name on it exists."""
+"""What docs/concepts/sidecars.md shows can be done: every entry on it is written, and every name on it exists."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from proxy.outbound import settings as upstream_settings
 from proxy.telemetry.metric_names import HELP
 from tests.e2e.support_e2e import ROOT, Mesh
 
-PAGE = (ROOT / "docs" / "sidecar.md").read_text()
+PAGE = (ROOT / "docs/concepts/sidecars.md").read_text()
 ENTRIES = re.findall(r"^```hcl\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 
 

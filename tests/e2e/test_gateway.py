@@ -73,8 +73,8 @@ def test_calls_from_outside_need_a_route_and_an_intention(lictor: Mesh, edge: st
 
 
 def test_the_page_leads_to_https(lictor: Mesh) -> None:
-    """Type what docs/gateways.md says."""
-    page = (ROOT / "docs" / "gateways.md").read_text()
+    """Type what docs/tasks/ingress.md says."""
+    page = (ROOT / "docs/tasks/ingress.md").read_text()
     (script,) = re.findall(r"^```sh\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
     (call,) = re.findall(r"^    (curl .*)$", page, re.MULTILINE)
     need("openssl", "curl")

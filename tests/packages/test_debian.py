@@ -1,4 +1,4 @@
-"""The Debian package on machines with nothing but Debian, and every command of docs/install.md as it stands there."""
+"""The Debian package on plain Debian machines, running every command of the installation and operations guides."""
 
 from __future__ import annotations
 
@@ -64,13 +64,13 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def base(packages: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The root directory of a new Debian on which the first step of docs/install.md was taken."""
+    """The root directory of a new Debian system after the first step of the installation guide."""
     if there := os.environ.get("LICTOR_DEBIAN"):
         return Path(there)
     root = tmp_path_factory.mktemp("debian") / "root"
     release = re.search(r"^VERSION_CODENAME=(\w+)", Path("/etc/os-release").read_text(), re.MULTILINE)
     assert release is not None
-    install = steps("install.md")[0]
+    install = steps("getting-started/installation.md")[0]
     assert install.where == "every host"
     assert "apt-get install" in install.script
     done = subprocess.run(
@@ -135,7 +135,7 @@ def machines(base: Path) -> Iterator[Machines]:
 
 
 def test_the_page_leads_to_a_first_call(machines: Machines) -> None:
-    outputs = [machines.type(step.where, step.script) for step in steps("install.md")[1:]]
+    outputs = [machines.type(step.where, step.script) for step in steps("getting-started/installation.md")[1:]]
     assert "Directory listing" in outputs[-1]
     assert all(name in "".join(outputs) for name in HOSTS), "members are shown"
     logs = machines.type("server-1, server-2, server-3", "cat /run/units/lictor-agent.log")
@@ -148,7 +148,7 @@ def test_the_cluster_is_operated_as_the_page_says(machines: Machines) -> None:
         "Lost quorum": lambda: machines.type("server-2, server-3", "systemctl stop lictor-agent"),
         "Replace the host of a client agent": lambda: machines.add("web"),
     }
-    for step in steps("operations.md"):
+    for step in steps("tasks/operations.md"):
         happens.pop(step.title, lambda: None)()
         machines.type(step.where, step.script)
     assert not happens, "titles that the page no longer has"

@@ -46,7 +46,7 @@ def _certificate(way: WayIn, entries: Entries, lacking: Mapping[str, Certificate
     listener = f"listener {way.listener} of the gateway {way.gateway}"
     if way.missing:
         text = f"{listener} names certificates that there are not: {', '.join(way.missing)}"
-        return Reason("certificate", text, "write their entries: docs/gateways.md")
+        return Reason("certificate", text, "write their entries: docs/tasks/ingress.md")
     for name in named_by_listeners(entries, way.gateway, way.listener):
         if (one := lacking.get(name)) is not None:
             return Reason("certificate", f"{listener} waits for its certificate {name}: {one.text}", REMEDY)

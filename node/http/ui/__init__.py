@@ -1,1 +1,1 @@
-"""The web page at ``/ui``: its files, and the endpoints that send them. See ``docs/ui.md``."""
+"""The web page at ``/ui``: its files, and the endpoints that send them. See ``docs/tasks/web-ui.md``."""

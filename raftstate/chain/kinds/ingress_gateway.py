@@ -14,7 +14,7 @@ ALL = "*"
 """As a service's name: each service that speaks HTTP."""
 _PROTOCOLS = ("tcp", *HTTP_PROTOCOLS)
 _NO_LIMITS = "is not read here: limit a service's connections by MaxInboundConnections in its service-defaults"
-_NO_TLS = "for certificates of your own write the listeners as an api-gateway: docs/gateways.md"
+_NO_TLS = "for certificates of your own write the listeners as an api-gateway: docs/tasks/ingress.md"
 
 
 class IngressTls(Part, frozen=True):

@@ -22,7 +22,7 @@ def test_the_pages_are_what_the_declarations_make(name: str) -> None:
 
 
 def test_man_pages_and_completion_of_the_packages_are_made(tmp_path: Path) -> None:
-    subprocess.run([sys.executable, DOCS.parent / "packaging" / "cli_texts.py", tmp_path], check=True)
+    subprocess.run([sys.executable, DOCS.parents[1] / "packaging" / "cli_texts.py", tmp_path], check=True)
     assert "lictor session list" in (tmp_path / "man1" / "lictor-session.1").read_text()
     assert "register" in (tmp_path / "lictor.bash").read_text()
 

@@ -100,7 +100,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "token",
         {"met": (Met("api", 50.0, token="its token has expired."),)},
         "api refuses requests of web: its token has expired",
-        "docs/tokens.md",
+        "docs/tasks/jwt.md",
     ),
     ("unclear", {"callees": _tried("draining")}, "does not take the call", "log"),
     ("outside", {"callees": _api(outside=True)}, "no terminating gateway that runs leads there", "name api in a"),
@@ -108,7 +108,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "outside",
         {"callees": _tried("app-down", "db.example:5432: its certificate has expired"), "is_outside": True},
         "the gateway api-1 on n2 cannot reach api: db.example:5432: its certificate has expired",
-        "docs/way-out.md",
+        "docs/tasks/egress.md",
     ),
 ]
 
