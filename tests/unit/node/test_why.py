@@ -103,7 +103,12 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "docs/tasks/jwt.md",
     ),
     ("unclear", {"callees": _tried("draining")}, "does not take the call", "log"),
-    ("outside", {"callees": _api(outside=True)}, "no terminating gateway that runs leads there", "name api in a"),
+    (
+        "outside",
+        {"callees": _api(outside=True)},
+        "no terminating gateway that runs leads there",
+        "add api to a terminating-gateway",
+    ),
     (
         "outside",
         {"callees": _tried("app-down", "db.example:5432: its certificate has expired"), "is_outside": True},
