@@ -12,15 +12,16 @@ from node.agent.checks.manager import CheckManager
 from node.agent.checks.ttl_states import TtlStates
 from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.agent.external import ExternalChecker, offered
+from node.agent.key_sets import KeySets
 from node.agent.leaf import LeafManager
-from node.agent.limit_shares import share_limits
 from node.agent.local import NODE_ITEM, Brought, LocalState
 from node.agent.mesh_reports import MeshReports
 from node.agent.options import AgentOptions
 from node.agent.registrations import Registrations, Unknown
 from node.agent.renaming import Renaming
+from node.agent.sidecars import SidecarFeed
 from node.agent.store import AgentStore
-from node.agent.streams import SidecarStreams
+from node.agent.streams.manager import SidecarStreams
 from node.agent.sync import AntiEntropy
 from node.agent.views import Views
 from node.backend import Backend
@@ -31,7 +32,7 @@ from node.host.data_dir import node_id
 from node.tasks import Tasks
 from node.verbs import AskHealth, RemovePeer, TransferLeader, ask
 from node.version import VERSION_META, lictor_version
-from raftstate.model.catalog import NODE_WARNING, WARNING, Node
+from raftstate.model.catalog import ALL_GATEWAYS, NODE_WARNING, WARNING, Node
 
 log = logging.getLogger("lictor.agent")
 
@@ -60,12 +61,13 @@ class LocalAgent:
         )
         self.ttl_states = TtlStates(directory / "ttl-checks.json")
         self.checks = CheckManager(self.local, self.views, self._reap, options, self.ttl_states)
-        self.streams = SidecarStreams(options, self.views, self.leaves, self.local, self._register_sidecar)
+        self.key_sets = KeySets(directory / "key-sets")
+        self.streams = SidecarStreams(options, self.local, self._new_feed, self._register_sidecar)
         self.registrations = Registrations(
             options, self.store, self.local, self.sync, self.checks, self.streams, self.ttl_states
         )
         self.external = ExternalChecker(backend, options)
-        self.mesh_reports = MeshReports(backend, self.local, self.leaves, self.streams)
+        self.mesh_reports = MeshReports(backend, self.local, self.leaves, self.streams.traffic, self.streams.probes)
         self.started_at = time.time()
         self.certificate_expires_at: Callable[[], float] | None = None
         """Returns when the node's certificate expires, seconds since the epoch."""
@@ -84,7 +86,7 @@ class LocalAgent:
         await self.sync.start()
         self._tasks.spawn(self.mesh_reports.run())
         self._tasks.spawn(self.mesh_reports.pass_calls())
-        self._tasks.spawn(share_limits(self.backend, self.options.node, self.streams.demands, self.streams.share))
+        self._tasks.spawn(self.streams.limit_shares.run(self.backend, self.options.node))
 
     async def leave(self) -> str:
         """Remove this node with its services from the catalog, and a server from raft as well; nothing is registered
@@ -114,7 +116,7 @@ class LocalAgent:
         Sidecars go on, and connect to the next agent process of this node: their checks keep their status.
         """
         self.streams.end_all()
-        await self.streams.key_sets.close()
+        await self.key_sets.close()
         await self.registrations.settle()
         await self.external.stop()
         await self.checks.stop()
@@ -166,6 +168,16 @@ class LocalAgent:
             self.local.set_verdict(check_id, WARNING, text, now)
         elif check_id in self.local.checks:
             self.local.drop_check(check_id)
+
+    def _new_feed(self, sidecar: ServiceDefinition) -> SidecarFeed:
+        proxy = sidecar.proxy
+        assert proxy is not None, "a sidecar's registration has a Proxy"
+        app = self.local.services.get(proxy.destination_service_id)
+        kind = app.row.kind if app is not None and app.row.kind in ALL_GATEWAYS else ""
+        row = sidecar.to_row(self.options.node)
+        return SidecarFeed(
+            self.options, self.views, self.leaves, row, proxy.expose.paths, key_sets=self.key_sets, gateway=kind
+        )
 
     async def _register_sidecar(self, definition: ServiceDefinition, brought: Brought) -> None:
         await self.registrations.register_sidecar(definition, brought)

@@ -17,7 +17,8 @@ import msgspec
 
 from node.agent.leaf import LeafManager
 from node.agent.local import LocalState, worst
-from node.agent.streams import REPORT_EVERY_S, SidecarStreams
+from node.agent.streams.probes import SidecarProbes
+from node.agent.streams.traffic import REPORT_EVERY_S, TrafficReports
 from node.agent.trials import make_trials
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
@@ -50,15 +51,18 @@ CALLS_EVERY_S = 0.1
 class MeshReports:
     """Reports of one agent."""
 
-    def __init__(self, backend: Backend, local: LocalState, leaves: LeafManager, streams: SidecarStreams) -> None:
-        self._backend, self._local, self._leaves, self._streams = backend, local, leaves, streams
+    def __init__(
+        self, backend: Backend, local: LocalState, leaves: LeafManager, traffic: TrafficReports, probes: SidecarProbes
+    ) -> None:
+        self._backend, self._local, self._leaves = backend, local, leaves
+        self._traffic, self._probes = traffic, probes
         self._calls: deque[TappedCall] = deque(maxlen=CALLS_MAX)
         self._called = asyncio.Event()
         self._tasks = Tasks("trial calls")
         self._since = time.time()
         self._extra: asyncio.Task[None] | None = None
         self._looked_at = False
-        streams.on_calls, streams.on_failure = self._take, self._report_now
+        traffic.on_calls, traffic.on_failure = self._take, self._report_now
 
     async def run(self) -> None:
         """Report until cancelled."""
@@ -66,11 +70,11 @@ class MeshReports:
             try:
                 await self._report()
             except (BadRequest, Refused, msgspec.ValidationError) as error:
-                self._streams.watch(Watch(REPORT_EVERY_S))
+                self._traffic.watch(Watch(REPORT_EVERY_S))
                 log.debug("agent: the server takes no traffic reports: %s", error)
                 await asyncio.sleep(UNKNOWN_RETRY_S)
             except NodeError as error:
-                self._streams.watch(Watch(REPORT_EVERY_S))  # nobody gets what was asked for
+                self._traffic.watch(Watch(REPORT_EVERY_S))  # nobody gets what was asked for
                 log.debug("agent: the traffic report is sent again: %s", error)
                 await asyncio.sleep(RETRY_S)
 
@@ -79,7 +83,7 @@ class MeshReports:
         answer = await self._backend.operator(REPORT, {"report": to_msgpack(self.report())})
         wanted = msgspec.convert(answer, Wanted)
         self._looked_at = wanted.every_s < REPORT_EVERY_S
-        self._streams.watch(Watch(wanted.every_s, wanted.taps))
+        self._traffic.watch(Watch(wanted.every_s, wanted.taps))
         for trial in wanted.trials:
             self._tasks.spawn(self._try(trial))
 
@@ -96,7 +100,7 @@ class MeshReports:
 
     async def make_trials(self, request: TrialRequest) -> tuple[Tried, ...]:
         """Return what becomes of calls from an instance of this host to others. Raises NodeError."""
-        return await make_trials(self._backend, self._leaves, self._streams, request)
+        return await make_trials(self._backend, self._leaves, self._probes, request)
 
     async def _try(self, request: TrialRequest) -> None:
         """Make trial calls for somebody who asks why calls fail."""
@@ -129,7 +133,7 @@ class MeshReports:
 
     def report(self) -> AgentTraffic:
         """Return the next report."""
-        pairs = self._streams.ledger.rows(time.time())
+        pairs = self._traffic.ledger.rows(time.time())
         return AgentTraffic(pairs, tuple(self._sidecars()), self._since)
 
     def _sidecars(self) -> list[SidecarState]:
@@ -146,5 +150,5 @@ class MeshReports:
             ready = worst(row.status for row in checks) != CRITICAL
             expires = leaf.valid_before if leaf is not None else ""
             state = SidecarState(name, instance, ready, expires, trouble[:TROUBLE_MAX])
-            found.append(self._streams.described(sidecar_id, state))
+            found.append(self._traffic.described(sidecar_id, state))
         return found

@@ -22,7 +22,7 @@ from node.agent.definitions import (
 from node.agent.local import NOT_BROUGHT, Brought, LocalCheck, LocalState
 from node.agent.options import AgentOptions
 from node.agent.store import AgentStore, SavedCheck, SavedService
-from node.agent.streams import SidecarStreams
+from node.agent.streams.manager import SidecarStreams
 from node.agent.sync import AntiEntropy
 from node.errors import NodeError, Refused
 from node.host.free_ports import is_free
@@ -84,7 +84,7 @@ class Registrations:
             if kind == "ttl":
                 self._checks.restore_ttl(check.definition.check_id)
             if kind == TYPE_SIDECAR:
-                self._streams.give_grace(check.definition.check_id)
+                self._streams.health.start_grace(check.definition.check_id)
 
     async def settle(self) -> None:
         """Wait until the changes that are under way have ended."""
@@ -113,7 +113,7 @@ class Registrations:
         if sidecar is None:
             # A sidecar that has registered itself inherits tags and metadata, which subsets are selected by.
             port = before.service.port if before is not None else 0
-            updated, replace_checks = self._streams.updated_sidecar(service_id, port), False
+            updated, replace_checks = self._streams.definitions.updated_sidecar(service_id, port), False
             if updated is None:
                 return
             sidecar, brought = updated
@@ -145,7 +145,9 @@ class Registrations:
                 proxy = definition.proxy.with_ports_of(before.service.proxy)
                 definition = msgspec.structs.replace(definition, proxy=proxy)
             # Whoever registers a connected sidecar anew, as Nomad does every 30 s, leaves it as healthy as it is.
-            given = msgspec.structs.replace(definition, checks=self._streams.checks_of(service_id), check=None)
+            given = msgspec.structs.replace(
+                definition, checks=self._streams.definitions.checks_of(service_id), check=None
+            )
             checks = {check.check_id: check for check in given.all_checks() or definition.all_checks()}
             if before is not None and not replace_checks:
                 checks = {check.check_id: check for check in before.checks} | checks
@@ -340,7 +342,7 @@ class Registrations:
         return check
 
     def _drop_check(self, check_id: str) -> None:
-        self._streams.forget(check_id)
+        self._streams.health.end_grace(check_id)
         self._checks.remove(check_id)
         self._ttl_states.drop(check_id)
         self._local.drop_check(check_id)

@@ -10,7 +10,7 @@ import os
 from collections.abc import Sequence
 
 from node.agent.leaf import LeafManager
-from node.agent.streams import SidecarStreams
+from node.agent.streams.probes import SidecarProbes
 from node.agent.traffic import endpoints_of
 from node.backend import Backend
 from node.mesh.reports import TrialRequest
@@ -23,7 +23,7 @@ GONE = Tried("gone", "its sidecar is not in the catalog, as the caller's agent k
 
 
 async def make_trials(
-    backend: Backend, leaves: LeafManager, streams: SidecarStreams, request: TrialRequest
+    backend: Backend, leaves: LeafManager, probes: SidecarProbes, request: TrialRequest
 ) -> tuple[Tried, ...]:
     """Return what becomes of calls to instances, which are looked up in the catalog here. Raises NodeError."""
     wanted = request.callees[:TRIALS_MAX]
@@ -36,7 +36,7 @@ async def make_trials(
     if not request.instance:
         tried: tuple[Tried, ...] | None = tuple(await asyncio.gather(*map(_connect, known)))
     else:
-        tried = await streams.make_trials(request.instance, known)
+        tried = await probes.run(request.instance, known)
     if tried is None:
         tried = await _by_agent(leaves, request, known)
     outcomes = dict(zip((callee for callee in wanted if callee in found), tried, strict=False))

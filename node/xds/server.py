@@ -22,7 +22,8 @@ from node.access.needs import first_lacking, lacks
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition, ServiceDefinition
 from node.agent.sidecars import SidecarFeed
-from node.agent.streams import StreamHeld, UnknownTarget
+from node.agent.streams.manager import StreamHeld
+from node.agent.streams.registration import UnknownTarget
 from node.errors import NodeError, Refused
 from node.http.acl.registration_needs import registration_needs
 from node.input.consul_json import BadJson, loads
@@ -151,7 +152,7 @@ class XdsServer:
                 session = Session(first.node.id, self._checks, _checked(first))
                 if remark := unsupported_envoy(messages.envoy_version(first)):
                     log.warning("Envoy of %s: %s", _shown(first), remark)
-                note = functools.partial(self._agent.streams.note_trouble, first.node.id, remark=remark)
+                note = functools.partial(self._agent.streams.health.note_trouble, first.node.id, remark=remark)
                 gone = self._is_gone(first.node.id)
                 stream = _Stream(first, requests, context, feed, session, gone, withdrawn, note)
                 calls = self._calls[first.node.id] = EnvoyCalls(lambda: session.snapshot, time.time)
@@ -176,12 +177,12 @@ class XdsServer:
     async def _count(self, sidecar_id: str, calls: EnvoyCalls, stream: _Stream) -> None:
         """Report an Envoy's counts to the agent, until cancelled."""
         while True:
-            before = self._agent.streams.mode(sidecar_id)
+            before = self._agent.streams.traffic.mode(sidecar_id)
             answer = SidecarAnswer(
                 traffic=calls.report(), version=stream.applied(), unknown_keys=calls.unknown_keys()
             )
             self._agent.streams.answered(sidecar_id, HOLDER, answer)
-            if self._agent.streams.mode(sidecar_id) != before:
+            if self._agent.streams.traffic.mode(sidecar_id) != before:
                 stream.tell_anew()
             await asyncio.sleep(COUNTED_EVERY_S)
 

@@ -1,0 +1,55 @@
+"""What the agent knows about a sidecar while its configuration stream is open."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from node.agent.definitions import ServiceDefinition
+from node.agent.sidecars import SidecarFeed, StreamHolder
+from raftstate.model.intention import ENFORCE
+from raftstate.model.outside import OutsideState
+from raftstate.model.request_limits import Demand
+from raftstate.model.request_tests import CopyCounts
+from raftstate.model.traffic import LeftOut
+
+
+@dataclass(slots=True)
+class ConnectedSidecar:
+    """A sidecar with an open stream."""
+
+    id: str
+    feed: SidecarFeed
+    holder: StreamHolder
+    instance: str
+    service: str
+    requested: ServiceDefinition
+    """The registration as the sidecar sent it, without what it inherits from its instance."""
+    answered_at: float
+    """Loop time of the last acknowledgement."""
+    silent: bool = False
+    draining: bool = False
+    """Whether the sidecar is shutting down and accepts no new calls."""
+    trouble: str = ""
+    """The configuration that the sidecar reports as not applied."""
+    mode: str = ENFORCE
+    """The intention mode that the sidecar reports; one of an older release always enforces."""
+    applied: int = 0
+    """Version of the last line that the sidecar has applied; 0: not reported."""
+    left_out: tuple[LeftOut, ...] = ()
+    """Upstream instances that it has ejected."""
+    demands: tuple[Demand, ...] = ()
+    """Demand on shared rate limits since the last report to the leader."""
+    outside: tuple[OutsideState, ...] = ()
+    """The state of the external services that it routes to."""
+    copied: tuple[CopyCounts, ...] = ()
+    """Outcomes of its mirrored requests."""
+
+
+Connected = Mapping[str, ConnectedSidecar]
+"""By sidecar id."""
+
+
+def of_instance(connected: Connected, instance: str) -> ConnectedSidecar | None:
+    """Return the connected sidecar of an instance."""
+    return next((one for one in connected.values() if one.instance == instance), None)

@@ -1,0 +1,132 @@
+"""The health check that follows a sidecar's configuration stream.
+
+When a sidecar's process exits, its stream breaks. A process that is stopped (SIGSTOP) keeps its stream open, but no
+longer acknowledges its lines.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from node.agent.local import LocalState
+from node.agent.options import AgentOptions
+from node.agent.streams.connected import Connected, ConnectedSidecar
+from raftstate.model.catalog import CRITICAL, PASSING, WARNING
+from raftstate.model.intention import AUDIT
+from raftstate.model.sidecar import SidecarAnswer
+
+log = logging.getLogger("lictor.agent")
+
+HOLDS = "the sidecar holds its stream"
+AUDITS = "audit mode: calls that intentions deny are let through"
+SILENCE_CHECKS = 5
+"""How many times acknowledgements are checked within the time that a sidecar may be silent."""
+
+
+def stream_check(sidecar_id: str) -> str:
+    """Return the id of the check that follows a sidecar's stream."""
+    return f"service:{sidecar_id}"
+
+
+class StreamHealth:
+    """Sets the status of the stream checks of this node."""
+
+    def __init__(self, options: AgentOptions, local: LocalState, connected: Connected) -> None:
+        self._options, self._local, self._connected = options, local, connected
+        self._grace: dict[str, asyncio.TimerHandle] = {}
+        """By check id."""
+        self._closed = False
+
+    def opened(self, sidecar_id: str) -> None:
+        """Record that a sidecar's stream has opened."""
+        self.end_grace(stream_check(sidecar_id))
+        self._set(sidecar_id, PASSING, HOLDS)
+
+    def ended(self, sidecar_id: str) -> None:
+        """Record that a sidecar's stream has ended."""
+        if not self._closed:
+            self._set(sidecar_id, CRITICAL, "the sidecar's stream has ended")
+
+    def take(self, sidecar: ConnectedSidecar, answer: SidecarAnswer) -> None:
+        """Update the check from an acknowledgement."""
+        if sidecar.silent:
+            sidecar.silent = False
+            log.info("sidecar %s answers again", sidecar.id)
+            self.note_trouble(sidecar.id, sidecar.trouble)
+        if answer.traffic is not None and answer.traffic.mode != sidecar.mode:
+            sidecar.mode = answer.traffic.mode
+            self._set(sidecar.id, PASSING, _healthy_output(sidecar))
+            self._publish(sidecar.id)
+        trouble = answer.trouble
+        if sidecar.feed.is_older and (text := sidecar.feed.older_trouble):
+            trouble = f"{text}, as this sidecar is of an older release: restart it"
+        if trouble != sidecar.trouble:
+            sidecar.trouble = trouble
+            self.note_trouble(sidecar.id, trouble)
+            self._publish(sidecar.id)
+        if answer.draining:
+            sidecar.draining = True
+            self._set(sidecar.id, CRITICAL, "the sidecar is ending, and takes no new calls")
+
+    def note_trouble(self, sidecar_id: str, trouble: str, remark: str = "") -> None:
+        """Show in a sidecar's check which configuration it rejects; empty: none. ``remark`` is appended, also while
+        the check is passing."""
+        if (sidecar := self._connected.get(sidecar_id)) is not None:
+            text = f"{HOLDS} and does not take all that it is sent: {trouble}"
+            output = "; ".join(filter(None, (text if trouble else _healthy_output(sidecar), remark)))
+            self._set(sidecar_id, WARNING if trouble else PASSING, output)
+
+    async def watch_silence(self, sidecar: ConnectedSidecar) -> None:
+        """Set the check to critical while the sidecar does not acknowledge its lines. Runs until cancelled."""
+        loop = asyncio.get_running_loop()
+        allowed_s = self._options.sidecar_silence_s
+        pause_s = allowed_s / SILENCE_CHECKS
+        sidecar.answered_at = checked_at = loop.time()
+        while True:
+            await asyncio.sleep(pause_s)
+            now = loop.time()
+            # While this process itself was stopped or starved, answers may have arrived that are not read yet.
+            sidecar.answered_at += max(0.0, now - checked_at - 2 * pause_s)
+            checked_at = now
+            silent_s = now - sidecar.answered_at
+            if not sidecar.silent and silent_s > allowed_s:
+                sidecar.silent = True
+                log.warning("sidecar %s (%s) has not answered for %.0f s", sidecar.id, sidecar.holder, silent_s)
+                self._set(sidecar.id, CRITICAL, f"{HOLDS} and has not answered for {silent_s:.0f} s: it is stopped")
+
+    def start_grace(self, check_id: str) -> None:
+        """After the agent starts, give a sidecar time to reconnect before its check turns critical."""
+        self._set_check(check_id, PASSING, "the agent has started; awaiting the sidecar's stream")
+
+        def expire() -> None:
+            self._grace.pop(check_id, None)
+            self._set_check(check_id, CRITICAL, "the sidecar has not streamed since the agent started")
+
+        self._grace[check_id] = asyncio.get_running_loop().call_later(self._options.sidecar_grace_s, expire)
+
+    def end_grace(self, check_id: str) -> None:
+        """End the grace period of a check."""
+        if (timer := self._grace.pop(check_id, None)) is not None:
+            timer.cancel()
+
+    def close(self) -> None:
+        """Leave all checks as they are: the agent is shutting down, and the sidecars keep running."""
+        self._closed = True
+        for timer in self._grace.values():
+            timer.cancel()
+        self._grace.clear()
+
+    def _set(self, sidecar_id: str, status: str, output: str) -> None:
+        self._set_check(stream_check(sidecar_id), status, output)
+
+    def _set_check(self, check_id: str, status: str, output: str) -> None:
+        self._local.set_verdict(check_id, status, output, asyncio.get_running_loop().time())
+
+    def _publish(self, sidecar_id: str) -> None:
+        """Sync the check to the catalog: a new output without a new status would wait for minutes."""
+        self._local.changed(("check", stream_check(sidecar_id)))
+
+
+def _healthy_output(sidecar: ConnectedSidecar) -> str:
+    return AUDITS if sidecar.mode == AUDIT else HOLDS

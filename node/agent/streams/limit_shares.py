@@ -1,0 +1,66 @@
+"""The agent's part in rate limits that several sidecars or gateways share: it reports the demand at each of its own
+to the leader, and sends each of them its share."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+import msgspec
+
+from node.agent.streams.connected import Connected, ConnectedSidecar
+from node.backend import Backend
+from node.errors import BadRequest, NodeError, Refused
+from node.verbs import PlaceDemands, ShareLimits, ask
+from raftstate.model.request_limits import LimitShare, joined_demands, limit_ids
+from raftstate.model.sidecar import SidecarAnswer
+
+Shares = dict[str, tuple[LimitShare, ...]]
+log = logging.getLogger("lictor.agent")
+
+EVERY_S = 0.5
+UNKNOWN_RETRY_S = 60.0
+"""Pause after a server has rejected a report: servers of older releases share nothing."""
+
+
+class LimitShares:
+    """Exchanges demand for shares. While no server is reachable, the last shares stay in use."""
+
+    def __init__(self, connected: Connected) -> None:
+        self._connected = connected
+
+    def take(self, sidecar: ConnectedSidecar, answer: SidecarAnswer) -> None:
+        """Add up the demand in an acknowledgement."""
+        if answer.demands:
+            sidecar.demands = joined_demands(sidecar.demands, answer.demands)
+
+    async def run(self, backend: Backend, node: str) -> None:
+        """Share the limits until cancelled."""
+        while True:
+            pause_s = EVERY_S
+            if demands := self._collect():
+                try:
+                    answer = await ask(backend, ShareLimits(node, demands))
+                except (BadRequest, Refused) as error:
+                    log.debug("agent: the servers share no limits: %s", error)
+                    pause_s = UNKNOWN_RETRY_S
+                except NodeError as error:
+                    log.debug("agent: rate limits keep their last shares: %s", error)
+                else:
+                    self._distribute(msgspec.convert(answer["shares"], Shares))
+                    pause_s = answer["every_s"]
+            await asyncio.sleep(pause_s)
+
+    def _collect(self) -> dict[str, PlaceDemands]:
+        """Return the demand by sidecar, and reset it."""
+        found = {}
+        for sidecar in self._connected.values():
+            if limits := limit_ids(sidecar.feed.limits):
+                found[sidecar.id] = PlaceDemands(limits, sidecar.demands)
+                sidecar.demands = ()
+        return found
+
+    def _distribute(self, shares: Shares) -> None:
+        for sidecar_id, own in shares.items():
+            if (sidecar := self._connected.get(sidecar_id)) is not None:
+                sidecar.feed.share(own)

@@ -1,0 +1,182 @@
+"""Opens and ends the configuration streams of this node's sidecars: one for each sidecar and instance."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
+from node.agent.definitions import ServiceDefinition
+from node.agent.local import Brought, LocalState
+from node.agent.options import AgentOptions
+from node.agent.sidecars import SidecarFeed, StreamHolder
+from node.agent.streams.connected import ConnectedSidecar, of_instance
+from node.agent.streams.health import StreamHealth
+from node.agent.streams.limit_shares import LimitShares
+from node.agent.streams.probes import SidecarProbes
+from node.agent.streams.registration import SidecarDefinitions, UnknownTarget
+from node.agent.streams.traffic import TrafficReports
+from node.errors import NodeError
+from node.tasks import Tasks
+from raftstate.model.sidecar import SidecarAnswer
+
+
+class StreamHeld(NodeError):
+    """This sidecar, or another one of the same instance, is connected already; the text names its process."""
+
+    http_status = 409
+
+
+class SidecarStreams:
+    """All configuration streams of this node.
+
+    ``new_feed`` returns the updates for a sidecar's registration; ``register`` saves the registration.
+    """
+
+    def __init__(
+        self,
+        options: AgentOptions,
+        local: LocalState,
+        new_feed: Callable[[ServiceDefinition], SidecarFeed],
+        register: Callable[[ServiceDefinition, Brought], Awaitable[None]],
+    ) -> None:
+        self._local, self._new_feed, self._register = local, new_feed, register
+        self._connected: dict[str, ConnectedSidecar] = {}
+        self._lent: list[tuple[str, SidecarFeed]] = []
+        """Feeds of replaced processes that still have calls, with the sidecar's id."""
+        self._tasks = Tasks("sidecar streams")
+        self.definitions = SidecarDefinitions(local, self._connected)
+        self.health = StreamHealth(options, local, self._connected)
+        self.traffic = TrafficReports(self._connected)
+        self.probes = SidecarProbes(self._connected)
+        self.limit_shares = LimitShares(self._connected)
+
+    def __len__(self) -> int:
+        return len(self._connected)
+
+    @asynccontextmanager
+    async def hold(
+        self, definition: ServiceDefinition, pid: str = "", *, answers: bool = False, replaces: str = ""
+    ) -> AsyncIterator[SidecarFeed]:
+        """Register a sidecar and hold its configuration stream.
+
+        Its check is passing within the context, and critical as soon as that ends. ``answers``: the sidecar will
+        acknowledge each line (:meth:`answered`), and its check is critical while it does not. ``replaces``: the
+        process that the sidecar takes the place of, whose stream ends; so does that of one that is draining. Raises
+        StreamHeld, BadDefinition, UnknownTarget, Refused.
+        """
+        sidecar_id = definition.service_id()
+        before = self._connected.get(sidecar_id)
+        if before is None or not (before.draining or (replaces and before.holder.pid == replaces)):
+            before = None
+            self._require_free(sidecar_id, definition)
+        requested, brought = self.definitions.latest(definition)
+        definition = self.definitions.complete(requested)
+        assert definition.proxy is not None, "a complete registration has a Proxy"
+        sidecar = self._connected[sidecar_id] = ConnectedSidecar(
+            sidecar_id,
+            self._new_feed(definition),
+            StreamHolder(pid, time.time()),
+            definition.proxy.destination_service_id,
+            definition.proxy.destination_service_name,
+            requested,
+            asyncio.get_running_loop().time(),
+        )
+        if before is not None:
+            before.feed.close()
+        watching: asyncio.Task[None] | None = None
+        try:
+            await self._register(definition, brought)
+            self.health.opened(sidecar_id)
+            if answers:
+                self.traffic.subscribe(sidecar)
+                watching = self._tasks.spawn(self.health.watch_silence(sidecar))
+            yield sidecar.feed
+        finally:
+            if watching is not None:
+                watching.cancel()
+            if self._connected.get(sidecar_id) is sidecar:
+                del self._connected[sidecar_id]
+                self.traffic.ledger.end(sidecar_id)
+                self.health.ended(sidecar_id)
+
+    @asynccontextmanager
+    async def lend(self, sidecar_id: str) -> AsyncIterator[SidecarFeed]:
+        """Give a sidecar's configuration to a process that was replaced and still has calls: what is withdrawn ends
+        them too. Raises UnknownTarget."""
+        known = self._local.services.get(sidecar_id)
+        if known is None or known.definition.proxy is None:
+            raise UnknownTarget(f'unknown service ID: "{sidecar_id}"')
+        feed = self._new_feed(known.definition)
+        lent = sidecar_id, feed
+        self._lent.append(lent)
+        try:
+            yield feed
+        finally:
+            self._lent.remove(lent)
+
+    def _require_free(self, sidecar_id: str, definition: ServiceDefinition) -> None:
+        if (held := self._connected.get(sidecar_id)) is not None:
+            raise StreamHeld(
+                f"sidecar {sidecar_id} has a live stream already (held by {held.holder}); stop that process first"
+            )
+        instance = definition.proxy.destination_service_id if definition.proxy is not None else ""
+        if (other := of_instance(self._connected, instance)) is not None:
+            raise StreamHeld(
+                f"instance {instance} has a sidecar already: {other.id} (held by {other.holder}); stop that process"
+                f" before {sidecar_id} takes its place"
+            )
+
+    def require_ended(self, service_id: str, pid: str) -> None:
+        """Raise StreamHeld if another process than ``pid`` runs this sidecar, or the sidecar of this instance."""
+        for one in self._connected.values():
+            if service_id in (one.id, one.instance) and one.holder.pid != pid:
+                raise StreamHeld(f"{service_id} stays registered: another sidecar has taken over ({one.holder})")
+
+    def answered(self, sidecar_id: str, pid: str, answer: SidecarAnswer = SidecarAnswer()) -> bool:  # noqa: B008 - frozen
+        """Take a sidecar's acknowledgement of a line; return whether it comes from the process with the stream."""
+        sidecar = self._connected.get(sidecar_id)
+        if sidecar is None or sidecar.holder.pid != pid:
+            return False
+        sidecar.answered_at = asyncio.get_running_loop().time()
+        sidecar.applied = answer.version or sidecar.applied
+        sidecar.feed.remember(answer.left)
+        sidecar.feed.miss_keys(answer.unknown_keys)
+        self.probes.take(answer)
+        self.limit_shares.take(sidecar, answer)
+        self.traffic.take(sidecar, answer)
+        self.health.take(sidecar, answer)
+        return True
+
+    def follow(self, sidecar_id: str) -> None:
+        """Give a connected sidecar its registration, which may have changed."""
+        sidecar, known = self._connected.get(sidecar_id), self._local.services.get(sidecar_id)
+        if sidecar is None or known is None or (proxy := known.definition.proxy) is None:
+            return
+        if known.brought.overruled:
+            sidecar.requested = known.definition
+        if (proxy.destination_service_name, proxy.destination_service_id) == (sidecar.service, sidecar.instance):
+            sidecar.feed.follow(known.row, proxy.expose.paths)
+        else:
+            sidecar.feed.close()  # the next stream has the other service's certificate
+
+    def refresh(self) -> None:
+        """Send all sidecars what a reload of the agent's configuration has changed."""
+        for sidecar in self._connected.values():
+            sidecar.feed.refresh()
+
+    def end(self, sidecar_id: str) -> None:
+        """End a sidecar's stream, because its registration is removed."""
+        self.traffic.forget(sidecar_id)
+        if (sidecar := self._connected.get(sidecar_id)) is not None:
+            sidecar.feed.close(deregistered=True)
+        for lent_id, feed in self._lent:
+            if lent_id == sidecar_id:
+                feed.close(deregistered=True)
+
+    def end_all(self) -> None:
+        """End all streams because the agent shuts down. The sidecars keep running, and their checks their status."""
+        self.health.close()
+        for feed in (*(one.feed for one in self._connected.values()), *(feed for _, feed in self._lent)):
+            feed.close()

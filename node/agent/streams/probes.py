@@ -1,0 +1,46 @@
+"""Probes that a connected sidecar makes on request, for `lictor why`."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import Sequence
+
+from node.agent.streams.connected import Connected, of_instance
+from raftstate.model.sidecar import Endpoint, SidecarAnswer, Trial, Tried
+
+PROBE_WAIT_S = 5.0
+"""How long a sidecar may take to report; its probes time out sooner."""
+
+
+class SidecarProbes:
+    """Sends probe requests on a sidecar's stream and waits for the results in its acknowledgements."""
+
+    def __init__(self, connected: Connected) -> None:
+        self._connected = connected
+        self._pending: dict[str, asyncio.Future[tuple[Tried, ...]]] = {}
+        """By request id."""
+
+    async def run(self, instance: str, callees: Sequence[Endpoint]) -> tuple[Tried, ...] | None:
+        """Have an instance's sidecar probe the callees; None if it cannot, or does not report in time."""
+        sidecar = of_instance(self._connected, instance)
+        if sidecar is None or sidecar.feed.watch is None:
+            return None
+        trial = Trial(uuid.uuid4().hex, tuple(callees))
+        result: asyncio.Future[tuple[Tried, ...]] = asyncio.get_running_loop().create_future()
+        self._pending[trial.id] = result
+        sidecar.feed.ask(trial)
+        try:
+            async with asyncio.timeout(PROBE_WAIT_S):
+                return await result
+        except TimeoutError:
+            return None
+        finally:
+            del self._pending[trial.id]
+
+    def take(self, answer: SidecarAnswer) -> None:
+        """Deliver the results in an acknowledgement."""
+        for outcome in answer.tried:
+            result = self._pending.get(outcome.id)
+            if result is not None and not result.done():
+                result.set_result(outcome.tried)

@@ -1,0 +1,120 @@
+"""What a sidecar that opens its stream is registered as."""
+
+from __future__ import annotations
+
+import hashlib
+
+import msgspec
+
+from node.agent.definitions import BadDefinition, CheckDefinition, ServiceDefinition
+from node.agent.local import Brought, LocalState
+from node.agent.streams.connected import Connected, of_instance
+from node.agent.streams.health import stream_check
+from node.errors import NodeError
+from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX
+
+
+class UnknownTarget(NodeError):
+    """The sidecar's service is not registered with this agent."""
+
+    http_status = 404
+
+
+class SidecarDefinitions:
+    """Derives a sidecar's registration from what it sends, what is registered already, and its instance."""
+
+    def __init__(self, local: LocalState, connected: Connected) -> None:
+        self._local, self._connected = local, connected
+
+    def latest(self, definition: ServiceDefinition) -> tuple[ServiceDefinition, Brought]:
+        """Return the registration of a sidecar that opens its stream: the one that it sends, unless it has sent the
+        same before and somebody has registered it differently since."""
+        digest = hashlib.sha256(msgspec.json.encode(definition)).hexdigest()
+        known = self._local.services.get(definition.service_id())
+        if known is None or known.brought.digest != digest or known.definition.proxy is None:
+            return definition, Brought(digest)
+        if known.brought.overruled:
+            return known.definition, known.brought
+        port = known.definition.proxy.local_service_port  # its app may have another one than the process knows
+        return _with_app_port(definition, port), known.brought
+
+    def complete(self, definition: ServiceDefinition) -> ServiceDefinition:
+        """Return the registration with its kind and two checks: the stream's, and an alias of the app's."""
+        sidecar_id, proxy = definition.service_id(), definition.proxy
+        if proxy is None or not proxy.destination_service_id:
+            raise BadDefinition("Proxy.DestinationServiceID must say which instance the sidecar stands for")
+        target = proxy.destination_service_id
+        if target not in self._local.services:
+            raise UnknownTarget(
+                f'unknown service ID: "{target}": the sidecar {sidecar_id} stands for a service that is not '
+                f"registered with this agent; first: lictor services register -name NAME -id {target}"
+            )
+        if (own := self._local.services.get(sidecar_id)) is not None and own.row.kind != KIND_CONNECT_PROXY:
+            raise BadDefinition(f"{sidecar_id} is a service of its own here: give the sidecar another ID")
+        if own is not None and own.definition.proxy is not None and not proxy.expose.paths:
+            # Only Envoy's command sends back what its owner has registered.
+            proxy = msgspec.structs.replace(proxy, expose=own.definition.proxy.expose)
+        app = self._local.services[target].row
+        service = app.service
+        if proxy.destination_service_name != service:
+            raise BadDefinition(
+                f"{target!r} is an instance of {service!r}, not of {proxy.destination_service_name!r}: "
+                "correct Proxy.DestinationServiceName"
+            )
+        return msgspec.structs.replace(
+            definition,
+            kind=KIND_CONNECT_PROXY,
+            proxy=proxy,
+            check=None,
+            checks=_checks(sidecar_id, target),
+            connect=None,
+            # Inherited as by Consul's sidecar registrations: subsets are selected by these fields.
+            tags=definition.tags or app.tags,
+            meta=definition.meta or app.meta,
+            weights=definition.weights or app.weights,
+            locality=definition.locality or app.locality,
+        )
+
+    def checks_of(self, sidecar_id: str) -> tuple[CheckDefinition, ...]:
+        """Return a connected sidecar's checks; none for one that is not connected."""
+        sidecar = self._connected.get(sidecar_id)
+        return () if sidecar is None else _checks(sidecar_id, sidecar.instance)
+
+    def updated_sidecar(self, instance: str, port_before: int) -> tuple[ServiceDefinition, Brought] | None:
+        """Return the new registration of an instance's sidecar, without checks, if it has registered itself and what
+        it inherits has changed. ``port_before``: the port that the app had until now."""
+        sidecar = of_instance(self._connected, instance)
+        sidecar_id = sidecar.id if sidecar is not None else instance + SIDECAR_SUFFIX
+        known = self._local.services.get(sidecar_id)
+        if known is None or not known.brought.digest or known.definition.proxy is None:
+            return None
+        requested = sidecar.requested if sidecar is not None else known.definition
+        if known.definition.proxy.local_service_port == port_before:
+            requested = _with_app_port(requested, self._local.services[instance].row.port)
+        try:
+            now = msgspec.structs.replace(self.complete(requested), checks=())
+        except BadDefinition:
+            return None  # the instance belongs to another service now: this sidecar is not its own
+        if sidecar is not None:
+            sidecar.requested = requested
+        changed = now.to_row(self._local.node) != known.definition.to_row(self._local.node)
+        return (now, known.brought) if changed else None
+
+
+def _with_app_port(definition: ServiceDefinition, port: int) -> ServiceDefinition:
+    """Return a sidecar's registration with another port of its app."""
+    proxy = definition.proxy
+    if proxy is None or proxy.local_service_port == port:
+        return definition
+    return msgspec.structs.replace(definition, proxy=msgspec.structs.replace(proxy, local_service_port=port))
+
+
+def _checks(sidecar_id: str, instance: str) -> tuple[CheckDefinition, ...]:
+    """Return the checks of a sidecar that has connected: its stream's, and an alias of its app's."""
+    check_id = stream_check(sidecar_id)
+    return (
+        CheckDefinition(check_id=check_id, name="Sidecar Stream", status=PASSING, sidecar=True),
+        CheckDefinition(
+            check_id=f"{check_id}:alias", name=f"Connect Sidecar Aliasing {instance}", alias_service=instance
+        ),
+    )

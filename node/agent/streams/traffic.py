@@ -1,0 +1,93 @@
+"""The traffic that connected sidecars report, and how often they are asked to report it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+
+import msgspec
+
+from node.agent.streams.connected import Connected, ConnectedSidecar
+from node.mesh.ledger import Ledger
+from node.mesh.reports import LEFT_OUT_MAX, OUTSIDE_MAX, TROUBLE_MAX, SidecarState
+from raftstate.model.intention import AUDIT, ENFORCE
+from raftstate.model.sidecar import SidecarAnswer, Watch
+from raftstate.model.traffic import TappedCall
+
+REPORT_EVERY_S = 15.0
+"""How often sidecars report their traffic while nobody is watching."""
+
+
+class TrafficReports:
+    """Collects the reports of this node's sidecars."""
+
+    def __init__(self, connected: Connected) -> None:
+        self._connected = connected
+        self.ledger = Ledger()
+        """The calls that the sidecars have reported."""
+        self.on_calls: Callable[[Sequence[TappedCall]], None] = lambda calls: None
+        """Called with tapped calls."""
+        self.on_failure: Callable[[], None] = lambda: None
+        """Called when calls begin to fail or to be denied."""
+        self._watch = Watch(REPORT_EVERY_S)
+        self._complete: set[str] = set()
+        """Sidecars whose reports cover all their calls."""
+
+    def subscribe(self, sidecar: ConnectedSidecar) -> None:
+        """Ask a sidecar for reports."""
+        taps = tuple(tap for tap in self._watch.taps if tap.service == sidecar.service)
+        sidecar.feed.watch = msgspec.structs.replace(self._watch, taps=taps, details=True)
+
+    def watch(self, watch: Watch) -> None:
+        """Change what all sidecars report, and how often."""
+        if watch != self._watch:
+            self._watch = watch
+            for sidecar in self._connected.values():
+                if sidecar.feed.watch is not None:
+                    self.subscribe(sidecar)
+                    sidecar.feed.refresh()
+
+    def take(self, sidecar: ConnectedSidecar, answer: SidecarAnswer) -> None:
+        """Record the report in an acknowledgement."""
+        if answer.calls:
+            self.on_calls(answer.calls)
+        sidecar.copied, sidecar.outside = answer.copied, answer.outside
+        if answer.traffic is None:
+            return
+        sidecar.left_out = answer.traffic.left_out
+        if self.ledger.take(sidecar.id, sidecar.service, answer.traffic, sidecar.answered_at):
+            self.on_failure()
+        if answer.traffic.whole:
+            self._complete.add(sidecar.id)
+        else:
+            self._complete.discard(sidecar.id)
+
+    def forget(self, sidecar_id: str) -> None:
+        """Forget a sidecar that was deregistered."""
+        self._complete.discard(sidecar_id)
+
+    def mode(self, sidecar_id: str) -> str:
+        """Return a sidecar's intention mode."""
+        sidecar = self._connected.get(sidecar_id)
+        return sidecar.mode if sidecar is not None else ENFORCE
+
+    @property
+    def audited(self) -> int:
+        """How many sidecars are in audit mode."""
+        return sum(sidecar.mode == AUDIT for sidecar in self._connected.values())
+
+    def described(self, sidecar_id: str, state: SidecarState) -> SidecarState:
+        """Return a sidecar's state, completed with what its process has reported."""
+        state = msgspec.structs.replace(state, counts=sidecar_id in self._complete)
+        if (sidecar := self._connected.get(sidecar_id)) is None:
+            return state
+        is_present = sidecar.feed.is_present(sidecar.applied)
+        return msgspec.structs.replace(
+            state,
+            mode=sidecar.mode,
+            configuration="" if not sidecar.applied else "present" if is_present else "old",
+            left_out=sidecar.left_out[:LEFT_OUT_MAX],
+            tested=sidecar.feed.tested(time.time())[:TROUBLE_MAX],
+            copied=sidecar.copied,
+            outside=sidecar.outside[:OUTSIDE_MAX],
+        )
