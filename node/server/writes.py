@@ -70,7 +70,7 @@ _WRITES = timing(
 
 
 def _name(command: Command | msgspec.Raw) -> str:
-    return protocol.command_name(command) if isinstance(command, msgspec.Raw) else type(command).__name__
+    return protocol.command_name(command) if isinstance(command, msgspec.Raw) else command.tag()
 
 
 def _owned(reply: ApplyReply) -> Applied:

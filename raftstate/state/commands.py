@@ -1,8 +1,8 @@
 """What can be written: one immutable struct per command.
 
-Commands are encoded as MessagePack arrays led by the command's name. A field may only be added at the end, with a
-default: logs and snapshots outlive versions. Ids and times are made by the proposer, so that every replica gets
-the same ones.
+Commands are encoded as MessagePack arrays led by the command's tag, which is its class name unless the class sets
+``tag=``. Logs and snapshots outlive versions, so a renamed class must keep its tag, and a field may only be added at
+the end, with a default. Ids and times are made by the proposer, so that every replica gets the same ones.
 """
 
 from __future__ import annotations
@@ -27,6 +27,11 @@ CasIndex = int | None
 
 class Command(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """What every command is. `raftstate.state.families` has the functions that apply them."""
+
+    @classmethod
+    def tag(cls) -> str:
+        """Return the name by which the log, access rules and metrics identify the command."""
+        return str(cls.__struct_config__.tag)
 
 
 class RegisterNode(Command, frozen=True):

@@ -109,9 +109,7 @@ class StateMachine:
         except (MemoryError, RecursionError):
             raise  # one replica's trouble: it must stop rather than differ from the others
         except Exception as error:  # noqa: BLE001 a bug met by one command must not stop every server for good
-            refusal = Refusal(
-                INTERNAL, f"the state machine failed at {type(command).__name__}: {error!r}; report this"
-            )
+            refusal = Refusal(INTERNAL, f"the state machine failed at {command.tag()}: {error!r}; report this")
         undo(step.store.journal)
         step.forget()
         return None, refusal

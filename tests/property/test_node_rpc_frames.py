@@ -84,4 +84,4 @@ def test_a_commands_name_is_read_or_refused(data: bytes) -> None:
 
 @pytest.mark.parametrize("command", [KVSet("a"), AddCARoot(CARoot("a", "b", "c")), SessionRenew("s")])
 def test_a_commands_name_is_its_type(command: Command) -> None:
-    assert command_name(msgspec.Raw(msgspec.msgpack.encode(command))) == type(command).__name__
+    assert command_name(msgspec.Raw(msgspec.msgpack.encode(command))) == command.tag()

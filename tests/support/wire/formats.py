@@ -1,0 +1,139 @@
+"""Everything that Lictor stores or sends to another process, by a name that does not depend on Python names.
+
+Commands, queries, tables, entry kinds, verbs and RPC methods come from their registries. Add a line to `_MESSAGES` or
+`_FILES` for a new message or file that no listed type contains.
+"""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import pkgutil
+import typing
+from collections.abc import Iterator
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Literal
+
+import msgspec
+
+from cli.compiled import PACKAGES, ROOT
+from node import configured, protocol, verbs
+from node.agent import store as agent_store
+from node.agent.checks import ttl_states
+from node.http.answers.agent import Coordinate
+from node.http.endpoints.event import Event
+from node.join_port import gathering
+from node.mesh import reports
+from node.reads.views import VALUE_TYPES
+from node.rpc import frames
+from node.server import logins, mesh_traffic, rejoin, writes
+from node.tls.node_ca import NodeCa
+from proxy.workers import ipc
+from raftstate.chain.kinds import KINDS
+from raftstate.model import certificates, sidecar
+from raftstate.raft import membership, messages
+from raftstate.state import envelope, families, snapshot
+from raftstate.state.store import Store
+from raftstate.storage import journal_format, snapshot_format
+
+RECORD = Path(__file__).parents[2] / "data" / "wire-schema.json"
+
+_MESSAGES: dict[str, Any] = {
+    "raft message": messages.Message,
+    "rpc frame": frames.Frame,
+    "rpc apply request": protocol.ApplyRequest,
+    "rpc apply reply": protocol.ApplyReply,
+    "rpc query request": protocol.QueryRequest,
+    "rpc query reply": protocol.QueryReply,
+    "rpc subscribe request": protocol.SubscribeRequest,
+    "rpc sign request": protocol.SignRequest,
+    "rpc operator request": protocol.OperatorRequest,
+    "rpc snapshot save request": protocol.SaveRequest,
+    "rpc snapshot restore request": protocol.RestoreRequest,
+    "rpc heartbeat": protocol.Heartbeat,
+    "rpc heartbeat reply": protocol.HeartbeatReply,
+    "rpc agents report": protocol.AgentsReport,
+    "rpc certificate request": protocol.CertificateRequest,
+    "rpc certificate reply": protocol.CertificateReply,
+    "rpc join hello": protocol.JoinHello,
+    "rpc join request": protocol.JoinRequest,
+    "rpc join reply": protocol.JoinReply,
+    "join port greeting": gathering.Greeting,
+    "oidc login state": logins._State,
+    "mesh traffic report": reports.AgentTraffic,
+    "mesh traffic reply": reports.Wanted,
+    "mesh traffic row": mesh_traffic._Row,
+    "mesh tap request": reports.TapRequest,
+    "mesh tap reply": reports.TapReply,
+    "mesh probe request": reports.TrialRequest,
+    "mesh probe reply": reports.TrialReply,
+    "sidecar stream update": sidecar.SidecarUpdate,
+    "sidecar stream reply": sidecar.SidecarAnswer,
+    "message to worker": ipc.ToWorker,
+    "message from worker": ipc.FromWorker,
+}
+
+_FILES: dict[str, Any] = {
+    "log envelope": envelope.Envelope[Any],
+    "log envelope as written": writes._RawEnvelope,
+    "log membership": tuple[membership.Member, ...],
+    "journal record kind": journal_format.Kind,
+    "snapshot file header": snapshot_format.SnapshotHeader,
+    "snapshot state header": snapshot._Header,
+    "snapshot state end": snapshot._End,
+    "recovery file": membership.Recovery,
+    "rejoin marker": rejoin.Marker,
+    "node CA": NodeCa,
+    "agent service file": agent_store.SavedService,
+    "agent check file": agent_store.SavedCheck,
+    "agent TTL states": dict[str, ttl_states.TtlState],
+    "agent configured registrations": configured.Registered,
+    "agent leaf certificate": certificates.Leaf,
+    "stored event": Event,
+    "stored coordinate": Coordinate,
+}
+
+
+def formats() -> dict[str, Any]:
+    """Return the type of every format. A name that carries no data of its own has the type None."""
+    found = _MESSAGES | _FILES
+    found |= {f"command {command.tag()}": command for command in families.handlers()}
+    found |= {f"query {name}": _parameters(name) for name in families.queries()}
+    found |= {f"query {name} result": kind for name, kind in VALUE_TYPES.items()}
+    found |= {f"table {table.name}": table.form for table in Store(families.own_tables()).tables()}
+    found |= {f"entry {name}": kind.form for name, kind in KINDS.items()}
+    found |= {f"rpc method {name}": None for name in _string_constants(protocol)}
+    found |= {f"verb {name}": None for name in _string_constants(reports)}
+    found["agent folders"] = Literal[agent_store.SavedService.folder, agent_store.SavedCheck.folder]
+    for verb in structs():
+        if issubclass(verb, verbs.Verb) and "verb" in vars(verb):
+            found[f"verb {verb.verb}"] = verb
+            found[f"verb {verb.verb} result"] = typing.get_args(vars(verb)["__orig_bases__"][0])[0]
+    return found
+
+
+def structs() -> set[type[msgspec.Struct]]:
+    """Return every struct that the product defines."""
+    for package in PACKAGES:
+        for module in pkgutil.walk_packages([str(ROOT / package)], f"{package}."):
+            if not module.name.endswith(".__main__"):
+                importlib.import_module(module.name)
+    return {cls for cls in _subclasses(msgspec.Struct) if cls.__module__.partition(".")[0] in PACKAGES}
+
+
+def _subclasses(cls: type[msgspec.Struct]) -> Iterator[type[msgspec.Struct]]:
+    for subclass in cls.__subclasses__():
+        yield subclass
+        yield from _subclasses(subclass)
+
+
+def _parameters(query: str) -> type[msgspec.Struct]:
+    """Return a query's parameters as a struct: callers send them by the names in its function's signature."""
+    _store, *parameters = inspect.signature(families.queries()[query]).parameters.values()
+    fields = [(one.name, Any) if one.default is one.empty else (one.name, Any, one.default) for one in parameters]
+    return msgspec.defstruct(query, fields, kw_only=True, module="query")
+
+
+def _string_constants(module: ModuleType) -> list[str]:
+    return [value for name, value in vars(module).items() if name.isupper() and isinstance(value, str)]
