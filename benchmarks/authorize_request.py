@@ -10,10 +10,10 @@ from __future__ import annotations
 import time
 import timeit
 
+from proxy.admission.service import AppService
 from proxy.authz import Request
-from proxy.config import Configuration
-from proxy.inbound.service import AppService
-from proxy.tasks import Tasks
+from proxy.config.configuration import Configuration
+from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.identity import Identity
 from raftstate.model.intention import MODES, HTTPMatch, Intention, Permission

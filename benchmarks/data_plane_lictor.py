@@ -22,8 +22,8 @@ from pathlib import Path
 import msgspec
 
 from proxy.net.event_loop import SidecarLoop
-from proxy.options import SidecarOptions
-from proxy.sidecar import Sidecar
+from proxy.roles.options import SidecarOptions
+from proxy.roles.sidecar import Sidecar
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.intention import HTTPMatch, Intention, Permission
 from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpdate, SidecarUpstream

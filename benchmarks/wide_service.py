@@ -22,8 +22,8 @@ from cli.sidecar.config_stream import UpdateStream
 from node.agent.agent import LocalAgent
 from node.agent.sidecars import SidecarFeed
 from node.backend import ViewEvent
-from proxy.options import SidecarOptions
-from proxy.sidecar import Sidecar
+from proxy.roles.options import SidecarOptions
+from proxy.roles.sidecar import Sidecar
 from raftstate.model.catalog import Check, Node, ServiceInstance, ServiceProxy, Upstream
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c

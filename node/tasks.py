@@ -7,7 +7,7 @@ import logging
 from collections.abc import Coroutine
 from typing import Any
 
-from proxy import tasks
+from proxy.net import tasks
 
 
 class Tasks(tasks.Tasks):

@@ -15,7 +15,7 @@ from cli.commands.files import read_text
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, whole
 from cli.output import note
-from proxy.serving_output import serving_output
+from proxy.logs.serving_output import serving_output
 
 DEFAULT_DIR = "lictor-data"
 _CLUSTER_KEY = re.compile(r"^\s*\[?\s*(cluster|nodes)\b", re.MULTILINE)

@@ -16,7 +16,7 @@ from cli.commands.snapshot_consul import Contents, print_consuls
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration, whole
 from cli.output import called_as_consul, note, print_json, print_table, say
-from proxy.serving_output import serving_output
+from proxy.logs.serving_output import serving_output
 
 if TYPE_CHECKING:
     from raftstate.storage.snapshot_format import SnapshotSummary

@@ -17,7 +17,7 @@ from cli.sidecar.registered import as_proxy_service, await_agent, kept, register
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
 from cli.sidecar.sign_of_life import SIDECAR_CHECK, register_check
 from cli.sidecar.upstreams import address_for_app, environment, merge, parse_upstreams, shell_exports
-from proxy.serving_output import serving_output
+from proxy.logs.serving_output import serving_output
 from raftstate.model.address import LOOPBACK, host_port, is_ip
 
 APP_CHECK = "App listening"

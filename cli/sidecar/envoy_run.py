@@ -22,8 +22,8 @@ from cli.errors import CliError, Refused
 from cli.output import say
 from cli.sidecar.run import DEREGISTER_WAIT_S
 from node.version import unsupported_envoy
+from proxy.logs.serving_output import serving_output
 from proxy.net.light_aiohttp import aiohttp
-from proxy.serving_output import serving_output
 from raftstate.model.address import LOOPBACK, host_port
 
 WITHDRAWAL_S = 1

@@ -13,7 +13,7 @@ from cli.output import note, say
 from cli.sidecar.registered import await_agent, kept, registered
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
 from cli.sidecar.sign_of_life import register_check
-from proxy.serving_output import serving_output
+from proxy.logs.serving_output import serving_output
 from raftstate.model.address import is_ip
 from raftstate.model.catalog import (
     ALL_GATEWAYS,

@@ -8,7 +8,7 @@ from typing import Any
 from cli.sidecar.public_address import PublicAddress
 from cli.sidecar.upstreams import UpstreamSpec
 from node.host.free_ports import is_free
-from proxy.options import BoundPorts, SidecarOptions
+from proxy.roles.options import BoundPorts, SidecarOptions
 from raftstate.model.address import LOOPBACK
 
 FIRST_OWN_PORT = 22000

@@ -106,7 +106,7 @@ class _Reader:
             self.fail(path, "must be an object")
             return {}
         if value:
-            from proxy.outbound.settings import ignored_settings
+            from proxy.clusters.settings import ignored_settings
 
             for wrong in ignored_settings(value):
                 self.fail(path, wrong)

@@ -27,12 +27,12 @@ from cli.sidecar.trial_calls import TrialCalls
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment
 from node.host.service_manager import forget_socket, keep_socket, kept_sockets, notify, notify_ready
 from proxy.errors import ProxyError
-from proxy.kept_sockets import KeptSockets
+from proxy.listeners.kept_sockets import KeptSockets
+from proxy.logs.serving_output import log_handler
 from proxy.net.descriptors import lower_limit, raise_limit
 from proxy.net.event_loop import SidecarLoop
-from proxy.options import BoundPorts
-from proxy.serving_output import log_handler
-from proxy.sidecar import Sidecar
+from proxy.roles.options import BoundPorts
+from proxy.roles.sidecar import Sidecar
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.address import LOOPBACK, host_port
 from raftstate.model.outside import OutsideService

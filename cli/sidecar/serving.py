@@ -11,7 +11,7 @@ from cli.errors import UsageError
 from cli.flags import Args, Flag, duration, port, ratio, whole
 
 if TYPE_CHECKING:
-    from proxy.options import SidecarOptions
+    from proxy.roles.options import SidecarOptions
 
 SERVING_FLAGS = (
     Flag("admin-port", "serve figures on this loopback port; 0: the first free one from 19000", "PORT", parse=port),
@@ -40,7 +40,7 @@ def serving_options(args: Args, command: str) -> SidecarOptions:
     The headers for the collector come from the environment alone, because they are usually secret.
     """
     importlib.import_module("proxy.net.light_aiohttp")  # before what follows imports aiohttp
-    from proxy.options import OFF, SidecarOptions
+    from proxy.roles.options import OFF, SidecarOptions
     from proxy.telemetry.otlp_headers import endpoint_of, headers_of, resource_of, traces_url
 
     given, share = args.text("otlp-endpoint"), args.share("otlp-sample")

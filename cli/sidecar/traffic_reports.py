@@ -12,7 +12,7 @@ from raftstate.model.sidecar import SidecarAnswer, Watch
 from raftstate.model.traffic import CallerCounts, SidecarTraffic, Tap, TappedCall
 
 if TYPE_CHECKING:
-    from proxy.sidecar import Sidecar
+    from proxy.roles.sidecar import Sidecar
     from proxy.workers.supervisor import WorkerGroup
 
 CALLS_MAX = 1000

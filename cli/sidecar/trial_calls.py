@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from proxy.config import Configuration
-from proxy.outbound.trial import try_calls
-from proxy.tasks import Tasks
+from proxy.clusters.probe import try_calls
+from proxy.config.configuration import Configuration
+from proxy.net.tasks import Tasks
 from raftstate.model.sidecar import Trial, TrialOutcome, Tried
 
 

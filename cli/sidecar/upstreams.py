@@ -25,7 +25,7 @@ class UpstreamSpec:
     bind_port: int = 0
     """Port of the local listener; 0: the first free one."""
     config: dict[str, Any] = field(default_factory=dict, hash=False)
-    """Settings of its calls: see :mod:`proxy.outbound.settings`."""
+    """Settings of its calls: see :mod:`proxy.clusters.settings`."""
     bind_address: str = LOOPBACK
     """Address of the local listener."""
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from cryptography import x509
 
 from proxy.identity.challenge_tls import ANSWER_OID, PROTOCOL, answer_extension
-from proxy.outbound.service import challenge_path
+from proxy.router.service import challenge_path
 from raftstate.chain.kinds.acme_certificate import HTTP_01, HTTP_PORT, HTTPS_PORT
 from raftstate.model.address import host_port
 from raftstate.model.inward import inward

@@ -20,7 +20,7 @@ from node.errors import Refused
 from node.host.files import file_name, write_public
 from node.login.fetch import TIMEOUT_S, Allowance, checked_url, fetch_json, trusting
 from node.tasks import Tasks
-from proxy.authz.token_keys import BadKeySet, read_key_set
+from proxy.authz.jwks import BadKeySet, read_key_set
 from raftstate.chain.kinds.jwt_provider import KeySource, LocalKeys, RemoteKeys, key_set_text
 from raftstate.model.durations import parse_duration_s
 

@@ -44,7 +44,7 @@ async def make_trials(
 
 
 async def _by_agent(leaves: LeafManager, request: TrialRequest, callees: Sequence[Endpoint]) -> tuple[Tried, ...]:
-    from proxy.outbound.trial import try_calls  # with the package cryptography, which not every agent has loaded
+    from proxy.clusters.probe import try_calls  # with the package cryptography, which not every agent has loaded
 
     leaf, bundle = leaves.known(request.service, request.instance), leaves.roots()
     if leaf is None or bundle is None:

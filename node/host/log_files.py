@@ -12,9 +12,9 @@ from pathlib import Path
 
 from node.errors import NodeError
 from node.host.logs import JsonFormatter, KeyValueFormatter
-from proxy.line_file import LineFile
-from proxy.line_writer import LineWriter
-from proxy.serving_output import LineHandler
+from proxy.logs.line_file import LineFile
+from proxy.logs.line_writer import LineWriter
+from proxy.logs.serving_output import LineHandler
 from raftstate.clock import utc_now
 
 log = logging.getLogger("lictor.log")

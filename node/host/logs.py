@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from proxy.serving_output import log_handler
+from proxy.logs.serving_output import log_handler
 
 _LEVELS = {"WARNING": "warn", "CRITICAL": "crit"}
 

@@ -13,7 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 from node.errors import Refused
-from proxy.authz.token_keys import BadKeySet, signing_keys
+from proxy.authz.jwks import BadKeySet, signing_keys
 from raftstate.model.auth_method import MethodConfig
 from raftstate.model.durations import given_duration_s
 

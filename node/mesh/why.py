@@ -1,7 +1,7 @@
 """Why calls from one service to another fail: the first thing that stands in the way, in words. Pure.
 
 The facts come from the catalog, the checks, the configuration entries, the intentions and the revocations, and from a
-trial call by the caller's sidecar (`proxy.outbound.trial`).
+trial call by the caller's sidecar (`proxy.clusters.probe`).
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ from node.rpc.mass_disconnects import ConnectionLosses
 from node.rpc.server import Methods, ServerConnection
 from node.tasks import Tasks
 from node.tls.contexts import ALPN_JOIN, ALPN_PEER, ALPN_RAFT, ALPN_RPC, Peer, cluster_offered, peer_of
-from proxy.limited_log import BurstLog, LimitedLog
+from proxy.logs.limited_log import BurstLog, LimitedLog
 from proxy.net.hello import ALERT_BUSY, ALERT_OTHER_CLUSTER, HELLO_BYTES_MAX, alpn_offered, bytes_wanted
 from raftstate.model.levels import RAFT_PROTOCOLS
 

@@ -14,7 +14,7 @@ from urllib.parse import unquote
 
 import httptools
 
-from proxy.limited_log import LimitedLog
+from proxy.logs.limited_log import LimitedLog
 
 log = logging.getLogger("lictor.xds")
 

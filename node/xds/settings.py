@@ -1,6 +1,6 @@
 """Envoy's settings for calls to an upstream: balancing, timeouts, limits, ejection, locality. Pure.
 
-They have the same sources as a Lictor sidecar's (:mod:`proxy.outbound.settings`): the registration, then the
+They have the same sources as a Lictor sidecar's (:mod:`proxy.clusters.settings`): the registration, then the
 configuration entries, then the plan, then the defaults.
 """
 
@@ -11,8 +11,8 @@ from typing import Any
 
 from node.xds import messages
 from node.xds.types import Rule, is_http
-from proxy.balancing.balancer import BalancerOptions
-from proxy.outbound.settings import UpstreamSettings
+from proxy.clusters.balancer import BalancerOptions
+from proxy.clusters.settings import UpstreamSettings
 from raftstate.model.plan import ResolverNode
 from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpstream
 

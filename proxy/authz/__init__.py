@@ -5,9 +5,9 @@ A *policy* is the compiled intentions. A *decision* is its answer, with the inte
 """
 
 from proxy.authz.intentions import Decision, Policy, compile_policy
+from proxy.authz.jwt import Tokens
 from proxy.authz.permission import check_permission
 from proxy.authz.reasons import refusal_of
 from proxy.authz.request import Request
-from proxy.authz.tokens import Tokens
 
 __all__ = ["Decision", "Policy", "Request", "Tokens", "check_permission", "compile_policy", "refusal_of"]

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from proxy.authz.jwt import TokenRefused, Tokens
+from proxy.authz.jwt_locations import HeadEdit
 from proxy.authz.permission import CompiledPermission, compile_permission
 from proxy.authz.request import Request
-from proxy.authz.token_places import HeadEdit
-from proxy.authz.tokens import TokenRefused, Tokens
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, Permission, precedence
 from raftstate.model.jwt import JwtRequirement

@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from proxy.authz.patterns import full_match, value_test
 from proxy.authz.request import AmbiguousPath, Request, normal_path
+from proxy.matching.patterns import full_match, value_test
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, HeaderMatch, HTTPMatch, Permission
 from raftstate.model.jwt import JwtRequirement
 

@@ -6,11 +6,11 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from proxy.authz import Decision, Request
+from proxy.http.local_reply import OwnReply
 from proxy.http.manager import ConnectionManager
 from proxy.http.options import HttpStats
 from proxy.http.replies import denial
 from proxy.net.channel import Channel
-from proxy.own_reply import OwnReply
 from raftstate.model.identity import Identity
 
 log = logging.getLogger("lictor.proxy.http")

@@ -7,14 +7,14 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final, Generic, Protocol, TypeVar
 
+from proxy.filters.fault import RequestFaults
+from proxy.filters.mirror import RequestCopies
 from proxy.http.options import HttpOptions, HttpStats, OutboundOptions
-from proxy.limited_log import BurstLog
+from proxy.limits.rate_limiter import RequestLimiter
+from proxy.logs.limited_log import BurstLog
 from proxy.mux.flow import MemoryBudget
 from proxy.net.mypyc_hints import mypyc_attr
-from proxy.request_copies import RequestCopies
-from proxy.request_faults import RequestFaults
-from proxy.request_limits import RequestLimiter
-from proxy.tasks import Tasks
+from proxy.net.tasks import Tasks
 from proxy.telemetry.tracing import RequestTrace, Tracer
 
 log = logging.getLogger("lictor.proxy.http")

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Any, Final
 
-from proxy.authz.tokens import NEEDS_ONE
+from proxy.authz.jwt import NEEDS_ONE
 from proxy.http.date import date_line
 from raftstate.model.identity import Identity, SpiffeId
 

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
-from proxy.limited_log import BurstLog
+from proxy.logs.limited_log import BurstLog
 from proxy.net.poller import ACCEPT, Handler, Poller
 
 log = logging.getLogger("lictor.proxy")

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from proxy.line_file import LineFile
-from proxy.line_writer import LineWriter
+from proxy.logs.line_file import LineFile
+from proxy.logs.line_writer import LineWriter
 from proxy.telemetry.tracing import RequestTrace
 from raftstate.metrics import Counter
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from proxy.line_writer import DROPPED
+from proxy.logs.line_writer import DROPPED
 
 HELP: Final = {
     "lictor_access_log_dropped_total": "Lines of the access log that were dropped because they could not be written.",

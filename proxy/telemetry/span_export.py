@@ -19,9 +19,9 @@ from collections.abc import Callable, Mapping
 import aiohttp
 import msgspec
 
-from proxy.limited_log import LimitedLog
+from proxy.logs.limited_log import LimitedLog
+from proxy.net.tasks import Tasks
 from proxy.net.tls_client import tls_client_context
-from proxy.tasks import Tasks
 from proxy.telemetry.access_log import Entry
 from proxy.telemetry.otlp_headers import Headers
 from proxy.telemetry.spans import Attribute, attribute, encode_span

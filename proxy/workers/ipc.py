@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from proxy.errors import ProxyError
-from proxy.options import SidecarOptions
+from proxy.roles.options import SidecarOptions
 from proxy.telemetry.metrics import Snapshot
 from raftstate.model.outside import OutsideState
 from raftstate.model.request_limits import Demand

@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from proxy.errors import ProxyError
-from proxy.options import SidecarOptions
+from proxy.roles.options import SidecarOptions
 from proxy.telemetry.metrics import Snapshot
 from proxy.telemetry.tap import Take
 from proxy.workers.ipc import Applied, Begin, FromWorker, Link, Observed, Report, Started, UnknownKeys

@@ -16,15 +16,15 @@ from collections.abc import AsyncIterator, Callable, Sequence
 
 import msgspec
 
-from proxy.admin import AdminServer
-from proxy.config import Configuration
-from proxy.config_stream import follow_until
+from proxy.admission import callers
+from proxy.config.configuration import Configuration
+from proxy.config.stream import follow_until
 from proxy.errors import PortUnavailable, ProxyError
-from proxy.inbound import callers
-from proxy.kept_sockets import KeptSockets, shared_names
-from proxy.line_writer import DROPPED, dropped_lines
-from proxy.options import FIRST_PUBLIC_PORT, FIRST_UPSTREAM_PORT, BoundPorts, SidecarOptions, bind_admin
-from proxy.tasks import Tasks
+from proxy.listeners.kept_sockets import KeptSockets, shared_names
+from proxy.logs.line_writer import DROPPED, dropped_lines
+from proxy.net.tasks import Tasks
+from proxy.roles.options import FIRST_PUBLIC_PORT, FIRST_UPSTREAM_PORT, BoundPorts, SidecarOptions, bind_admin
+from proxy.telemetry.admin import AdminServer
 from proxy.telemetry.metrics import Labels, Snapshot, merged
 from proxy.telemetry.tap import Take
 from proxy.workers.ipc import AppEnded, Ask, Configure, Drain, Observe, Reopen
@@ -50,7 +50,7 @@ _LIVED_S = 10.0
 
 
 class WorkerGroup:
-    """A sidecar of ``workers`` processes, with the interface of :class:`~proxy.sidecar.Sidecar`."""
+    """A sidecar of ``workers`` processes, with the interface of :class:`~proxy.roles.sidecar.Sidecar`."""
 
     def __init__(self, options: SidecarOptions, workers: int, sockets: KeptSockets | None = None) -> None:
         """``sockets``: what the last process has left, and the next one gets."""
@@ -277,7 +277,7 @@ class WorkerGroup:
         self._draining_task = asyncio.get_running_loop().create_task(self.drain(timeout_s, replaced=replaced))
 
     async def drain(self, timeout_s: float, *, app_runs: bool = False, replaced: bool = False) -> None:
-        """As :meth:`proxy.sidecar.Sidecar.drain`."""
+        """As :meth:`Sidecar.drain`."""
         self.draining = True
         log.info("draining: live calls have %g s to end", timeout_s)
         for worker in self._workers.values():
@@ -338,7 +338,7 @@ class WorkerGroup:
 
     @property
     def trouble(self) -> str:
-        """As :attr:`proxy.sidecar.Sidecar.trouble`, from the workers' last reports."""
+        """As :attr:`Sidecar.trouble`, from the workers' last reports."""
         return next((worker.report.trouble for worker in self._workers.values() if worker.report.trouble), "")
 
     @property
@@ -352,11 +352,11 @@ class WorkerGroup:
         return self.config.mode
 
     def traffic(self) -> tuple[CallerCounts, ...]:
-        """As :meth:`proxy.sidecar.Sidecar.traffic`, from the workers' last reports."""
+        """As :meth:`Sidecar.traffic`, from the workers' last reports."""
         return callers.merged([self._past_traffic, *(worker.report.traffic for worker in self._workers.values())])
 
     def demands(self) -> tuple[Demand, ...]:
-        """As :meth:`proxy.sidecar.Sidecar.demands`, by worker."""
+        """As :meth:`Sidecar.demands`, by worker."""
         found: list[Demand] = []
         for worker in self._workers.values():
             found += worker.demands
@@ -364,31 +364,31 @@ class WorkerGroup:
         return tuple(found)
 
     def copied(self) -> tuple[CopyCounts, ...]:
-        """As :meth:`proxy.sidecar.Sidecar.copied`, from the workers' last reports."""
+        """As :meth:`Sidecar.copied`, from the workers' last reports."""
         return joined_copies(one for worker in self._workers.values() for one in worker.report.copied)
 
     def outside(self) -> tuple[OutsideState, ...]:
-        """As :meth:`proxy.sidecar.Sidecar.outside`, from the last report of one worker: all of them call the same."""
+        """As :meth:`Sidecar.outside`, from the last report of one worker: all of them call the same."""
         return next((worker.report.outside for worker in self._workers.values() if worker.report.outside), ())
 
     def left_out(self) -> tuple[LeftOut, ...]:
-        """As :meth:`proxy.sidecar.Sidecar.left_out`, from the workers' last reports: what one of them leaves out."""
+        """As :meth:`Sidecar.left_out`, from the workers' last reports: what one of them leaves out."""
         found = {(one.service, one.instance): one for each in self._workers.values() for one in each.report.left_out}
         return tuple(found.values())
 
     def tap(self, taps: Sequence[Tap], take: Take) -> None:
-        """As :meth:`proxy.sidecar.Sidecar.tap`."""
+        """As :meth:`Sidecar.tap`."""
         self._taps, self._take = tuple(taps), take
         for worker in self._workers.values():
             self._observe(worker)
 
     def unknown_keys(self) -> tuple[str, ...]:
-        """As :meth:`proxy.sidecar.Sidecar.unknown_keys`."""
+        """As :meth:`Sidecar.unknown_keys`."""
         found, self._unknown_keys = tuple(self._unknown_keys), set()
         return found
 
     def on_unknown_key(self, call: Callable[[], None]) -> None:
-        """As :meth:`proxy.sidecar.Sidecar.on_unknown_key`."""
+        """As :meth:`Sidecar.on_unknown_key`."""
         self._on_unknown_key = call
 
     def _miss(self, providers: Sequence[str]) -> None:

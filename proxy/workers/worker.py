@@ -14,10 +14,10 @@ import sys
 from collections.abc import AsyncIterator
 
 from proxy.errors import ProxyError
+from proxy.logs.serving_output import log_handler, serving_output
 from proxy.net.descriptors import raise_limit
 from proxy.net.event_loop import SidecarLoop
-from proxy.serving_output import log_handler, serving_output
-from proxy.sidecar import Sidecar
+from proxy.roles.sidecar import Sidecar
 from proxy.workers.ipc import (
     AppEnded,
     Applied,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from proxy.outbound import settings as upstream_settings
+from proxy.clusters import settings as upstream_settings
 from proxy.telemetry.metric_names import HELP
 from tests.e2e.support_e2e import ROOT, Mesh
 

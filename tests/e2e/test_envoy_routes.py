@@ -15,7 +15,7 @@ from cli.demo.stage import wait_until
 from cli.sidecar.envoy import find_binary
 from node.xds.plan import http_match
 from node.xds.types import address, typed
-from proxy.balancing.route_conditions import Conditions, DecodedRequest
+from proxy.matching.conditions import Conditions, DecodedRequest
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import Match, QueryCondition
 from tests.e2e.support_envoy import need_envoy

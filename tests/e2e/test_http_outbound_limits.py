@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from proxy import listeners
-from proxy.outbound import app_connection
+from proxy.listeners import http_connection as app_connection
+from proxy.listeners import mesh as listeners
 from tests.e2e.support_http_outbound import ask, fleet, get
 from tests.support.http_filter import App, Seen, simple
 from tests.support.loops import with_mesh

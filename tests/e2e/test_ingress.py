@@ -13,7 +13,7 @@ from cryptography import x509
 from cli.cluster.ports import free_ports
 from cli.demo.stage import app, wait_until
 from cli.errors import CliError
-from proxy.identity.public_tls import names_of
+from proxy.identity.ingress_tls import names_of
 from tests.e2e.support_e2e import Mesh, running
 from tests.support.promises import PATIENCE_S
 

@@ -12,8 +12,8 @@ import msgspec
 import pytest
 
 from proxy.errors import ProxyError
-from proxy.options import SidecarOptions
-from proxy.sidecar import Sidecar
+from proxy.roles.options import SidecarOptions
+from proxy.roles.sidecar import Sidecar
 from proxy.telemetry import access_log as access
 from proxy.telemetry import span_export
 from proxy.telemetry.access_log import AccessLog, Entry

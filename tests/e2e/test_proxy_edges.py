@@ -10,6 +10,8 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from proxy.clusters import session_pool as pool
+from proxy.clusters.session_pool import ForeignChannel
 from proxy.errors import StreamClosed
 from proxy.mux import ALPN, frames
 from proxy.mux.core import MuxStream
@@ -17,9 +19,7 @@ from proxy.mux.session import MuxSession
 from proxy.net.poller import Poller
 from proxy.net.tcp import TcpTransport, with_socket
 from proxy.net.tls import TlsTransport
-from proxy.outbound import session_pool as pool
-from proxy.outbound.session_pool import ForeignChannel
-from proxy.outbound.tcp_call import TcpCall
+from proxy.router.tcp import TcpCall
 from raftstate.model.identity import Identity
 from raftstate.model.sidecar import key_of
 from tests.support.http_filter import App as HttpApp

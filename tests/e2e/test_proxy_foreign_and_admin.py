@@ -12,8 +12,8 @@ import pytest
 
 from proxy.identity.contexts import make_material
 from proxy.net.poller import Poller
+from proxy.net.socket_channel import SocketChannel
 from proxy.net.tls import TlsTransport
-from proxy.relay import SocketChannel
 from raftstate.model.certificates import Revocation
 from tests.support.loops import with_mesh
 from tests.support.promises import promptly

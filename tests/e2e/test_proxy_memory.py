@@ -6,11 +6,11 @@ import asyncio
 import gc
 import weakref
 
-from proxy.inbound.app_channel import AppChannel
-from proxy.inbound.call import Call
+from proxy.admission.call import Call
+from proxy.clusters.app_channel import AppChannel
 from proxy.mux.core import MuxCore, MuxStream
 from proxy.mux.session import MuxSession
-from proxy.outbound import tcp_call
+from proxy.router import tcp as tcp_call
 from tests.support.loops import with_mesh
 from tests.support.sidecars import Mesh, until
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from proxy.outbound import tcp_call
+from proxy.router import tcp as tcp_call
 from tests.support.loops import with_mesh
 from tests.support.promises import PATIENCE_S, promptly
 from tests.support.sidecars import Mesh, echo, hang_up, naming, until

@@ -9,7 +9,7 @@ import time
 import msgspec
 import pytest
 
-from proxy.outbound import session_pool as pool
+from proxy.clusters import session_pool as pool
 from proxy.telemetry.metrics import Snapshot, merged
 from tests.support.http_filter import App
 from tests.support.loops import with_mesh

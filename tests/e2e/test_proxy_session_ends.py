@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from proxy import listeners
+from proxy.clusters import session_pool as pool
 from proxy.errors import ConnectFailed
 from proxy.identity.contexts import PeerProof, make_material, proof_of
+from proxy.listeners import mesh as listeners
 from proxy.mux import ALPN
-from proxy.outbound import session_pool as pool
 from raftstate.model.sidecar import key_of
 from tests.support.loops import with_mesh
 from tests.support.sidecars import Mesh, until

@@ -9,8 +9,8 @@ import pytest
 
 from proxy.errors import PortUnavailable
 from proxy.mux.flow import window_for
-from proxy.options import SidecarOptions
-from proxy.sidecar import Sidecar
+from proxy.roles.options import SidecarOptions
+from proxy.roles.sidecar import Sidecar
 from raftstate.model.certificates import Revocation
 from tests.support.http_filter import App as HttpApp
 from tests.support.http_filter import simple

@@ -13,8 +13,8 @@ import aiohttp
 import pytest
 
 from proxy.errors import PortUnavailable, ProxyError
-from proxy.listeners import bind, share
-from proxy.options import SidecarOptions
+from proxy.listeners.mesh import bind, share
+from proxy.roles.options import SidecarOptions
 from proxy.telemetry.metrics import Metrics, merged
 from proxy.workers.supervisor import WorkerGroup
 from tests.support.loops import with_mesh

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from proxy.balancing.balancer import LEAST_REQUEST, MAGLEV, RANDOM, RING_HASH, ROUND_ROBIN, Balancer, BalancerOptions
-from proxy.balancing.hashing import RING_POINTS_MAX, Ring, hash_of
+from proxy.clusters.balancer import LEAST_REQUEST, MAGLEV, RANDOM, RING_HASH, ROUND_ROBIN, Balancer, BalancerOptions
+from proxy.clusters.hashing import RING_POINTS_MAX, Ring, hash_of
 from raftstate.model.sidecar import Endpoint
 
 KEYS = [hash_of(f"user-{number}".encode()) for number in range(3000)]

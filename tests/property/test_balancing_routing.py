@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proxy.balancing.balancer import Balancer
-from proxy.balancing.request_hash import hash_request
-from proxy.balancing.routing import Routing, change_lines
+from proxy.clusters.balancer import Balancer
+from proxy.router.request_hash import hash_request
+from proxy.router.routes import Routing, change_lines
 from raftstate.chain import check_entry, compile_plan
 from raftstate.model.plan import HashPolicy, HeaderChange, Match, Node, Plan, ResolverNode, Route, RouterNode, Target
 from raftstate.model.sidecar import Endpoint

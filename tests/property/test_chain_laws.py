@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proxy.balancing.balancer import Balancer
-from proxy.balancing.routing import Routing
+from proxy.clusters.balancer import Balancer
+from proxy.router.routes import Routing
 from raftstate.chain import BadEntry, check_entry, compile_plan
 from raftstate.chain.affected import affected_by
 from raftstate.chain.compiler import NODES_MAX

@@ -17,9 +17,9 @@ from hpack import Encoder
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from proxy.http2.core import Http2Core
-from proxy.http2.errors import Http2Error
-from proxy.http2.frames import PREFACE, frame
+from proxy.http.h2.core import Http2Core
+from proxy.http.h2.errors import Http2Error
+from proxy.http.h2.frames import PREFACE, frame
 from tests.support.http2_pair import ACK, SETTINGS, STREAMS_MAX, WINDOW, Pair, frames_of, told_by_us
 
 ids = st.sampled_from([1, 1, 1, 3, 3, 5, 5, 7, 9, 2, 4, 0])

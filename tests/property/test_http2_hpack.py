@@ -13,9 +13,9 @@ from hpack.huffman_table import decode_huffman
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proxy.http2.errors import Http2Error, StreamError
-from proxy.http2.fields import name_problem, value_problem
-from proxy.http2.hpack import TABLE_BYTES, Decoder, Encoder, is_never_indexed, unhuffman
+from proxy.http.h2.errors import Http2Error, StreamError
+from proxy.http.h2.fields import name_problem, value_problem
+from proxy.http.h2.hpack import TABLE_BYTES, Decoder, Encoder, is_never_indexed, unhuffman
 
 LIST_BYTES_MAX = 64 * 1024
 names = st.sampled_from(

@@ -10,8 +10,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.authz import Decision, Request
-from proxy.http import Caller, HttpCounters, HttpOptions, InboundConnection, InboundHttp
+from proxy.http.caller import Caller
+from proxy.http.options import HttpCounters, HttpOptions
 from proxy.net.channel import Channel, Data
+from proxy.router.entry import InboundHttp
+from proxy.router.h1_app import InboundConnection
 from raftstate.model.identity import Identity
 from tests.support.http_filter import undated
 

@@ -9,8 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.authz import Decision
-from proxy.http import Caller, HttpCounters, HttpOptions, InboundHttp
+from proxy.http.caller import Caller
+from proxy.http.options import HttpCounters, HttpOptions
 from proxy.net.channel import Channel
+from proxy.router.entry import InboundHttp
 from raftstate.model.identity import Identity
 from tests.property.test_http_fuzz import Recorder, split
 

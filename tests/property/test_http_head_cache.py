@@ -13,11 +13,11 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from proxy.http.head import RequestHead, ResponseHead
-from proxy.http.head_cache import KEPT_BYTES_MAX, KEPT_MAX, cached_request, cached_response, forget_all, sizes
+from proxy.http.h1.head import RequestHead, ResponseHead
+from proxy.http.h1.head_cache import KEPT_BYTES_MAX, KEPT_MAX, cached_request, cached_response, forget_all, sizes
+from proxy.http.h1.parser import RequestParser
+from proxy.http.h1.upstream import UpstreamConnection
 from proxy.http.options import HttpOptions
-from proxy.http.parser import RequestParser
-from proxy.http.upstream import UpstreamConnection
 from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import NO_PEER, Data
 from tests.support.http_filter import undated

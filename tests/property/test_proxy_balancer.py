@@ -8,7 +8,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proxy.balancing.balancer import (
+from proxy.clusters.balancer import (
     POLICIES,
     RANDOM,
     ROUND_ROBIN,

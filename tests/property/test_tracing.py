@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from proxy.http.errors import BadRequest
-from proxy.http.head import read_request_head
+from proxy.http.h1.head import read_request_head
 from proxy.telemetry.tracing import TraceParent, Tracer, read_traceparent, trace_id_of
 
 LOWER_HEX = "0123456789abcdef"

@@ -13,12 +13,13 @@ import pytest
 from hpack import Encoder
 
 from proxy.authz import Decision, Request
-from proxy.http import Caller, HttpCounters, HttpOptions, OutboundOptions
-from proxy.http2 import InboundHttp2, OutboundHttp2
-from proxy.http2.downstream import Http2DownstreamConnection
-from proxy.http2.frames import PREFACE, frame
-from proxy.http2.upstream import Http2UpstreamConnection
+from proxy.http.caller import Caller
+from proxy.http.h2.downstream import Http2DownstreamConnection
+from proxy.http.h2.frames import PREFACE, frame
+from proxy.http.h2.upstream import Http2UpstreamConnection
+from proxy.http.options import HttpCounters, HttpOptions, OutboundOptions
 from proxy.net.channel import Channel, Data
+from proxy.router.entry2 import InboundHttp2, OutboundHttp2
 from tests.support.http2_cases import ACK, SETTINGS
 from tests.unit.proxy.http2.support_inbound import ALLOWED, WEB
 from tests.unit.proxy.http2.support_outbound import Fleet

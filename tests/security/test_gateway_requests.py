@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 import pytest
 from h2.errors import ErrorCodes
 
-from proxy.http2.frames import PREFACE
+from proxy.http.h2.frames import PREFACE
 from tests.security.test_http_smuggling import REFUSED
 from tests.support.apps import QuietHandler, serving_http
 from tests.support.gateways import Gateway, gateway, to_all
@@ -45,8 +45,8 @@ class Site(QuietHandler):
 @pytest.fixture
 async def edge(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[tuple[Gateway, list[str]]]:
     """A plain listener, and what the app behind it was asked."""
-    monkeypatch.setattr("proxy.outbound.service.PUBLIC_HEAD_S", 1.0)
-    monkeypatch.setattr("proxy.outbound.service.PUBLIC_IDLE_S", 1.0)
+    monkeypatch.setattr("proxy.router.service.PUBLIC_HEAD_S", 1.0)
+    monkeypatch.setattr("proxy.router.service.PUBLIC_IDLE_S", 1.0)
     Site.seen = []
     with serving_http(Site) as port:
         async with Mesh() as mesh:

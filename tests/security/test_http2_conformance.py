@@ -10,7 +10,7 @@ says what we do and why. Section numbers without a name are RFC 9113's.
 
 from __future__ import annotations
 
-from proxy.http2.frames import PREFACE, frame
+from proxy.http.h2.frames import PREFACE, frame
 from tests.security.support_http2_floods import both, staged, turns
 from tests.support.http2_cases import (
     ACK,

@@ -10,8 +10,8 @@ import asyncio
 import pytest
 from hpack import Decoder
 
-from proxy.http2.core import INFORMATIONAL_MAX
-from proxy.http2.frames import PREFACE, frame
+from proxy.http.h2.core import INFORMATIONAL_MAX
+from proxy.http.h2.frames import PREFACE, frame
 from tests.security.support_http2_floods import Victim, both, staged, turns
 from tests.support.http2_cases import (
     ACK,

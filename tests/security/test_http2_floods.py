@@ -13,8 +13,8 @@ import pytest
 from h2.errors import ErrorCodes
 from hpack import Encoder
 
-from proxy.http2.core import BLOCK_BYTES_MAX
-from proxy.http2.frames import frame
+from proxy.http.h2.core import BLOCK_BYTES_MAX
+from proxy.http.h2.frames import frame
 from tests.security.support_http2_floods import (
     ASKED,
     READ_BYTES,

@@ -9,8 +9,8 @@ import pytest
 from h2.errors import ErrorCodes
 from hpack import Encoder
 
-from proxy.http2.endpoint import STREAM_WINDOW_BYTES, UNREAD_BYTES_MAX
-from proxy.http2.frames import frame
+from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES, UNREAD_BYTES_MAX
+from proxy.http.h2.frames import frame
 from proxy.mux.flow import MemoryBudget
 from tests.security.support_http2_floods import (
     attacked,

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from proxy import listeners
+from proxy.listeners import mesh as listeners
 from proxy.mux import ALPN, frames
 from raftstate.model.certificates import Leaf, Revocation
 from tests.support.certs import TestCA

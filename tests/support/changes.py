@@ -23,7 +23,7 @@ PAGE = "node/http/ui"
 APART = (PAGE, "cli/chaos", "cli/check", "cli/completion.py", "cli/from_consul", "cli/reference.py")
 """The parts of the product that nothing else rests on: a change of them counts where a subject names them."""
 SITE = (
-    *("node", PAGE, "raftstate", "proxy/errors.py", "proxy/tasks.py"),
+    *("node", PAGE, "raftstate", "proxy/errors.py", "proxy/net/tasks.py"),
     *(f"proxy/{name}" for name in ("authz", "balancing", "identity", "mux", "net", "outbound")),
 )
 """What the page's tests have in their process."""

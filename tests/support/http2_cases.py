@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 import pytest
 from h2.errors import ErrorCodes
 
-from proxy.http2.frames import PREFACE, frame
+from proxy.http.h2.frames import PREFACE, frame
 
 SETTINGS = frame(4, 0, 0, b"")
 ACK = frame(4, 1, 0, b"")

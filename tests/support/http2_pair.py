@@ -15,9 +15,9 @@ from h2.settings import SettingCodes
 from hpack import Encoder
 from hyperframe.frame import Frame, GoAwayFrame
 
-from proxy.http2.core import Http2Core
-from proxy.http2.errors import Http2Error
-from proxy.http2.events import (
+from proxy.http.h2.core import Http2Core
+from proxy.http.h2.errors import Http2Error
+from proxy.http.h2.events import (
     DataReceived,
     Event,
     GoAwayReceived,
@@ -29,8 +29,8 @@ from proxy.http2.events import (
     TrailersReceived,
     WindowUpdated,
 )
-from proxy.http2.fields import FieldList
-from proxy.http2.frames import PREFACE, frame
+from proxy.http.h2.fields import FieldList
+from proxy.http.h2.frames import PREFACE, frame
 
 STREAMS_MAX = 3
 

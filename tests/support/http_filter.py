@@ -10,10 +10,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from proxy.authz import Decision, Policy, Request, compile_policy
-from proxy.http import Caller, HttpCounters, HttpOptions, InboundHttp, client_cert_header
+from proxy.http.caller import Caller
+from proxy.http.options import HttpCounters, HttpOptions
+from proxy.http.replies import client_cert_header
 from proxy.net.channel import Channel
 from proxy.net.poller import Poller
-from proxy.relay import SocketChannel, as_protocol, dial_by
+from proxy.net.socket_channel import SocketChannel, as_protocol, dial_by
+from proxy.router.entry import InboundHttp
 from raftstate.model.identity import Identity
 from raftstate.model.intention import Intention
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from proxy.options import BoundPorts, SidecarOptions
-from proxy.sidecar import Sidecar
+from proxy.roles.options import BoundPorts, SidecarOptions
+from proxy.roles.sidecar import Sidecar
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.intention import ALLOW, DENY, Intention

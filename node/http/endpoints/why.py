@@ -275,7 +275,7 @@ class _Gathering:
         destination = self._destination[0]
         if plan.error or not plan.nodes:
             return [_Way(100.0, (Target("", destination),))], ""
-        from proxy.balancing.routing import route_of  # an agent routes nothing itself
+        from proxy.router.routes import route_of  # an agent routes nothing itself
 
         asked = _Asked(self._asked[0].encode(), self._asked[1].encode()) if self._asked is not None else None
         route = route_of(plan, asked)

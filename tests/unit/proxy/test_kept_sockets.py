@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from proxy.errors import PortUnavailable
-from proxy.kept_sockets import NAME_MAX, KeptSockets, kept_name, shared_names
-from proxy.listeners import bind
+from proxy.listeners.kept_sockets import NAME_MAX, KeptSockets, kept_name, shared_names
+from proxy.listeners.mesh import bind
 from tests.support.ports import free_ports
 
 HOST = "127.0.0.1"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from proxy.line_file import LineFile
+from proxy.logs.line_file import LineFile
 
 
 def add(file: LineFile, text: str) -> None:

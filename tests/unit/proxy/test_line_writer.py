@@ -12,8 +12,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from proxy import line_writer
-from proxy.line_writer import Descriptor, LineWriter
+from proxy.logs import line_writer
+from proxy.logs.line_writer import Descriptor, LineWriter
 from raftstate.metrics import Counter
 
 
@@ -173,7 +173,7 @@ def test_a_host_without_room_for_threads_costs_lines_only(monkeypatch: pytest.Mo
 
 PROGRAM = """
 import logging, sys
-from proxy.serving_output import log_handler, serving_output
+from proxy.logs.serving_output import log_handler, serving_output
 with serving_output():
     logging.basicConfig(handlers=[log_handler()], level=logging.INFO, format="%(levelname)s %(message)s")
     for number in range(2000):

@@ -12,7 +12,7 @@ import h2.events
 import pytest
 
 from proxy.authz import Request
-from proxy.request_faults import RequestFaults
+from proxy.filters.fault import RequestFaults
 from raftstate.model.plan import Match
 from raftstate.model.request_tests import Fault, RequestTests
 from tests.support.http_filter import App, policy_of, rig

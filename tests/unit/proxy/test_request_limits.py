@@ -8,7 +8,7 @@ import re
 import h2.events
 
 from proxy.authz import Request
-from proxy.request_limits import DEMANDS_MAX, KEYS_MAX, RequestLimiter
+from proxy.limits.rate_limiter import DEMANDS_MAX, KEYS_MAX, RequestLimiter
 from raftstate.model.plan import Match
 from raftstate.model.request_limits import RequestLimit, RequestLimits
 from tests.support.http_filter import App, rig

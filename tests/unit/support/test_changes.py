@@ -28,7 +28,7 @@ def test_without_a_known_past_everything_has_changed() -> None:
 
 def test_a_long_test_is_left_out_while_its_subject_and_itself_stay() -> None:
     test = "tests/chaos/test_chaos_runs.py"
-    assert is_proved(test, ["docs/acl.md", "proxy/relay.py", "tests/unit/test_setup.py"])
+    assert is_proved(test, ["docs/acl.md", "proxy/net/socket_channel.py", "tests/unit/test_setup.py"])
     for changed in (
         "raftstate/raft/core.py",
         "tests/chaos/write_gap.py",

@@ -14,7 +14,7 @@ from cli.errors import UsageError
 from cli.sidecar.proxyfile import ProxyService, choose, parse_proxy_file, read_proxy_file
 from cli.sidecar.run import SidecarPlan
 from cli.sidecar.upstreams import UpstreamSpec, environment, merge, parse_upstreams, shell_exports
-from proxy.options import BoundPorts
+from proxy.roles.options import BoundPorts
 
 
 @pytest.mark.parametrize(

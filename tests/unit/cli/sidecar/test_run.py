@@ -24,8 +24,8 @@ from cli.sidecar.plan import FIRST_OWN_PORT, SidecarPlan
 from cli.sidecar.public_address import PublicAddress, public_address
 from cli.sidecar.run import Runner
 from cli.sidecar.upstreams import UpstreamSpec, environment, parse_upstreams
-from proxy.options import BoundPorts
-from proxy.sidecar import Sidecar
+from proxy.roles.options import BoundPorts
+from proxy.roles.sidecar import Sidecar
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.sidecar import (
     Endpoint,

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from node.acme.directory import Directory, new_account_key, signing_request
 from node.acme.schedule import OrderError
-from proxy.identity.public_tls import names_of
+from proxy.identity.ingress_tls import names_of
 from raftstate.chain.kinds.acme_certificate import HTTP_01, TLS_ALPN_01, AcmeEntry, ExternalAccount
 from tests.support.gateways import certificate_for, stored
 from tests.support.pebble import LocalPebble, local_pebble

@@ -9,7 +9,7 @@ import pytest
 
 from node.mesh.limit_shares import LimitShares
 from proxy.authz import Request
-from proxy.request_limits import RequestLimiter
+from proxy.limits.rate_limiter import RequestLimiter
 from raftstate.model.request_limits import Demand, LimitShare, RequestLimit, RequestLimits, limit_ids
 
 STEP_S = 0.02

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from proxy.identity.public_tls import PublicCertificates
+from proxy.identity.ingress_tls import PublicCertificates
 from raftstate.model.sidecar import ClientValidation, ListenerTls
 from tests.support.apps import serving_http
 from tests.support.gateways import Mirror, certificate_for, gateway, https, stored, to_all

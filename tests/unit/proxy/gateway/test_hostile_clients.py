@@ -9,10 +9,10 @@ from contextlib import suppress
 
 import pytest
 
-import proxy.outbound.service as bounds
-from proxy.http2.frames import PREFACE
-from proxy.net.shares import FairShares, client_of
-from proxy.public_side import PublicSide
+import proxy.router.service as bounds
+from proxy.http.h2.frames import PREFACE
+from proxy.limits.fair_shares import FairShares, client_of
+from proxy.listeners.ingress import PublicSide
 from tests.support.apps import serving_http
 from tests.support.gateways import Gateway, Mirror, gateway, to_all
 from tests.support.http2_cases import ACK, CUT, PING, SETTINGS, data, headers, literal, priority, string, window
@@ -101,7 +101,7 @@ def test_a_client_has_no_more_than_is_left_for_others() -> None:
 async def test_one_address_cannot_take_all_connections_or_requests(
     edge: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("proxy.public_side.COUNTED_FROM", 4)
+    monkeypatch.setattr("proxy.listeners.ingress.COUNTED_FROM", 4)
     side: PublicSide
     (side,) = edge.member.sidecar.upstreams._public
     side._connections.total = 16
@@ -154,7 +154,7 @@ async def test_an_answer_that_is_not_taken_ends(edge: Gateway, version: str, mon
 async def test_while_memory_is_short_who_keeps_most_waiting_loses_it(
     edge: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("proxy.slow_clients.PATIENCE_S", 0.0)
+    monkeypatch.setattr("proxy.listeners.slow_clients.PATIENCE_S", 0.0)
     pairs = [await asyncio.open_connection("127.0.0.1", edge.port) for _ in range(8)]
     for _, writer in pairs:
         writer.write(BIG_ASKED["HTTP/2"])

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from proxy.identity.public_tls import PublicCertificates
+from proxy.identity.ingress_tls import PublicCertificates
 from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls
 from tests.support.apps import serving_http
 from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, stored, to_all

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from proxy.outbound.redirect import location
+from proxy.filters.redirect import location
 from raftstate.model.plan import Redirect
 from tests.support.gateways import PARENTS, certificate_for, gateway, https
 from tests.support.sidecars import Mesh

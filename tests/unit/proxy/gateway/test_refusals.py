@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proxy.outbound.refusals import destination_of
+from proxy.telemetry.refusals import destination_of
 from tests.support.gateways import listener_upstream, to_all
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from proxy.net import outside_names
+from proxy.clusters.external import addresses as outside_names
 from proxy.net.tcp import Address
 from raftstate.model.outside import OutsideTls, Place
 from raftstate.model.plan import Match
@@ -132,7 +132,7 @@ async def test_live_calls_end_when_the_intention_goes(tmp_path: Path) -> None:
 
 async def trouble(way: object, endpoint: Endpoint) -> str:
     """Return what a trial call of ``web`` meets."""
-    from proxy.outbound.trial import try_calls
+    from proxy.clusters.probe import try_calls
 
     mesh = way.caller.mesh  # type: ignore[attr-defined]
     (tried,) = await try_calls(mesh.ca.leaf("web", "web-1"), [mesh.ca.root_pem], [endpoint])

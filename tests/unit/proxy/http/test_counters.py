@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from proxy.http import HttpCounters
-from proxy.http.options import GRPC_METHODS_MAX
+from proxy.http.options import GRPC_METHODS_MAX, HttpCounters
 from tests.unit.proxy.http2.support_inbound import setting
 
 

@@ -8,11 +8,14 @@ from collections.abc import Callable
 
 import pytest
 
-from proxy.http import Caller, HttpCounters, HttpOptions, InboundConnection, InboundHttp
-from proxy.http.head import RequestHead
-from proxy.http.upstream import UpstreamConnection
+from proxy.http.caller import Caller
+from proxy.http.h1.head import RequestHead
+from proxy.http.h1.upstream import UpstreamConnection
+from proxy.http.options import HttpCounters, HttpOptions
 from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import NO_PEER, Channel, Data
+from proxy.router.entry import InboundHttp
+from proxy.router.h1_app import InboundConnection
 from tests.support.http_filter import ALLOW_ALL, OWN_URI, WEB
 from tests.support.sidecars import until
 

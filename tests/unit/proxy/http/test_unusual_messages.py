@@ -8,8 +8,8 @@ from email.utils import parsedate_to_datetime
 
 import pytest
 
+from proxy.http.h1.parser import RequestParser
 from proxy.http.options import HttpOptions
-from proxy.http.parser import RequestParser
 from proxy.mux.flow import MemoryBudget
 from raftstate.model.intention import HTTPMatch, Intention, Permission
 from tests.support.http_filter import Answer, App, Seen, policy_of, rig, simple

@@ -7,9 +7,9 @@ import struct
 from h2.errors import ErrorCodes
 from hpack import Encoder
 
-from proxy.http2.core import Http2Core
-from proxy.http2.events import StreamReset
-from proxy.http2.frames import PREFACE, frame
+from proxy.http.h2.core import Http2Core
+from proxy.http.h2.events import StreamReset
+from proxy.http.h2.frames import PREFACE, frame
 
 Fields = list[tuple[bytes, bytes]]
 

@@ -16,9 +16,11 @@ from hyperframe.frame import GoAwayFrame
 from hypothesis import strategies as st
 
 from proxy.authz import Decision, Request
-from proxy.http import Caller, HttpCounters, HttpOptions
-from proxy.http2 import InboundHttp2, InboundHttp2Connection
+from proxy.http.caller import Caller
+from proxy.http.options import HttpCounters, HttpOptions
 from proxy.net.channel import Channel, Data
+from proxy.router.entry2 import InboundHttp2
+from proxy.router.h2_app import InboundHttp2Connection
 from raftstate.model.identity import Identity
 from tests.support.promises import PATIENCE_S
 

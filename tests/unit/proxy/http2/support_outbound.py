@@ -11,12 +11,12 @@ import h2.connection
 import h2.events
 
 from proxy.errors import ConnectFailed, StreamRefused
-from proxy.http import HttpCounters, HttpOptions, OutboundOptions
-from proxy.http.head import Field
-from proxy.http2 import OutboundHttp2
-from proxy.http2.head import RequestHead
-from proxy.http2.upstream import Http2UpstreamConnection
+from proxy.http.h1.head import Field
+from proxy.http.h2.head import RequestHead
+from proxy.http.h2.upstream import Http2UpstreamConnection
+from proxy.http.options import HttpCounters, HttpOptions, OutboundOptions
 from proxy.net.channel import Channel
+from proxy.router.entry2 import OutboundHttp2
 from tests.support.promises import PATIENCE_S
 from tests.unit.proxy.http2.support_inbound import End, Sink
 

@@ -13,9 +13,9 @@ import pytest
 from hyperframe.frame import GoAwayFrame, PingFrame
 
 from proxy.authz import Decision, Request
-from proxy.http2.downstream import GOAWAY_RETRIES_MAX
-from proxy.http2.frames import LAST_STREAM_ID
-from proxy.http2.inbound import STREAMS_BEFORE_SETTINGS
+from proxy.http.h2.downstream import GOAWAY_RETRIES_MAX
+from proxy.http.h2.frames import LAST_STREAM_ID
+from proxy.router.h2_app import STREAMS_BEFORE_SETTINGS
 from tests.support.sidecars import until
 from tests.unit.proxy.http2.support_inbound import ALLOWED, DENIED, setting
 

@@ -12,12 +12,12 @@ import pytest
 from h2.errors import ErrorCodes
 from hpack import Decoder, Encoder
 
-from proxy.http2.core import BLOCK_BYTES_MAX, BLOCK_FRAMES_MAX, REFUSALS_MAX, Http2Core
-from proxy.http2.errors import Http2Error
-from proxy.http2.events import DataReceived, Event, RequestReceived, StreamReset, TrailersReceived
-from proxy.http2.fields import FieldList
-from proxy.http2.frames import PREFACE, frame
-from proxy.http2.hpack import is_never_indexed
+from proxy.http.h2.core import BLOCK_BYTES_MAX, BLOCK_FRAMES_MAX, REFUSALS_MAX, Http2Core
+from proxy.http.h2.errors import Http2Error
+from proxy.http.h2.events import DataReceived, Event, RequestReceived, StreamReset, TrailersReceived
+from proxy.http.h2.fields import FieldList
+from proxy.http.h2.frames import PREFACE, frame
+from proxy.http.h2.hpack import is_never_indexed
 from tests.unit.proxy.http2.support_core import (
     ACK,
     ASK,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from proxy.http2.core import INFORMATIONAL_MAX, Http2Core
-from proxy.http2.errors import Http2Error
-from proxy.http2.events import ResponseReceived
-from proxy.http2.fields import FieldList
+from proxy.http.h2.core import INFORMATIONAL_MAX, Http2Core
+from proxy.http.h2.errors import Http2Error
+from proxy.http.h2.events import ResponseReceived
+from proxy.http.h2.fields import FieldList
 from tests.unit.proxy.http2.support_core import (
     ACK,
     ASK,

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from proxy.http.errors import BadRequest
-from proxy.http2 import head
-from proxy.http2.fields import FieldList
-from proxy.http2.head import RequestHead, forwarded
+from proxy.http.h2 import head
+from proxy.http.h2.fields import FieldList
+from proxy.http.h2.head import RequestHead, forwarded
 
 Fields = list[tuple[bytes, bytes]]
 ASK: Fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":authority", b"a"), (b":path", b"/a")]

@@ -16,10 +16,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.authz import Decision
-from proxy.http import Caller, HttpCounters, HttpOptions
-from proxy.http2 import InboundHttp2
-from proxy.http2.frames import PREFACE
+from proxy.http.caller import Caller
+from proxy.http.h2.frames import PREFACE
+from proxy.http.options import HttpCounters, HttpOptions
 from proxy.net.channel import Channel
+from proxy.router.entry2 import InboundHttp2
 from raftstate.model.intention import Permission
 from tests.support.sidecars import until
 from tests.unit.proxy.http2.support_inbound import ALLOWED, DENIED, WEB, Sink, frames, setting

@@ -14,8 +14,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.errors import StreamRefused
-from proxy.http2.frames import PREFACE
-from proxy.http2.upstream import Http2UpstreamConnection
+from proxy.http.h2.frames import PREFACE
+from proxy.http.h2.upstream import Http2UpstreamConnection
 from tests.unit.proxy.http2.support_inbound import Sink, frames
 from tests.unit.proxy.http2.support_outbound import Aim, Lease, setting
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
 
-from proxy.balancing.balancer import Key
+from proxy.clusters.balancer import Key
 from proxy.identity import resumption
 from proxy.identity.resumption import (
     MAX_AGE_S,

@@ -6,7 +6,7 @@ import ssl
 
 import pytest
 
-from proxy.identity.public_tls import PublicCertificates
+from proxy.identity.ingress_tls import PublicCertificates
 from proxy.identity.ticket_keys import new_keys
 from raftstate.model.sidecar import ListenerTls
 from tests.support.gateways import certificate_for

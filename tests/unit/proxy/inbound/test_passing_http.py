@@ -10,8 +10,8 @@ from h2.connection import H2Connection
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proxy.http import HttpCounters
-from proxy.inbound.passing_http import PassingHttp
+from proxy.http.options import HttpCounters
+from proxy.http.passive import PassingHttp
 
 ASK, TELL = "request", "answer"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"

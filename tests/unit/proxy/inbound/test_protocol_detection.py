@@ -10,9 +10,10 @@ import h2.errors
 import h2.events
 import h2.settings
 
-from proxy.http import Caller, HttpCounters, HttpOptions
-from proxy.http2.frames import PREFACE
-from proxy.inbound.http import AppHttp
+from proxy.admission.http import AppHttp
+from proxy.http.caller import Caller
+from proxy.http.h2.frames import PREFACE
+from proxy.http.options import HttpCounters, HttpOptions
 from proxy.net.channel import READ_LIMIT_BYTES, Channel, Early
 from tests.support.sidecars import until
 from tests.unit.proxy.http2.support_inbound import ALLOWED, DENIED, WEB, End, Sink

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import time
 
-from proxy import request_copies
 from proxy.authz import Request
+from proxy.filters import mirror as request_copies
 from raftstate.model.request_tests import CopyCounts, Mirror, RequestTests, joined_copies
 from raftstate.model.sidecar import SidecarUpstream
 from tests.support.http_filter import App, Seen, simple

@@ -11,11 +11,11 @@ import pycares
 import pytest
 from dnslib import AAAA, CNAME, QTYPE, RR, A, DNSRecord
 
-from proxy.net import outside_names
-from proxy.net.outside_names import KEPT_S_MAX, KEPT_S_MIN, HostAddresses
+from proxy.clusters.external import addresses as outside_names
+from proxy.clusters.external.addresses import KEPT_S_MAX, KEPT_S_MIN, HostAddresses
+from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address
 from proxy.net.timed_names import resolve_for
-from proxy.tasks import Tasks
 
 
 class NameServer(asyncio.DatagramProtocol):

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from proxy.balancing.balancer import Balancer
+from proxy.clusters.balancer import Balancer
+from proxy.clusters.h2_pool import Http2Instances, InstanceLease
 from proxy.errors import ConnectFailed
+from proxy.http.h2.frames import frame
 from proxy.http.options import HttpOptions, OutboundOptions
-from proxy.http2.frames import frame
 from proxy.mux.session import MuxSession
-from proxy.outbound.http2 import Http2Instances, InstanceLease
 from raftstate.model.identity import Identity
 from raftstate.model.sidecar import Endpoint
 

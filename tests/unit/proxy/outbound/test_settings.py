@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from proxy.outbound.settings import UpstreamSettings, ignored_settings
+from proxy.clusters.settings import UpstreamSettings, ignored_settings
 from tests.support.sidecars import Mesh
 
 ALL = {

@@ -9,7 +9,7 @@ import time
 import msgspec
 import pytest
 
-from proxy.outbound.trial import try_call
+from proxy.clusters.probe import try_call
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.sidecar import Endpoint, Tried
 from tests.e2e.support_traffic import ask

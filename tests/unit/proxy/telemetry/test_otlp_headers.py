@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cli.main import main
-from proxy.options import SidecarOptions
-from proxy.tasks import Tasks
+from proxy.net.tasks import Tasks
+from proxy.roles.options import SidecarOptions
 from proxy.telemetry.otlp_headers import CHARS_MAX, endpoint_of, headers_of, read_headers, resource_of
 from proxy.telemetry.span_export import SpanExporter
 from tests.support.otlp import Collector

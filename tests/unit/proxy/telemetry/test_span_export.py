@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from proxy.tasks import Tasks
+from proxy.net.tasks import Tasks
 from proxy.telemetry import span_export
 from proxy.telemetry.access_log import Entry
 from proxy.telemetry.span_export import (

@@ -12,7 +12,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from proxy.authz import Request, Tokens
-from proxy.authz.tokens import TokenRefused
+from proxy.authz.jwt import TokenRefused
 from raftstate.model.jwt import (
     ClaimHeader,
     HeaderLocation,

@@ -1,0 +1,184 @@
+"""One call to the local app: a mux stream, or the TLS connection of another kind of peer, joined with the app.
+
+:mod:`proxy.admission.calls` decides whether it is admitted, and for how long.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from proxy.admission.service import AppService
+from proxy.authz import Decision, Request
+from proxy.clusters.app_channel import AppChannel
+from proxy.errors import StreamClosed
+from proxy.http.caller import Caller
+from proxy.http.replies import client_cert_header
+from proxy.mux import frames
+from proxy.mux.core import MuxStream
+from proxy.net.channel import Channel, Early, join
+from proxy.net.socket_channel import SocketChannel
+from proxy.telemetry.metrics import PairStats
+from raftstate.model.identity import Identity
+
+
+class LiveCalls:
+    """Calls that have not ended."""
+
+    def __init__(self) -> None:
+        self.all: set[Call] = set()
+        self.connecting: dict[Call, float] = {}
+        """Deadlines for the app to accept the connection, the earliest first. One timer serves all of them: one for
+        each call would cost more than the rest of its admission."""
+
+    def tick(self, now: float) -> None:
+        """End calls whose app did not accept in time. Called every second."""
+        while self.connecting:
+            call, deadline = next(iter(self.connecting.items()))
+            if deadline > now:
+                break
+            del self.connecting[call]
+            call.connect_timed_out()
+
+
+class Call:
+    """One call to the app."""
+
+    def __init__(
+        self,
+        service: AppService,
+        live: LiveCalls,
+        outside: Channel,
+        identity: Identity,
+        decision: Decision,
+        certificate_sha256: str,
+    ) -> None:
+        self._service = service
+        self._live = live
+        self.outside = outside
+        """The mux stream or TLS connection."""
+        self.identity = identity
+        self.certificate_sha256 = certificate_sha256
+        self.decision = decision
+        self.app: SocketChannel | None = None
+        """The connection that the app has accepted."""
+        self.ended = False
+        self.http = False
+        """Whether the call is served as HTTP."""
+        self.stats: PairStats = service.pair(identity)
+        self._connecting: AppChannel | None = None
+        """The connection that the call waits for."""
+        self.started = service.now() if service.observer is not None else 0.0
+        live.all.add(self)
+        self.stats.total += 1
+        self.stats.active += 1
+
+    def start(self) -> None:
+        """Connect to the app, to relay or to serve as HTTP."""
+        service = self._service
+        self.http = service.needs_http(self.decision)
+        app = self._connecting = AppChannel(self.stats, service.apps, self)
+        if self.http:
+            app.peer, self.outside.peer = Early(app), Early(self.outside)
+        else:
+            # What comes before the app has accepted waits in its transport, and nothing comes from it.
+            app.passing = service.passing(self.identity)
+            join(app, self.outside)
+        self._live.connecting[self] = service.now() + service.connect_timeout_s
+        service.connect(app)
+
+    # AppChannelOwner
+
+    def app_connected(self, app: AppChannel) -> None:
+        self._live.connecting.pop(self, None)
+        if self.ended:
+            app.abort()
+            return
+        self.app = app
+        if isinstance(self.outside, MuxStream):
+            self.outside.accept()
+        if self.http:
+            self._serve_http(app)
+
+    def app_refused(self, error: OSError) -> None:
+        if not self.ended:
+            self._app_down(error.strerror or str(error) or type(error).__name__)
+
+    # HTTP
+
+    def _serve_http(self, app: AppChannel) -> None:
+        service, early, app_early = self._service, self.outside.peer, app.peer
+        assert isinstance(early, Early)
+        assert isinstance(app_early, Early)
+        header = b""  # who calls is no business of others
+        if service.way is None:
+            header = client_cert_header(self.identity, service.http.options.uri, self.certificate_sha256)
+        stats = service.http_stats(self.identity)
+        caller = Caller(self.identity, self._connect_again, self._authorize, stats, header, self.end)
+        service.http.serve(self.outside, app, app_early, caller)
+        early.release(self.outside.peer)
+
+    async def _connect_again(self, peer: Channel) -> Channel:
+        async with asyncio.timeout(self._service.connect_timeout_s):
+            app = self.app = await self._service.connected(self.stats, peer)
+        return app
+
+    def _authorize(self, request: Request) -> Decision:
+        return self._service.authorize_request(self.identity, request)
+
+    # Refusal and end
+
+    def connect_timed_out(self) -> None:
+        """Refuse the call: the app neither accepts nor refuses the connection."""
+        self._app_down("no answer")
+
+    def _app_down(self, reason: str) -> None:
+        text = f"app does not take the connection: {reason}"
+        self._service.report_refused("app-down", text)
+        self._service.callers.failed_connection(self.identity.service, reason)
+        if isinstance(self.outside, MuxStream):
+            self.outside.refuse(frames.APP_DOWN, text)
+        else:
+            self.outside.abort()
+        self.end()
+
+    def cut(self, code: int, reason: str) -> None:
+        """End the call now, because it is no longer allowed."""
+        if self.ended:
+            return
+        outside = self.outside
+        peer = outside.peer
+        if isinstance(outside, MuxStream):
+            outside.reset(code, reason)
+        else:
+            outside.abort()
+        peer.abort(StreamClosed(reason))
+        self.end()
+
+    def end(self) -> None:
+        """Update the counters, and release the connection that the call still waits for. Idempotent."""
+        if self.ended:
+            return
+        self.ended = True
+        service = self._service
+        if service.observer is not None and not self.http:
+            app = self.app
+            origin, received = ("app", app.received) if app is not None else ("cut", 0)
+            service.observe_connection(self.identity, origin, received, self.started)
+        self.stats.active -= 1
+        self._live.all.discard(self)
+        connecting, self._connecting = self._connecting, None
+        if connecting is not None and self.app is None:
+            self._live.connecting.pop(self, None)
+            connecting.abort()
+
+    # StreamOwner
+
+    def stream_accepted(self, stream: MuxStream) -> None:
+        pass
+
+    def stream_refused(self, stream: MuxStream, code: int, text: str) -> None:
+        pass
+
+    def stream_closed(self, stream: MuxStream) -> None:
+        if self.app is None or not self.http:
+            self.end()

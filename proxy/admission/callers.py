@@ -1,0 +1,251 @@
+"""The calls to the local app by calling service, as the sidecar reports them to its agent.
+
+Calls are counted where they were before (:class:`PairStats`, :class:`HttpCounters`); here are only the rarer refusals
+and failures of whole connections. Everything is put together when a report is due, so a call costs nothing more.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+
+import msgspec
+
+from proxy.admission.seen_requests import SeenRequests
+from proxy.authz import Decision, Request, refusal_of
+from proxy.http.local_reply import FAULT, RATE_LIMITED
+from proxy.http.options import HttpCounters
+from proxy.telemetry.metrics import PairStats
+from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal, joined_requests
+
+FAILED_GRPC = frozenset({"2", "4", "13", "14", "15"})
+"""gRPC statuses that say that the server failed: unknown, deadline exceeded, internal, unavailable, data loss."""
+REQUEST_TEXT_MAX = 200
+REFUSED = frozenset(("denied", RATE_LIMITED))
+"""Origins of answers to requests that were not admitted."""
+NO_ANSWER = "gave no whole answer"
+NONE: Mapping[str, int] = {}
+
+
+@dataclass(slots=True)
+class _Trouble:
+    """Refusals and failures of one caller."""
+
+    refusals: int = 0
+    """Refused connections; refused requests are counted with all others."""
+    failures: int = 0
+    """Connections that the app did not take."""
+    failure: str = ""
+    """Why it did not take the last one."""
+    last_refusal: float = 0.0
+    decision: Decision | None = None
+    limited_by: Refusal | None = None
+    """The limit that refused the last request; None: permissions did, or nothing."""
+    request: str = ""
+    """Method and path of the last request that permissions refused; empty: a whole connection."""
+    audited: int = 0
+    """Connections and requests that were let through although they are to be refused."""
+    last_audited: float = 0.0
+    audited_by: Refusal = field(default_factory=Refusal)
+
+
+class Callers:
+    """Refusals and failures by calling service, and the last report about each."""
+
+    def __init__(self) -> None:
+        self.seen = SeenRequests()
+        self.noting_since: float | None = None
+        """Since when all requests are noted in ``seen``, seconds since the epoch; None: they are not."""
+        self._troubles: dict[str, _Trouble] = {}
+        self._reported: dict[str, CallerCounts] = {}
+        self._failed: dict[str, Counter[str]] = {}
+        """By calling service: how many calls had failed at the last report, by how they failed."""
+        self._reported_at = 0.0
+
+    def refused_connection(self, source: str, decision: Decision, now: float) -> None:
+        """Count a connection that was not admitted. ``now``: seconds since the epoch."""
+        if (trouble := self._of(source)) is not None:
+            trouble.refusals += 1
+            trouble.last_refusal, trouble.decision, trouble.request = now, decision, ""
+            trouble.limited_by = None
+
+    def refused_request(self, source: str, decision: Decision, request: Request, now: float) -> None:
+        """Note why a request was refused; it is counted by :class:`HttpCounters`."""
+        if (trouble := self._of(source)) is not None:
+            trouble.last_refusal, trouble.decision, trouble.limited_by = now, decision, None
+            judged = decision.permissions or decision.token_fault
+            trouble.request = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if judged else ""
+
+    def limited_request(self, source: str, destination: str, limit: str, now: float) -> None:
+        """Note which limit refused a request, in words; it is counted by :class:`HttpCounters`."""
+        if (trouble := self._of(source)) is not None:
+            text = f"{source} makes too many requests to {destination}: the limit is {limit}."
+            trouble.last_refusal, trouble.limited_by = now, Refusal("limited", "", text)
+
+    def audited(self, source: str, destination: str, decision: Decision, request: Request | None, now: float) -> str:
+        """Count a call that was let through although it is to be refused; return the reason."""
+        asked = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if request is not None else ""
+        by = refusal_of(decision, asked if decision.permissions or decision.token_fault else "", source, destination)
+        if request is None and decision.intention is not None and decision.intention.permissions:
+            text = f"The permissions for {source} judge requests, but the protocol of {destination} is not declared."
+            by = Refusal(by.reason, by.intention_id, text)
+        if (trouble := self._of(source)) is not None:
+            trouble.audited += 1
+            trouble.last_audited, trouble.audited_by = now, by
+        return by.text
+
+    def failed_connection(self, source: str, reason: str = "") -> None:
+        """Count a connection that the app did not take."""
+        if (trouble := self._of(source)) is not None:
+            trouble.failures += 1
+            trouble.failure = reason
+
+    def _of(self, source: str) -> _Trouble | None:
+        found = self._troubles.get(source)
+        if found is None and len(self._troubles) < CALLERS_MAX:
+            found = self._troubles[source] = _Trouble()
+        return found
+
+    def report(
+        self,
+        destination: str,
+        protocol: str,
+        pairs: Iterable[tuple[str, PairStats]],
+        http: Mapping[str, HttpCounters],
+        now: float,
+        instance: str = "",
+        unanswered: Mapping[str, int] = NONE,
+    ) -> tuple[CallerCounts, ...]:
+        """Return the counts of every caller. ``protocol``: what the app speaks; ``pairs``: connections by caller;
+        ``instance``: the app's, which is named where calls fail; ``unanswered``: by caller, requests that the app
+        still has, and for which nobody waits any more."""
+        connections = dict(pairs)
+        for source in list({**connections, **self._troubles})[:CALLERS_MAX]:
+            trouble = self._troubles.get(source) or _Trouble()
+            seen, waiting = http.get(source), unanswered.get(source, 0)
+            counts = self._count(destination, protocol, source, connections.get(source), seen, waiting, now)
+            if counts.calls or counts.refusals:
+                failed = _failed(seen) if seen is not None else Counter[str]()
+                failed[NO_ANSWER] += waiting  # once the app ends them, too, they are among the others
+                failed[f"took no connection: {trouble.failure}".removesuffix(": ")] = trouble.failures
+                self._reported[source] = self._with_failures(counts, failed, instance or destination, now)
+        self._reported_at = now
+        return tuple(self._reported.values())
+
+    def _count(
+        self,
+        destination: str,
+        protocol: str,
+        source: str,
+        pair: PairStats | None,
+        http: HttpCounters | None,
+        unanswered: int,
+        now: float,
+    ) -> CallerCounts:
+        trouble, before = self._troubles.get(source) or _Trouble(), self._before(source)
+        calls, refusals = pair.total if pair is not None else 0, trouble.refusals
+        if http is not None:
+            denied = sum(count for (_, _, origin), count in http.requests.items() if origin in REFUSED)
+            calls = http.latency_count - denied + trouble.failures + unanswered
+            refusals += denied
+            if protocol == "tcp":  # none is declared, but the calls have shown theirs
+                protocol = "grpc" if http.grpc_calls else "http"
+            noted = self.noting_since is not None and self.noting_since <= self._reported_at
+            if not noted and calls > before.calls:
+                self.seen.miss(source, now)
+        return CallerCounts(
+            source=source,
+            protocol=protocol,
+            calls=calls,
+            refusals=refusals,
+            active=pair.active if pair is not None else 0,
+            latency=tuple(http.latency_buckets) if http is not None else (),
+            last_call=now if calls > before.calls else before.last_call,
+            last_refusal=trouble.last_refusal,
+            refused_by=trouble.limited_by or refusal_of(trouble.decision, trouble.request, source, destination),
+            audited=trouble.audited,
+            last_audited=trouble.last_audited,
+            audited_by=trouble.audited_by,
+            requests=self.seen.of(source),
+        )
+
+    def _before(self, source: str) -> CallerCounts:
+        return self._reported.get(source) or CallerCounts(source)
+
+    def _with_failures(self, counts: CallerCounts, failed: Counter[str], instance: str, now: float) -> CallerCounts:
+        """Return the counts with the calls that failed, and how most of those since the last report did."""
+        before, known = self._before(counts.source), self._failed.get(counts.source, Counter())
+        self._failed[counts.source] = failed
+        new = (failed - known).most_common(1)
+        return msgspec.structs.replace(
+            counts,
+            errors=failed.total(),
+            last_error=now if new else before.last_error,
+            failed_by=f"{instance} {new[0][0]}" if new else before.failed_by,
+        )
+
+
+def _how(code: int, origin: str) -> str:
+    """Return how a request failed, by the status and the origin of what its caller got."""
+    if origin == "app-down":
+        return "took no connection" if code == 503 else "gave no usable answer"
+    if origin == "timeout":
+        return "did not answer in time"
+    if origin == FAULT:
+        return f"answered {code} on purpose, by request-tests"
+    return f"answered {code}" if code else NO_ANSWER
+
+
+def _failed(http: HttpCounters) -> Counter[str]:
+    """Return how many requests failed, by how; those that the sidecar denied are none of them."""
+    found: Counter[str] = Counter()
+    for (_, code, origin), count in http.requests.items():
+        if origin not in REFUSED and (code >= 500 or code == 0):
+            found[_how(code, origin)] += count
+    for (_, status, origin), count in http.grpc_calls.items():
+        if origin == "app" and status in FAILED_GRPC:
+            found[f"answered with the gRPC status {status}"] += count
+    return found
+
+
+def merged(reports: Iterable[Iterable[CallerCounts]]) -> tuple[CallerCounts, ...]:
+    """Return the counts of several processes or upstreams as if they were one."""
+    found: dict[tuple[str, str], CallerCounts] = {}
+    for report in reports:
+        for counts in report:
+            key = (counts.source, counts.destination)
+            known = found.get(key)
+            found[key] = counts if known is None else _sum(known, counts)
+    return tuple(found.values())
+
+
+def _sum(one: CallerCounts, other: CallerCounts) -> CallerCounts:
+    latest = one if one.last_refusal >= other.last_refusal else other
+    failed = one if one.last_error >= other.last_error else other
+    audited = one if one.last_audited >= other.last_audited else other
+    return msgspec.structs.replace(
+        one,
+        protocol=one.protocol if one.latency or not other.latency else other.protocol,
+        calls=one.calls + other.calls,
+        errors=one.errors + other.errors,
+        refusals=one.refusals + other.refusals,
+        active=one.active + other.active,
+        latency=tuple(a + b for a, b in zip(one.latency, other.latency, strict=True))
+        if one.latency and other.latency
+        else one.latency or other.latency,
+        last_call=max(one.last_call, other.last_call),
+        last_refusal=latest.last_refusal,
+        refused_by=latest.refused_by,
+        audited=one.audited + other.audited,
+        last_audited=audited.last_audited,
+        audited_by=audited.audited_by,
+        requests=joined_requests((one.requests, other.requests)),
+        last_error=failed.last_error,
+        failed_by=failed.failed_by,
+    )
+
+
+def ended(counts: Iterable[CallerCounts]) -> tuple[CallerCounts, ...]:
+    """Return the counts that hold after their process has ended."""
+    return tuple(msgspec.structs.replace(each, active=0) for each in counts)

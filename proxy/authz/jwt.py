@@ -1,0 +1,304 @@
+"""The tokens of requests (JSON Web Tokens): found, checked, and made into what the app is told.
+
+A verified token is kept by its bytes until it expires, so that the next request with it costs no cryptography.
+
+Sources: RFC 7519 (claims), RFC 6750 (bearer tokens), Consul's page on the jwt-provider configuration entry.
+"""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from proxy.authz.claims import as_header, claim_at, unmet
+from proxy.authz.jwks import BadKeySet, BadSignature, SigningKey, claims_of, read_key_set, verified_claims
+from proxy.authz.jwt_locations import Field, HeadEdit, Place
+from proxy.authz.request import Request
+from raftstate.model.jwt import JwtRequirement, ProviderUse, SidecarJwtProvider
+
+UNAUTHORIZED: Final = 401
+FORBIDDEN: Final = 403
+UNAVAILABLE: Final = 503
+NEEDS_ONE: Final = "this request needs a token"
+"""Begins the text of a refusal for want of one."""
+KEPT_MAX: Final = 10_000
+"""Verified tokens that are kept of each provider."""
+KEPT_BYTES_MAX: Final = 8 << 20
+"""Bytes of these tokens."""
+JUDGED_MAX: Final = 512
+"""Requests whose judgement is kept. Those that are repeated return soon after all were dropped."""
+_MISSING: Final = 0
+_FOREIGN: Final = 1
+_UNREADABLE: Final = 2
+_UNSIGNED: Final = 3
+_INVALID: Final = 4
+_CLAIMS: Final = 5
+"""How far a refused token came. Of several providers' reasons that is told which came farthest."""
+
+
+class TokenRefused(Exception):
+    """A request is refused because of its token; the text says why, for the developer of the caller."""
+
+    def __init__(self, text: str, reached: int, status: int = UNAUTHORIZED, *, unknown_key: bool = False) -> None:
+        super().__init__(text)
+        self.reached = reached
+        self.status = status
+        self.unknown_key = unknown_key
+        """Whether newer keys of the provider might help."""
+
+
+class _Verified:
+    """A token that a provider has signed, and that is in force."""
+
+    def __init__(self, claims: dict[str, Any], begins: float, ends: float, added: list[Field]) -> None:
+        self.claims = claims
+        self.begins = begins
+        self.ends = ends
+        self.added = added
+        """Fields that tell the app of it."""
+
+
+class _Provider:
+    """One provider, with the tokens of its that were verified."""
+
+    def __init__(self, given: SidecarJwtProvider, clock: Callable[[], float]) -> None:
+        self.given = given
+        self.places = [Place(location) for location in given.locations]
+        self._clock = clock
+        self._kept: dict[bytes, _Verified] = {}
+        self._kept_bytes = 0
+        self._kept_max = given.cache_size or KEPT_MAX
+        self._keys: list[SigningKey] = []
+        self.problem = given.problem
+        if given.key_set:
+            try:
+                self._keys = read_key_set(given.key_set)
+                self.problem = ""
+            except BadKeySet as error:
+                self.problem = str(error)
+
+    def find(self, request: Request, places: list[Place]) -> bytes:
+        """Return the request's token, and in ``places`` where it stands; empty if there is none. Raises TokenRefused
+        if there are several."""
+        found = b""
+        for place in self.places:
+            for token in place.find(request):
+                if found and found != token:
+                    raise TokenRefused("the request has several tokens: send one", _UNREADABLE)
+                found = token
+                places.append(place)
+        return found
+
+    def verified(self, token: bytes, *, under_way: bool) -> _Verified:
+        """Return a token that is in force. Raises TokenRefused. ``under_way``: it was when its request began."""
+        now = self._clock()
+        known = self._kept.get(token)
+        if known is None:
+            known = self._verify(token)
+            if known.ends > now:
+                self._keep(token, known)
+        if under_way or known.begins <= now < known.ends:
+            return known
+        skew = self.given.clock_skew_s
+        if now < known.begins:
+            raise TokenRefused(f"the token is not valid before {_moment(known.begins + skew)}", _INVALID)
+        self._drop(token)
+        raise TokenRefused(f"the token has expired: it was valid until {_moment(known.ends - skew)}", _INVALID)
+
+    def _keep(self, token: bytes, verified: _Verified) -> None:
+        self._kept[token] = verified
+        self._kept_bytes += len(token)
+        while len(self._kept) > self._kept_max or self._kept_bytes > KEPT_BYTES_MAX:
+            self._drop(next(iter(self._kept)))  # the oldest
+
+    def _drop(self, token: bytes) -> None:
+        if self._kept.pop(token, None) is not None:
+            self._kept_bytes -= len(token)
+
+    def _verify(self, token: bytes) -> _Verified:
+        given = self.given
+        try:
+            issuer = claims_of(token).get("iss")
+            if given.issuer and issuer != given.issuer:
+                said = f"{str(issuer)[:200]!r}" if issuer else "nobody"
+                raise TokenRefused(f"the token is issued by {said}, and {given.issuer!r} is asked for", _FOREIGN)
+            if not self._keys:
+                reason = self.problem or "they are not known yet"
+                text = f"the token can't be checked, for want of its issuer's keys: {reason}"
+                raise TokenRefused(text, _UNSIGNED, UNAVAILABLE)
+            claims = verified_claims(token, self._keys)
+        except BadSignature as error:
+            raise TokenRefused(str(error), _UNSIGNED, unknown_key=error.unknown_key) from None
+        if given.audiences:
+            aud: Any = claims.get("aud")
+            audiences: list[Any] = aud if isinstance(aud, list) else [aud]
+            if not any(one in given.audiences for one in audiences):
+                meant = ", ".join(repr(str(one)[:200]) for one in audiences[:5] if one) or "nobody"
+                asked = " or ".join(map(repr, given.audiences))
+                raise TokenRefused(f"the token is for {meant} (aud), and must be for {asked}", _INVALID)
+        skew = given.clock_skew_s
+        begins, ends = _time(claims, "nbf", 0.0) - skew, _time(claims, "exp", float("inf")) + skew
+        return _Verified(claims, begins, ends, self._told(token, claims))
+
+    def _told(self, token: bytes, claims: dict[str, Any]) -> list[Field]:
+        """Return the fields that tell the app of a token."""
+        forwarding = self.given.forwarding
+        told: list[Field] = []
+        if forwarding.header_name:
+            payload = token.split(b".")[1]
+            if forwarding.pad_forward_payload_header:
+                payload += b"=" * (-len(payload) % 4)
+            told.append((forwarding.header_name.lower().encode(), payload))
+        for one in forwarding.claim_headers:
+            value = as_header(claim_at(claims, one.path))
+            if value:
+                told.append((one.name.lower().encode(), value))
+        return told
+
+    def made(self) -> set[bytes]:
+        """Return the names of the fields that tell the app of tokens, with ``-`` for ``_``."""
+        forwarding = self.given.forwarding
+        names = [forwarding.header_name, *(one.name for one in forwarding.claim_headers)]
+        return {name.lower().replace("_", "-").encode() for name in names if name}
+
+
+def _time(claims: dict[str, Any], name: str, default: float) -> float:
+    said = claims.get(name)
+    if said is None:
+        return default
+    if isinstance(said, int | float) and not isinstance(said, bool):
+        return float(said)
+    raise TokenRefused(f"the token's {name} is no time", _INVALID)
+
+
+def _moment(seconds: float) -> str:
+    shown = datetime.datetime.fromtimestamp(min(max(seconds, 0.0), 253402300799.0), datetime.UTC)
+    return shown.strftime("%Y-%m-%d %H:%M:%S UTC")
+
+
+def _no_clock() -> float:
+    raise AssertionError("tokens are checked by the clock that is handed in")
+
+
+class _Judged:
+    """The judgement on a request's fields, which holds for all requests that have the same ones."""
+
+    def __init__(
+        self, request: Request, asked: Sequence[JwtRequirement], edit: HeadEdit, clock: Callable[[], float]
+    ) -> None:
+        self.headers, self.asked, self.edit, self._clock = request.headers, asked, edit, clock
+        self.claims: dict[str, Any] = {}
+        self._begins, self._ends = 0.0, float("inf")
+
+    def add(self, verified: _Verified | None) -> None:
+        """Add one of the tokens on which it rests; None: there was none."""
+        if verified is not None:
+            self.claims |= verified.claims
+            self._begins, self._ends = max(self._begins, verified.begins), min(self._ends, verified.ends)
+
+    def holds(self) -> bool:
+        """Whether its tokens are in force."""
+        return self._begins <= self._clock() < self._ends
+
+
+class Tokens:
+    """Checks of tokens, by the providers that are known now."""
+
+    def __init__(
+        self, clock: Callable[[], float] = _no_clock, *, unable: str = "", assumes_valid: bool = False
+    ) -> None:
+        """``unable``: why none can be checked. ``assumes_valid``: only the rest of a policy is of interest."""
+        self._clock = clock
+        self.unable = unable
+        self._assumes_valid = assumes_valid
+        self._providers: dict[str, _Provider] = {}
+        self.made: frozenset[bytes] = frozenset()
+        """Fields by which apps learn of tokens, which no caller may set."""
+        self.cleaned: HeadEdit | None = None
+        """Removes these; None if there are none."""
+        self.on_unknown_key: Callable[[], None] | None = None
+        """Called when a provider is to be asked for newer keys, which :meth:`unknown_keys` names."""
+        self._unknown: set[str] = set()
+        self._judged: dict[int, _Judged] = {}
+        """By the identity of the request's fields, which equal heads share."""
+
+    def use(self, providers: Sequence[SidecarJwtProvider]) -> None:
+        """Take other providers. Those that have not changed keep their verified tokens."""
+        before, self._providers = self._providers, {}
+        self._judged.clear()
+        made: set[bytes] = set()
+        for given in providers:
+            held = before.get(given.name)
+            if held is None or held.given != given:
+                held = _Provider(given, self._clock)
+            self._providers[given.name] = held
+            made |= held.made()
+        self.made = frozenset(made)
+        self.cleaned = HeadEdit(self.made) if made else None
+
+    def unknown_keys(self) -> tuple[str, ...]:
+        """Return the providers of whose tokens one was signed by a key that is not known, since the last call."""
+        found, self._unknown = tuple(self._unknown), set()
+        return found
+
+    def judge(self, request: Request, asked: Sequence[JwtRequirement]) -> HeadEdit:
+        """Check a request's token; return what is changed in its head. Raises TokenRefused.
+
+        The claims are then those of :attr:`Request.claims`.
+        """
+        if self._assumes_valid:
+            return HeadEdit(self.made)
+        if self.unable:
+            raise TokenRefused(self.unable, _UNSIGNED, UNAVAILABLE)
+        by_fields = request.is_shared and not request.under_way and "?" not in request.target
+        known = self._judged.get(id(request.headers)) if by_fields else None
+        if known is None or known.headers is not request.headers or known.asked is not asked or not known.holds():
+            known = _Judged(request, asked, HeadEdit(self.made), self._clock)
+            for one in asked:
+                known.add(self._judge(request, one, known.edit))
+            if by_fields:
+                if len(self._judged) >= JUDGED_MAX:
+                    self._judged.clear()
+                self._judged[id(request.headers)] = known
+        request.claims = known.claims
+        return known.edit
+
+    def _judge(self, request: Request, asked: JwtRequirement, edit: HeadEdit) -> _Verified | None:
+        refused: TokenRefused | None = None
+        for use in asked.providers:
+            try:
+                found = self._judge_by(request, use, edit)
+            except TokenRefused as error:
+                if error.unknown_key and use.name not in self._unknown:
+                    self._unknown.add(use.name)
+                    if self.on_unknown_key is not None:
+                        self.on_unknown_key()
+                if refused is None or error.reached > refused.reached:
+                    refused = error
+                continue
+            return found
+        if refused is None:
+            refused = TokenRefused("no provider of tokens is named", _UNSIGNED, UNAVAILABLE)
+        if refused.reached == _MISSING and asked.allow_missing:
+            return None
+        raise refused
+
+    def _judge_by(self, request: Request, use: ProviderUse, edit: HeadEdit) -> _Verified:
+        provider = self._providers.get(use.name)
+        if provider is None:
+            raise TokenRefused(f"the provider of tokens {use.name!r} is not known yet", _UNSIGNED, UNAVAILABLE)
+        places: list[Place] = []
+        token = provider.find(request, places)
+        if not token:
+            raise TokenRefused(f"{NEEDS_ONE}: send {provider.places[0].described()}", _MISSING)
+        verified = provider.verified(token, under_way=request.under_way)
+        if use.verify_claims and (failed := unmet(use, verified.claims)):
+            raise TokenRefused(failed, _CLAIMS, FORBIDDEN)
+        for place in places:
+            if not place.forward:
+                place.remove(request, edit)
+        for field in verified.added:
+            if field not in edit.added:
+                edit.added.append(field)
+        return verified

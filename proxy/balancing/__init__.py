@@ -1,1 +1,0 @@
-"""Load balancing and routing. Pure: clock and randomness are passed in."""

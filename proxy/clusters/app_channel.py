@@ -1,0 +1,88 @@
+"""A connection to the local app for one call."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Protocol
+
+from proxy.http.passive import PassingHttp
+from proxy.net.channel import NO_PEER, Data
+from proxy.net.socket_channel import SocketChannel
+from proxy.telemetry.metrics import PairStats
+
+
+class AppChannelOwner(Protocol):
+    """The call that a connection to the app is made for."""
+
+    def app_connected(self, app: AppChannel) -> None:
+        """Take the connection: the app has accepted it."""
+
+    def app_refused(self, error: OSError) -> None:
+        """Handle that the app did not accept the connection."""
+
+
+class AppChannel(SocketChannel):
+    """A connection to the app. It is in ``opened`` for as long as it is open."""
+
+    def __init__(
+        self,
+        stats: PairStats,
+        opened: set[AppChannel],
+        owner: AppChannelOwner | None = None,
+        waiter: asyncio.Future[None] | None = None,
+    ) -> None:
+        """``owner``, or ``waiter``, gets the outcome of connecting."""
+        super().__init__()
+        self.passing: PassingHttp | None = None
+        """Counts the requests of a relayed call, as long as it may carry HTTP."""
+        self._stats = stats
+        self._opened = opened
+        self._owner = owner
+        self._waiter = waiter
+
+    def connection_made(self, transport: Any) -> None:
+        super().connection_made(transport)
+        self._opened.add(self)
+        if self._owner is not None:
+            self._owner.app_connected(self)
+        elif self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    def connect_failed(self, error: OSError) -> None:
+        """Report that the app did not accept the connection."""
+        self._closing = True
+        if self._owner is not None:
+            self._owner.app_refused(error)
+        elif self._waiter is not None and not self._waiter.done():
+            self._waiter.set_exception(error)
+        self._release()
+
+    def data_received(self, data: bytes) -> None:
+        if self.passing is not None and not self.passing.answer(data):
+            self.passing = None
+        super().data_received(data)
+
+    def write(self, data: Data) -> None:
+        if self.passing is not None and not self.passing.request(data):
+            self.passing = None
+        super().write(data)
+
+    def unanswered(self, since: float) -> int:
+        """Return how many requests from before ``since`` have no answer, though their caller has ended its side."""
+        passing = self.passing
+        return passing.waiting(since) if passing is not None and self._eof_out else 0
+
+    def on_closed(self) -> None:
+        if self.passing is not None:
+            self.passing.ended()
+        self._opened.discard(self)
+        self._stats.bytes_in += self.received
+        self._stats.bytes_out += self.sent
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_exception(ConnectionAbortedError("the sidecar gave the connection up"))
+        self._release()
+
+    def _release(self) -> None:
+        """Drop references that form cycles, so that no garbage collection is needed to free them."""
+        self._owner = self._waiter = None
+        self.peer = NO_PEER

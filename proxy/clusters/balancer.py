@@ -1,0 +1,426 @@
+"""Choosing the instance of an upstream that gets the next connection. Pure: clock and randomness are handed in.
+
+healthy    no check of the instance is critical, as the catalog says
+ejected    the instance failed to take connections lately, as this sidecar saw; left out until its back-off ends
+avoided    the instance refused us by policy lately; used only when no other is left
+panic      too few instances are healthy and not ejected, so neither is believed (a wrong check must not take a
+           service down, nor must a fault of our own)
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Sequence
+from typing import NamedTuple
+
+from proxy.clusters.hashing import Maglev, Ring
+from raftstate.model.plan import CONNECT_TIMEOUT_S
+from raftstate.model.sidecar import Endpoint, key_of
+from raftstate.model.sidecar import Key as Key
+from raftstate.model.sidecar_changes import difference
+
+LEAST_REQUEST, ROUND_ROBIN, RANDOM = "least_request", "round_robin", "random"
+RING_HASH, MAGLEV = "ring_hash", "maglev"
+POLICIES = (LEAST_REQUEST, ROUND_ROBIN, RANDOM, RING_HASH, MAGLEV)
+AVOID_S = 1.0
+SILENCES_TO_EJECT = 5
+"""Unanswered requests in a row after which an instance is ejected."""
+OVERFLOW = 1.4
+"""While at least 1/1.4 (71 %) of the near instances are usable they get all calls; below that, farther ones get a
+share."""
+WARM_SHARE_MIN = 0.1
+"""Share of its weight with which a new instance begins under slow start."""
+
+
+class Instance:
+    """An endpoint with what this sidecar has learned about it. The caller keeps ``active``."""
+
+    def __init__(self, endpoint: Endpoint, owner: Balancer, since: float) -> None:
+        self.endpoint = endpoint
+        self.owner = owner
+        self.since = since
+        """When it was first seen healthy, for slow start."""
+        self.key = key_of(endpoint)
+        self.active = 0
+        """Connections established or being made."""
+        self.failures = 0
+        """Failures in a row to connect."""
+        self.silences = 0
+        """Unanswered requests in a row."""
+        self.server_errors = 0
+        """Responses in a row with a status of 500 and above, where answers are not judged by the configuration."""
+        self.ejected_for_errors = False
+        """Whether the last ejection was for those: a connection that is accepted does not end it."""
+        self.ejections = 0
+        """Ejections in a row, which lengthen the next one."""
+        self.ejected_until = 0.0
+        self.avoid_until = 0.0
+        self.picks = 0.0
+        """Running weight for smooth weighted round robin."""
+
+
+class BalancerOptions(NamedTuple):
+    """How to choose instances. Shares are 0 to 1."""
+
+    policy: str = LEAST_REQUEST
+    panic_threshold: float = 0.0
+    """Health is ignored when the share of healthy instances is at or below this; 0: only when none is healthy.
+    Ejections are ignored likewise, by the share of instances that are healthy and not ejected."""
+    failures_to_eject: int = 1
+    base_ejection_s: float = 1.0
+    """First back-off; doubles with each further ejection, or grows by as much again where answers are judged."""
+    max_ejection_s: float = 30.0
+    judges_answers: bool = False
+    """An answer with a status of 500 and above counts as a failure, and only a better one as a success."""
+    server_errors_to_eject: int = 5
+    """Responses in a row with a status of 500 and above after which an instance is ejected, where ``judges_answers``
+    is not set; 0: never."""
+    enforced_share: float = 1.0
+    """Share of the due ejections that are carried out."""
+    ejected_share_max: float = 1.0
+    """Share of the instances that may be ejected at a time; one always may."""
+    interval_s: float = 0.0
+    """Ejections end at multiples of this; 0: each at its own time."""
+    prefer_zone: str = ""
+    """Use instances of this zone while any is usable."""
+    prefer_node: str = ""
+    """Use instances on this node while any is usable; takes precedence over the zone."""
+    choice_count: int = 2
+    """least_request: number of instances compared."""
+    slow_start_s: float = 0.0
+    """Time in which a new or recovered instance reaches its full share. Not for the hashing policies."""
+    ring_size_min: int = 1024
+    ring_size_max: int = 8_388_608
+    connect_timeout_s: float = CONNECT_TIMEOUT_S
+
+
+DEFAULT_OPTIONS = BalancerOptions()
+FOR_ERRORS = BalancerOptions(judges_answers=True, base_ejection_s=30.0, max_ejection_s=300.0, ejected_share_max=0.1)
+"""How an instance is ejected that answers with server errors only. This is Envoy's default, and so Consul's, for a
+service without ``PassiveHealthCheck``."""
+
+
+class Balancer:
+    """The instances of one upstream, and the choice among them."""
+
+    def __init__(self, random: Callable[[], float], options: BalancerOptions = DEFAULT_OPTIONS) -> None:
+        self.instances: dict[Key, Instance] = {}
+        self.options = options
+        self._endpoints: Sequence[Endpoint] = ()
+        """As last applied."""
+        self.ejections_total = 0
+        self._random = random
+        self._healthy: list[Instance] = []
+        self._troubled_until = 0.0
+        """Latest end of an ejection or avoidance; before it, pick() examines each instance."""
+        self._warming_until = 0.0
+        self._even = True
+        """Whether all instances have the same weight."""
+        self._table: Ring[Instance] | Maglev[Instance] | None = None
+        """For the hashing policies: all instances by hash. Created when first needed."""
+        self._table_of: tuple[object, ...] = ()
+
+    def update(self, endpoints: Sequence[Endpoint], now: float = 0.0) -> list[Instance]:
+        """Apply a new list of endpoints, keeping what is known of those that stay. Return the removed instances.
+
+        An endpoint that is the same object as before costs next to nothing.
+        """
+        before, self._endpoints = self._endpoints, endpoints
+        first = not self.instances
+        changes = difference(before, endpoints)
+        if len(self.instances) != len(before):  # some have the same key: look at all of them
+            changes = [(0, len(before), endpoints)]
+        left: dict[Key, Instance] = {}
+        for at, drop, _ in changes:
+            for endpoint in before[at : at + drop]:
+                gone = self.instances.pop(key_of(endpoint), None)
+                if gone is not None:
+                    left[gone.key] = gone
+        for _, _, put in changes:
+            for endpoint in put:
+                key = key_of(endpoint)
+                instance = left.pop(key, None) or self.instances.get(key)
+                if instance is None:
+                    # Instances of the first list are not new.
+                    instance = Instance(endpoint, self, float("-inf") if first else now)
+                    self._warming_until = max(self._warming_until, instance.since + self.options.slow_start_s)
+                    self._table = None
+                elif endpoint.healthy and not instance.endpoint.healthy:
+                    instance.since = now
+                    self._warming_until = max(self._warming_until, now + self.options.slow_start_s)
+                if endpoint.weight != instance.endpoint.weight:
+                    self._table = None
+                instance.endpoint = endpoint
+                self.instances[key] = instance
+        if left:
+            self._table = None
+        self._healthy = [i for i in self.instances.values() if i.endpoint.healthy and i.endpoint.weight > 0]
+        self._even = len({instance.endpoint.weight for instance in self.instances.values()}) <= 1
+        return list(left.values())
+
+    def able(self, now: float, exclude: Collection[Key] = ()) -> bool:
+        """Whether an instance outside ``exclude`` is healthy and not ejected."""
+        if not exclude and now >= self._troubled_until:
+            return bool(self._healthy)
+        return any(i.ejected_until <= now and i.key not in exclude for i in self._healthy)
+
+    @property
+    def panicking(self) -> bool:
+        """Whether health is ignored."""
+        return len(self._healthy) <= self.options.panic_threshold * len(self.instances)
+
+    def pick(self, now: float, exclude: Collection[Key] = (), hashed: int | None = None) -> Instance | None:
+        """Return the instance for the next call; None when there is none outside ``exclude``.
+
+        ``hashed`` is the call's hash for the hashing policies; without one they choose at random.
+        """
+        usable = list(self.instances.values()) if self.panicking else self._healthy
+        if exclude:
+            usable = [i for i in usable if i.key not in exclude]
+        if now < self._troubled_until:
+            usable = self._calm(usable, now)
+        options = self.options
+        if hashed is not None and options.policy in (RING_HASH, MAGLEV):
+            return self._hashed(usable, hashed)
+        if options.prefer_node or options.prefer_zone:
+            usable = self._near(usable)
+        if len(usable) <= 1:
+            return usable[0] if usable else None
+        warming = now if now < self._warming_until and options.slow_start_s else None
+        if options.policy == ROUND_ROBIN:
+            return self._next_in_turn(usable, warming)
+        if self._even and warming is None and options.choice_count == 2:
+            # The usual case, in constant time.
+            count = len(usable)
+            at = int(self._random() * count)
+            first = usable[at]
+            if options.policy != LEAST_REQUEST:
+                return first
+            further = int(self._random() * (count - 1))
+            second = usable[further + 1 if further >= at else further]
+            return first if first.active <= second.active else second
+        first = self._weighted(usable, warming)
+        if options.policy != LEAST_REQUEST:
+            return first
+        return self._least(usable, first, warming)
+
+    def find(self, key: Key) -> Instance | None:
+        """Return the instance with this key."""
+        return self.instances.get(key)
+
+    def why_none(self) -> str:
+        """Return why no instance is picked, where none was tried."""
+        return "no instance is healthy" if self.instances else "there is no instance"
+
+    def _calm(self, usable: list[Instance], now: float) -> list[Instance]:
+        """Return the usable instances that get calls while some are ejected or avoided."""
+        options = self.options
+        working = [i for i in usable if i.ejected_until <= now]
+        if options.panic_threshold:
+            left = sum(1 for instance in self._healthy if instance.ejected_until <= now)
+            if left <= options.panic_threshold * len(self.instances):
+                working = usable
+        if not working and usable:
+            if not options.judges_answers:
+                # None can be reached as far as we know: take the one whose ejection ends first.
+                return [min(usable, key=lambda i: (i.ejected_until, i.active))]
+            working = usable  # they accept connections: spread the load instead of sending all to one
+        return [i for i in working if i.avoid_until <= now] or working
+
+    def succeeded(self, instance: Instance) -> None:
+        """Note that the instance accepted a connection."""
+        instance.avoid_until = 0.0
+        if not self.options.judges_answers:
+            instance.failures = 0
+            if not instance.ejected_for_errors:
+                instance.ejections = 0
+                instance.ejected_until = 0.0
+
+    def answered(self, instance: Instance, status: int, now: float) -> bool:
+        """Note the status of a response. Return whether the instance is ejected for it."""
+        instance.silences = 0
+        options = self.options
+        if options.judges_answers:
+            if status >= 500:
+                return self.failed(instance, now)
+            instance.failures = 0
+            return False
+        instance.server_errors = instance.server_errors + 1 if status >= 500 else 0
+        if not options.server_errors_to_eject or instance.server_errors < options.server_errors_to_eject:
+            return False
+        instance.server_errors = 0
+        return instance.ejected_until <= now and self._eject(instance, now, FOR_ERRORS)
+
+    def silent(self, instance: Instance, now: float) -> bool:
+        """Note a request that the instance took and did not answer. Return whether it is ejected for it.
+
+        One request that no app survives, or that takes too long, must not take the instances from all others.
+        """
+        if self.options.judges_answers:
+            return self.answered(instance, 504, now)
+        instance.silences += 1
+        if instance.silences < SILENCES_TO_EJECT:
+            return False
+        instance.silences = 0
+        return instance.ejected_until <= now and self._eject(instance, now, self.options)
+
+    def failed(self, instance: Instance, now: float) -> bool:
+        """Note that the instance or its app could not be reached. Return whether it is ejected for it."""
+        options = self.options
+        if instance.ejected_until > now:
+            return False  # calls that were under way to it tell nothing new
+        instance.failures += 1
+        if instance.failures < options.failures_to_eject:
+            return False
+        instance.failures = 0 if options.judges_answers else instance.failures
+        return self._eject(instance, now, options)
+
+    def _eject(self, instance: Instance, now: float, options: BalancerOptions) -> bool:
+        """Eject the instance for a while, if the limits allow one more."""
+        if not self._may_eject(now, options):
+            return False
+        if instance.ejected_for_errors is not (options is FOR_ERRORS):
+            instance.ejected_for_errors = options is FOR_ERRORS
+            instance.ejections = 0
+        if options.judges_answers:
+            if now - instance.ejected_until > options.max_ejection_s:
+                instance.ejections = 0  # it was well for long
+            back_off = options.base_ejection_s * (instance.ejections + 1)
+        else:
+            back_off = options.base_ejection_s * 2.0**instance.ejections
+        instance.ejections = min(instance.ejections + 1, 16)
+        instance.ejected_until = now + min(options.max_ejection_s, back_off)
+        if options.interval_s:
+            instance.ejected_until = math.ceil(instance.ejected_until / options.interval_s) * options.interval_s
+        self._troubled_until = max(self._troubled_until, instance.ejected_until)
+        self.ejections_total += 1
+        return True
+
+    def _may_eject(self, now: float, options: BalancerOptions) -> bool:
+        """Whether the limits allow one more ejection."""
+        if options.ejected_share_max < 1.0:
+            out = sum(1 for instance in self.instances.values() if instance.ejected_until > now)
+            if out and out >= options.ejected_share_max * len(self.instances):
+                return False
+        return options.enforced_share >= 1.0 or self._random() < options.enforced_share
+
+    def refused(self, instance: Instance, now: float) -> None:
+        """Prefer other instances for a moment: this one runs but refused the call (denied, draining)."""
+        instance.avoid_until = now + AVOID_S
+        self._troubled_until = max(self._troubled_until, instance.avoid_until)
+
+    def _hashed(self, usable: list[Instance], hashed: int) -> Instance | None:
+        """Return the usable instance for a hash. The table holds all instances, so only the calls of unusable ones
+        move."""
+        options = self.options
+        wanted = (options.policy, options.ring_size_min, options.ring_size_max)
+        if self._table is None or self._table_of != wanted:
+            self._table_of = wanted
+            members = [(i, "|".join(map(str, i.key)), max(1, i.endpoint.weight)) for i in self.instances.values()]
+            members.sort(key=lambda member: member[1])
+            if options.policy == RING_HASH:
+                self._table = Ring(members, options.ring_size_min, options.ring_size_max)
+            else:
+                self._table = Maglev(members)
+        if len(usable) == len(self.instances):
+            return self._table.find(hashed, _any)
+        chosen = set(map(id, usable))
+        return self._table.find(hashed, lambda instance: id(instance) in chosen)
+
+    def _near(self, usable: list[Instance]) -> list[Instance]:
+        """Return the nearest usable instances. The fewer of the near ones are usable, the more calls go farther."""
+        node, zone = self.options.prefer_node, self.options.prefer_zone
+        levels: list[Callable[[Endpoint], bool]] = []
+        if node:
+            levels.append(lambda endpoint: endpoint.node == node)
+        if zone:
+            levels.append(lambda endpoint: endpoint.zone == zone)
+        for within in levels:
+            near = [i for i in usable if within(i.endpoint)]
+            if not near:
+                continue
+            if len(near) == len(usable):
+                return near
+            known = sum(1 for endpoint in self.instances.values() if within(endpoint.endpoint))
+            share = OVERFLOW * len(near) / known
+            if share >= 1 or self._random() < share:
+                return near
+        return usable
+
+    @staticmethod
+    def _weight(instance: Instance, now: float) -> float:
+        """Return an instance's weight during slow start."""
+        weight = max(1, instance.endpoint.weight)
+        window = instance.owner.options.slow_start_s
+        if not window or now - instance.since >= window:
+            return weight
+        return weight * max(WARM_SHARE_MIN, (now - instance.since) / window)
+
+    def _weighted(self, usable: list[Instance], warming: float | None = None) -> Instance:
+        if warming is not None:
+            weights = [self._weight(i, warming) for i in usable]
+        else:
+            weights = [max(1, i.endpoint.weight) for i in usable]
+        at = self._random() * sum(weights)
+        for instance, weight in zip(usable, weights, strict=True):
+            at -= weight
+            if at < 0:
+                return instance
+        return usable[-1]
+
+    def _least(self, usable: list[Instance], first: Instance, warming: float | None) -> Instance:
+        """Return the least loaded of ``choice_count`` instances, of which ``first`` is one.
+
+        They are drawn by weight and compared by active calls per unit of weight. The next call itself is not counted:
+        that would apply the weight twice and leave an idle light instance without calls.
+        """
+        chosen = [first]
+        left = [i for i in usable if i is not first]
+        while left and len(chosen) < self.options.choice_count:
+            further = self._weighted(left, warming)
+            left.remove(further)
+            chosen.append(further)
+        if warming is None:
+            return min(chosen, key=lambda i: i.active / max(1, i.endpoint.weight))
+        return min(chosen, key=lambda i: i.active / self._weight(i, warming))
+
+    def _next_in_turn(self, usable: list[Instance], warming: float | None) -> Instance:
+        """Return the next instance by smooth weighted round robin: in sum(weights) picks each gets its weight, evenly
+        spread."""
+        total = 0.0
+        for instance in usable:
+            weight = max(1, instance.endpoint.weight) if warming is None else self._weight(instance, warming)
+            instance.picks += weight
+            total += weight
+        best = max(usable, key=lambda i: i.picks)
+        best.picks -= total
+        return best
+
+
+def _any(instance: Instance) -> bool:
+    return True
+
+
+class RetryBudget:
+    """Limits retries to a share of the calls, with a minimum rate, so that retries cannot become the load."""
+
+    def __init__(self, share: float = 0.2, floor_per_s: float = 10.0, most: float = 100.0) -> None:
+        self._share = share
+        self._floor_per_s = floor_per_s
+        self._most = most
+        self._tokens = most
+        self._at = 0.0
+
+    def connection(self) -> None:
+        """Count a first attempt."""
+        self._tokens = min(self._most, self._tokens + self._share)
+
+    def take(self, now: float) -> bool:
+        """Use budget for one retry; return False when none is left."""
+        if self._at:
+            self._tokens = min(self._most, self._tokens + (now - self._at) * self._floor_per_s)
+        self._at = now
+        if self._tokens < 1:
+            return False
+        self._tokens -= 1
+        return True

@@ -1,0 +1,224 @@
+"""Requests of HTTP/1.1 for services that speak HTTP/2: each becomes a stream on a link to an instance.
+
+To the client's connection (:mod:`proxy.router.h1`) the stream looks like a connection of HTTP/1.1
+that takes one request. gRPC is left out: its calls need trailers, which clients of HTTP/1.1 do not read.
+"""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import Final
+
+from h2.errors import ErrorCodes
+from httptools import HttpParserError, HttpRequestParser
+
+from proxy.clusters.balancer import Instance
+from proxy.clusters.h1_pool import Http1Instances, InstanceLease
+from proxy.clusters.h2_pool import Http2Instances
+from proxy.errors import StreamClosed, StreamRefused
+from proxy.http.h1.head import Field
+from proxy.http.h1.upstream import ResponseHandler, UpstreamConnection
+from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
+from proxy.http.h2.events import ResponseReceived
+from proxy.http.h2.fields import FieldList
+from proxy.http.h2.head import forwarded
+from proxy.http.h2.upstream import Exchange, ExchangeOwner, Http2UpstreamConnection, add_data, pump
+from proxy.mux import frames
+from proxy.net.channel import NO_PEER, Channel, Data
+
+_NOT_SENT: Final = frozenset(
+    (b"host", b"connection", b"transfer-encoding", b"keep-alive", b"upgrade", b"expect", b"te")
+)
+
+
+class StreamedRequest(ExchangeOwner):
+    """One request: the channel of an upstream connection of HTTP/1.1, and the owner of an exchange of HTTP/2."""
+
+    def __init__(self, server: UpstreamConnection, link: Http2UpstreamConnection) -> None:
+        self.now = monotonic()
+        self.peer: Channel = NO_PEER
+        self._server: UpstreamConnection | None = server
+        self._link = link
+        self._exchange = Exchange(self, 1, self.now)
+        self._parser: HttpRequestParser | None = HttpRequestParser(self)
+        self._target = self._host = b""
+        self._fields: list[Field] = []
+        self._has_body = self._chunked = self._full = self._paused = False
+        self._withheld = 0
+        """Bytes of the response that the client has not taken, and the instance is told nothing of."""
+
+    # Channel: called by the upstream connection
+
+    def write(self, data: Data) -> None:
+        """Take the bytes of the request, as they were written for a server of HTTP/1.1."""
+        parser = self._parser
+        if parser is None:
+            return
+        try:
+            parser.feed_data(data)
+        except HttpParserError as error:
+            self._lose(StreamClosed(f"the request cannot be translated: {error}"))
+            return
+        self._pump()
+
+    def write_eof(self) -> None:
+        """Do nothing: the stream ends with its request."""
+
+    def abort(self, error: Exception | None = None) -> None:
+        """Give the request up."""
+        self._end(ErrorCodes.CANCEL)
+
+    def pause_reading(self) -> None:
+        self._paused = True
+
+    def resume_reading(self) -> None:
+        self._paused = False
+        withheld, self._withheld = self._withheld, 0
+        self._link.endpoint.acknowledge(self._exchange.server_stream_id, withheld)
+        self._link.flush()
+
+    # Callbacks of httptools
+
+    def on_url(self, url: bytes) -> None:
+        self._target += url
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        lower = name.lower()
+        if lower == b"host":
+            self._host = value
+        elif lower == b"transfer-encoding" or (lower == b"content-length" and value != b"0"):
+            self._has_body = True
+        if lower not in _NOT_SENT:
+            self._fields.append((lower, value))
+
+    def on_headers_complete(self) -> None:
+        parser = self._parser
+        assert parser is not None
+        head: list[Field] = [
+            (b":method", parser.get_method()), (b":scheme", b"http"), (b":authority", self._host),
+            (b":path", self._target),
+        ]  # fmt: skip
+        fields = FieldList([*head, *self._fields, (b"te", b"trailers")])
+        if not self._link.open(self._exchange, fields, end=not self._has_body):
+            self._lose(StreamRefused(frames.DRAINING, "the instance takes no more requests"))
+
+    def on_body(self, body: bytes) -> None:
+        add_data(self._exchange.to_server, body, 0, end=False)
+
+    def on_message_complete(self) -> None:
+        if self._has_body:
+            add_data(self._exchange.to_server, b"", 0, end=True)
+
+    def _pump(self) -> None:
+        """Send on what the instance takes of the request."""
+        exchange, server = self._exchange, self._server
+        if exchange.server is not None and exchange.to_server:
+            pump(exchange, exchange.to_server, None, 0, self._link.endpoint, exchange.server_stream_id)
+        self._link.flush()
+        waiting = sum([len(part.data) for part in exchange.to_server]) > STREAM_WINDOW_BYTES
+        if waiting is not self._full and server is not None and not server.lost:
+            self._full = waiting
+            if waiting:
+                server.pause_reading()
+            else:
+                server.resume_reading()
+
+    # ExchangeOwner: called by the link
+
+    def response_began(self, exchange: Exchange, event: ResponseReceived) -> None:
+        server = self._server
+        if server is None or event.status < 200:
+            return
+        lines = [b"HTTP/1.1 %d " % event.status]
+        sized = event.status in (204, 304)
+        for name, value in forwarded(event.message, response=True).fields:
+            if name[:1] != b":":
+                lines.append(name + b": " + value)
+                sized = sized or name == b"content-length"
+        if not sized:
+            self._chunked = not event.end
+            lines.append(b"transfer-encoding: chunked" if self._chunked else b"content-length: 0")
+        lines.append(b"\r\n")
+        self._answer(b"\r\n".join(lines), end=event.end)
+
+    def response_data(self, exchange: Exchange, data: bytes, flow: int, *, end: bool) -> None:
+        if self._paused:
+            self._withheld += flow
+        else:
+            self._link.endpoint.acknowledge(exchange.server_stream_id, flow)
+        if self._chunked:
+            data = b"%x\r\n%b\r\n" % (len(data), data) if data else b""
+            if end:
+                data += b"0\r\n\r\n"
+        self._answer(data, end=end)
+
+    def response_trailers(self, exchange: Exchange, message: FieldList) -> None:
+        lines = [name + b": " + value + b"\r\n" for name, value in forwarded(message, response=False).fields]
+        self._answer(b"0\r\n" + b"".join(lines) + b"\r\n" if self._chunked else b"", end=True)
+
+    def server_writable(self, exchange: Exchange) -> None:
+        self._pump()
+
+    def server_reset(self, exchange: Exchange, code: ErrorCodes | int) -> None:
+        self._lose(StreamClosed(f"the instance ended the request with the code {int(code)}"))
+
+    def not_processed(self, exchange: Exchange, *, going_away: bool) -> None:
+        self._lose(StreamRefused(frames.DRAINING, "the instance takes no more requests"))
+
+    def server_ended(self, exchange: Exchange, error: Exception | None) -> None:
+        self._lose(error)
+
+    def flush(self) -> None:
+        """Do nothing: all is passed on at once."""
+
+    def _answer(self, data: bytes, *, end: bool) -> None:
+        server = self._server
+        if end:
+            self._end(ErrorCodes.NO_ERROR)
+        if server is not None and data:
+            server.write(data)
+
+    def _lose(self, error: Exception | None) -> None:
+        server = self._server
+        self._end(ErrorCodes.CANCEL)
+        if server is not None:
+            server.abort(error)
+
+    def _end(self, code: ErrorCodes) -> None:
+        """Release everything; what refers to this object is referred to no more."""
+        self._server = self._parser = None
+        exchange = self._exchange
+        if not exchange.over:
+            exchange.over = True
+            if exchange.server is not None:
+                self._link.release(exchange, None if code == ErrorCodes.NO_ERROR and not exchange.to_server else code)
+                self._link.flush()
+
+
+class StreamedLease(InstanceLease):
+    """The use of an instance for one request that becomes a stream."""
+
+    def __init__(self, instances: Http1Instances, http2: Http2Instances, instance: Instance) -> None:
+        super().__init__(instances, instance)
+        self._http2 = http2
+
+    def open(self, handler: ResponseHandler) -> UpstreamConnection | None:
+        """Return a connection that is ready, or None: then :meth:`connect`."""
+        link = self._http2.ready(self.instance)
+        return None if link is None else self._on(link, handler)
+
+    async def connect(self, handler: ResponseHandler) -> UpstreamConnection:
+        """Make a connection. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
+        return self._on(await self._http2.connect(self.instance), handler)
+
+    def _on(self, link: Http2UpstreamConnection, handler: ResponseHandler) -> UpstreamConnection:
+        service = self.service
+        server = UpstreamConnection(handler, service.http_options.http, service.pool.memory)
+        server.channel = StreamedRequest(server, link)
+        return server
+
+    def done(self, server: UpstreamConnection | None) -> None:
+        """End the lease; ``server`` takes no other request."""
+        if server is not None:
+            server.close()
+        self.end()

@@ -1,0 +1,1 @@
+"""The configuration that the agent streams to a proxy, and how updates are applied."""

@@ -1,0 +1,36 @@
+"""Application of the configuration stream while a sidecar runs, in one process or several."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+
+from proxy.net.tasks import Tasks
+from raftstate.model.sidecar import SidecarUpdate
+
+
+async def follow_until(
+    drained: asyncio.Event,
+    updates: AsyncIterator[SidecarUpdate],
+    apply: Callable[[SidecarUpdate], Awaitable[None]],
+    tasks: Tasks,
+    log: logging.Logger,
+) -> None:
+    """Apply updates until ``drained``. If the stream ends before, keep the last configuration. Raises what ``apply``
+    raises."""
+    following = tasks.spawn(_follow(updates, apply))
+    waiting = tasks.spawn(drained.wait())
+    try:
+        await asyncio.wait([following, waiting], return_when=asyncio.FIRST_COMPLETED)
+        if following.done() and not drained.is_set():
+            following.result()
+            log.warning("the configuration stream ended; going on with what is known")
+            await drained.wait()
+    finally:
+        following.cancel()
+
+
+async def _follow(updates: AsyncIterator[SidecarUpdate], apply: Callable[[SidecarUpdate], Awaitable[None]]) -> None:
+    async for update in updates:
+        await apply(update)

@@ -1,0 +1,399 @@
+"""Parser of HTTP/1.1 requests: httptools (llhttp, strict), behind the cache of :mod:`proxy.http.h1.head_cache`.
+
+Parsing only collects into :attr:`RequestParser.messages`; the caller acts after :meth:`RequestParser.feed` has
+returned. So a request that is malformed in the bytes at hand is refused before any of it was sent on.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
+
+from proxy.http.errors import BadRequest
+from proxy.http.h1.head import Field, RequestHead, read_request_head, without_upgrade
+from proxy.http.h1.head_cache import TRIALS, cache_request, cached_request
+from proxy.http.h1.refused_head import KEPT_BYTES_MAX, HeadRefused, RefusedHead, end_of_requests, may_be_rewritten
+from proxy.http.options import HttpOptions
+from proxy.mux.flow import MemoryBudget
+from proxy.net.channel import Data
+
+SLICE_BYTES = 16 * 1024
+"""Bytes parsed at a time; limits what pipelined requests and an incomplete head can hold."""
+FIELD_BYTES: Final = 128
+"""Memory that a field takes beside its bytes."""
+_SPLITS_MAX: Final = 64
+"""Of received bytes, so many places are tried at which a chunked body may end."""
+OVERLOADED: Final = 503
+"""Status of the reply when there is no memory for a request's head."""
+
+
+class Message:
+    """A request as far as it was parsed, or the reason for refusing it."""
+
+    def __init__(self, head: RequestHead | None, refusal: BadRequest | None = None) -> None:
+        self.head = head
+        self.refusal = refusal
+        """If set: reply with it, then close. On a message with a head, the body is malformed."""
+        self.body: list[bytes] = []
+        """Parsed pieces of the body that the caller has not taken yet."""
+        self.trailers: list[Field] = []
+        self.keep_trailers = True
+        """False when permissions decided on the head: trailers come after the decision and are dropped."""
+        self.complete = False
+        self.sent = False
+        """Whether the caller has taken all of the body."""
+
+
+def _may_end(data: bytes) -> int:
+    """Return the first offset in ``data``, of a chunked body, at which that may end: after an empty line."""
+    for rest in (b"\n", b"\r\n"):  # of one that began in the bytes before
+        if data.startswith(rest):
+            return len(rest)
+    at = data.find(b"\r\n\r\n")
+    return at + 4 if at >= 0 else len(data)
+
+
+class RequestParser:
+    """The parser of one connection's requests."""
+
+    def __init__(self, options: HttpOptions, memory: MemoryBudget) -> None:
+        self._options = options
+        self._memory = memory
+        self._held_bytes = 0
+        """Bytes counted in the memory budget for an incomplete head, trailers or chunk extensions."""
+        self.messages: deque[Message] = deque()
+        """Parsed requests that the caller has not taken yet, in order; the last may be incomplete."""
+        self.begun = False
+        """Whether a part of a head was received."""
+        self.stopped = False
+        """Whether parsing has ended: after a refusal, or the connection's last request."""
+        self.held: Data | None = None
+        """What follows a request for an upgrade: raw bytes if the server switches, otherwise to be parsed
+        (:meth:`resume`)."""
+        self._cache_misses = 0
+        """Cache misses in a row; on a connection whose heads all differ, few are cached."""
+        self._refused_head: RefusedHead | None = None
+        """A head that llhttp refused and that may be rewritten once it is whole."""
+        self._rewritten = False
+        """Whether the head that is parsed was rewritten."""
+        self._method = b""
+        """The request's method, if the rewritten head has another."""
+        self._restart()
+
+    def _restart(self) -> None:
+        self._parser: HttpRequestParser | None = HttpRequestParser(self)
+        self._fields: list[Field] = []
+        self._head_text: bytes | None = b""
+        """What was received of an incomplete head, after :attr:`_whole_before` requests that came with it; None when
+        that is not known, or too long to be kept."""
+        self._whole_before = 0
+        self._url = b""
+        self._message: Message | None = None
+        self._left = 0
+        """Bytes that are left of the body, unless it is chunked."""
+        self._until_switch = 0
+        """Bytes that are left of the body of a request for an upgrade."""
+        self._fed = 0
+        self._count = 0
+        """Number of fields of the last request."""
+        self._bad: BadRequest | None = None
+        self._incomplete_bytes = 0
+        """Bytes that have produced nothing yet: an incomplete head, trailers or chunk extensions."""
+
+    def release(self) -> None:
+        """End parsing, and release llhttp's parser, which refers to this object."""
+        self.stopped = True
+        self.held = self._parser = None
+        self._refused_head = None
+        self._head_text = None
+        self._url = b""
+        self._fields = []
+        self._count_held(0)
+
+    def _count_held(self, size: int) -> bool:
+        """Set how many bytes the memory budget counts; return False when that is too much."""
+        before, self._held_bytes = self._held_bytes, size
+        return before == size or self._memory.recount(before, size)
+
+    def feed(self, data: Data) -> None:
+        """Parse ``data``, best no more than :data:`SLICE_BYTES` at a time."""
+        if self._message is not None:
+            data = self._feed_body(self._message, data)
+        if self.stopped:
+            return
+        if self.held is not None:
+            self.held = bytes(self.held) + bytes(data)
+            return
+        if self._refused_head is not None:
+            self._rewrite(self._refused_head, bytes(data))
+            return
+        if self._until_switch:
+            self._feed_body_before_switch(bytes(data))
+            return
+        in_head = self._message is None
+        fresh = in_head and not self.begun and isinstance(data, bytes) and not self._rewritten
+        if fresh and self._feed_cached(bytes(data)):
+            return
+        before = len(self.messages)
+        self._fed = len(data)
+        parser = self._parser
+        assert parser is not None
+        try:
+            parser.feed_data(data)
+        except HttpParserUpgrade as upgrade:
+            self._upgrade(parser, data[upgrade.args[0] :])
+        except HttpParserError as error:
+            text = self._head_text if in_head and self._message is None and not self._rewritten else None
+            if self._bad is None and text is not None and may_be_rewritten(str(error), is_request=True):
+                whole = self._whole_before + len(self.messages) - before
+                text += bytes(data)
+                self._head_text = b""
+                self._whole_before = 0
+                self._rewrite(RefusedHead(is_request=True), text[end_of_requests(text, whole) :])
+            else:
+                self._refuse(self._bad or BadRequest(400, f"malformed request: {error}"))
+        else:
+            message = self._message
+            if message.body if message is not None else not self.begun:
+                self._incomplete_bytes = 0
+                self._head_text = b""
+                self._whole_before = 0
+                if message is not None and message.head is not None and message.head.chunked:
+                    self._incomplete_bytes = max(
+                        0, self._fed - sum(map(len, message.body))
+                    )  # the rest may be trailers
+                if self._held_bytes or self._incomplete_bytes:
+                    self._check_memory()
+                if fresh and message is None and len(self.messages) == before + 1:
+                    self._cache_misses += 1
+                    if self._cache_misses <= TRIALS or self._cache_misses % TRIALS == 0:
+                        self._cache_head(bytes(data), self.messages[-1])
+                return
+            self._incomplete_bytes += self._fed
+            if in_head:
+                self._keep_head_text(bytes(data), len(self.messages) - before)
+            if self._incomplete_bytes > self._options.head_bytes_max + SLICE_BYTES:
+                self._refuse(BadRequest(431, "request headers, trailers or chunk extensions are too large"))
+            else:
+                self._check_memory()
+
+    def _feed_body(self, message: Message, data: Data) -> Data:
+        """Parse what ``data`` has of the body, and return the rest: it is fed by itself, so that its beginning is
+        known should llhttp refuse it."""
+        for _ in range(_SPLITS_MAX):
+            chunked = message.head is not None and message.head.chunked
+            end = _may_end(bytes(data)) if chunked else self._left
+            if end >= len(data) or self._message is not message:
+                break
+            self.feed(data[:end])
+            data = data[end:]
+        return data
+
+    def _keep_head_text(self, data: bytes, whole: int) -> None:
+        """Keep the beginning of a head, in case that llhttp refuses the rest; ``whole``: the number of requests that
+        ``data`` has completed before it."""
+        text = self._head_text
+        if text is not None:
+            self._head_text = text + data if len(text) + len(data) <= KEPT_BYTES_MAX + SLICE_BYTES else None
+            self._whole_before += whole
+
+    def _check_memory(self) -> None:
+        """Count the memory of an incomplete head or trailers; refuse the request when that is too much."""
+        count = len(self._fields)
+        size = self._incomplete_bytes
+        if size:
+            size += FIELD_BYTES * count + (len(self._head_text) if self._head_text is not None else 0)
+        if count > self._options.header_count_max:
+            self._refuse(BadRequest(431, "request has too many headers or trailers"))
+        elif not self._count_held(size):
+            self._refuse(BadRequest(OVERLOADED, "the sidecar holds too many requests that are not whole"))
+
+    def _feed_cached(self, data: bytes) -> bool:
+        """Take a whole request from the cache; return False when ``data`` is not one that is cached."""
+        options = self._options
+        found = cached_request(data, options.head_bytes_max, options.header_count_max)
+        if found is None:
+            return False
+        self._cache_misses = 0
+        head, end = found
+        message = Message(head)
+        if end < len(data):
+            message.body.append(data[end:])
+        message.complete = True
+        self.messages.append(message)
+        self._incomplete_bytes = 0
+        return True
+
+    def _cache_head(self, data: bytes, message: Message) -> None:
+        """Cache the head of ``message``, which was all of ``data``."""
+        if message.head is not None and message.refusal is None and not message.trailers and self.held is None:
+            cache_request(data, message.head, self._count)
+
+    def _rewrite(self, refused: RefusedHead, data: bytes) -> None:
+        """Add ``data`` to a head that llhttp refused, and parse it anew when it is whole."""
+        self._refused_head = refused
+        self._fields = []
+        self._url = b""
+        try:
+            made = refused.add(data)
+        except HeadRefused as error:
+            self._refuse(BadRequest(400, f"malformed request: {error}"))
+            return
+        if made is None:
+            self._incomplete_bytes = refused.size
+            if refused.size > self._options.head_bytes_max:
+                self._refuse(BadRequest(431, "request headers are too large"))
+            else:
+                self._check_memory()
+            return
+        self._refused_head = None
+        self._restart()
+        self._method = refused.method
+        self._rewritten = True
+        self.feed(made[0])
+        self._rewritten = False
+        self._method = b""
+        if made[1]:
+            self.feed(made[1])
+
+    def resume(self) -> None:
+        """Parse on: the server did not switch protocols."""
+        held, self.held = self.held, None
+        self._restart()
+        if held:
+            self.feed(held)
+
+    def _refuse(self, refusal: BadRequest) -> None:
+        self._refused_head = None
+        self._count_held(0)
+        if self.stopped:
+            return  # what follows the connection's last request is ignored
+        self.stopped = True
+        self.begun = False
+        self._url = b""
+        self._fields = []
+        self._parser = None  # it may hold the beginning of a field
+        if self._message is not None:
+            self._message.refusal = refusal
+        else:
+            self.messages.append(Message(None, refusal))
+
+    def _upgrade(self, parser: HttpRequestParser, rest: Data) -> None:
+        """Handle a head with ``Upgrade``, or a CONNECT, after which the parser has stopped."""
+        method, version = self._method or parser.get_method(), parser.get_http_version()
+        fields, url, refused = self._fields, self._url, self._bad
+        self._rewritten = False
+        try:
+            self._check_size(url, fields)
+            head = read_request_head(method, url, version, fields, keep_alive=parser.should_keep_alive())
+        except BadRequest as error:
+            refused = error
+        else:
+            if method == b"CONNECT" and head.has_body:
+                refused = BadRequest(400, "a CONNECT has no body")
+        self._message = None
+        self._count_held(0)
+        if refused is not None:
+            self._refuse(refused)
+        elif method == b"CONNECT" or (head.upgrade and not head.chunked and not head.http10):
+            self.begun = False
+            self._head_text = b""
+            message = Message(head)
+            self.messages.append(message)
+            if head.length:
+                self._message = message
+                self._until_switch = head.length
+                self._feed_body_before_switch(bytes(rest))
+            else:
+                message.complete = True
+                self.held = rest
+        else:
+            self._restart()
+            self.feed(without_upgrade(method, url, version, fields))
+            if rest:
+                self.feed(rest)
+
+    def _feed_body_before_switch(self, data: bytes) -> None:
+        """Take the body of a request for an upgrade, and hold what follows it."""
+        message, left = self._message, self._until_switch
+        if message is None or not data:
+            return
+        message.body.append(data[:left])
+        self._until_switch = max(0, left - len(data))
+        if not self._until_switch:
+            message.complete = True
+            self._message = None
+            self.held = data[left:]
+
+    def _check_size(self, url: bytes, fields: list[Field]) -> None:
+        if (
+            self._incomplete_bytes + self._fed <= self._options.head_bytes_max
+            and len(fields) <= self._options.header_count_max
+        ):
+            return  # the bytes received are within the limits, so the head is too
+        if len(fields) > self._options.header_count_max:
+            raise BadRequest(431, "request has too many headers or trailers")
+        if sum([len(name) + len(value) + 4 for name, value in fields], len(url)) > self._options.head_bytes_max:
+            raise BadRequest(431, "request headers or trailers are too large")
+
+    # Callbacks of httptools
+
+    def on_message_begin(self) -> None:
+        self.begun = True
+
+    def on_url(self, url: bytes) -> None:
+        self._url += url
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._fields.append((name, value))
+
+    def on_headers_complete(self) -> None:
+        parser = self._parser
+        assert parser is not None
+        if parser.should_upgrade():
+            return  # feed() handles it
+        fields, self._fields = self._fields, []
+        try:
+            self._check_size(self._url, fields)
+            head = read_request_head(
+                self._method or parser.get_method(),
+                self._url,
+                parser.get_http_version(),
+                fields,
+                keep_alive=parser.should_keep_alive(),
+            )
+        except BadRequest as error:
+            self._bad = error
+            raise
+        self._url = b""
+        self._count = len(fields)
+        self._incomplete_bytes = 0
+        self.begun = False
+        self._left = head.length or 0
+        self._message = message = Message(head)
+        self.messages.append(message)
+
+    def on_body(self, body: bytes) -> None:
+        self._left -= len(body)
+        self._message.body.append(body)  # type: ignore[union-attr]
+
+    def on_message_complete(self) -> None:
+        message = self._message
+        if message is None:
+            return  # a request for an upgrade
+        message.complete = True
+        self._message = None
+        if self._fields:
+            fields, self._fields = self._fields, []
+            try:
+                self._check_size(b"", fields)
+            except BadRequest as error:
+                message.complete = False
+                self._message = message
+                self._bad = error
+                raise
+            message.trailers = fields
+        if not message.head.keep_alive:  # type: ignore[union-attr]
+            self.stopped = True

@@ -1,0 +1,264 @@
+"""Reading requests from a client's connection, one after the other, no faster than they are handled.
+
+One request is active at a time: a pipelined one waits, unparsed where possible, until the one before is answered.
+Subclasses handle the active request.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+
+from proxy.http.h1.parser import SLICE_BYTES, Message, RequestParser
+from proxy.http.manager import NEVER, ConnectionManager
+from proxy.http.options import HttpStats
+from proxy.http.replies import local_reply
+from proxy.mux.core import NO_PEER
+from proxy.net.channel import Channel, Data
+
+log = logging.getLogger("lictor.proxy.http")
+
+LINGER_S_MAX = 30.0
+"""How long a client may go on sending on a connection that is being closed: some read the answer to an upload only
+when they have sent all of it."""
+
+
+class RequestReader:
+    """The reading part of a client's connection, and its channel's peer. Used on the event loop only."""
+
+    def __init__(
+        self, manager: ConnectionManager, channel: Channel, stats: HttpStats, on_done: Callable[[], None] | None
+    ) -> None:
+        self._manager = manager
+        self._loop = manager.loop
+        self._channel = channel
+        self._stats = stats
+        self._options = manager.options
+        self._on_done = on_done
+        self._parser = RequestParser(self._options, manager.memory)
+        self._backlog: deque[Data] = deque()
+        """Received bytes that are not parsed yet."""
+        self._active: Message | None = None
+        """The request that is being handled."""
+        self._request_sent = False
+        """Whether all of the active request was sent on."""
+        self._connecting = False
+        """Whether a connection for the active request is being made."""
+        self._server_full = False
+        """Whether the upstream connection takes no more for now."""
+        self._full = False
+        """Whether the client takes no more for now."""
+        self._reading_paused = False
+        self._client_ended = False
+        self._closing = False
+        self._lingers_until = NEVER
+        """When a connection that is being closed is reset at the latest."""
+        self._tunnelled = False
+        self._awaits_head = False
+        """Whether the deadline is that of an incomplete head."""
+        self._done = False
+        self.deadline = self._after(self._options.idle_timeout_s)
+        """When :meth:`expire` is due, by the loop's clock."""
+        self.peer: Channel = NO_PEER
+        channel.peer = self
+        manager.add(self)
+
+    # Hooks for subclasses
+
+    def _begin(self, message: Message) -> None:
+        """Handle a request that became active; it may be one to refuse."""
+        raise NotImplementedError
+
+    def _more(self, message: Message) -> None:
+        """Handle what was added to the active request."""
+        raise NotImplementedError
+
+    def _deadline_passed(self, message: Message) -> None:
+        """Handle the active request's deadline."""
+        raise NotImplementedError
+
+    def _drop_server(self) -> None:
+        """Close the upstream connection of the active request, if there is one."""
+        raise NotImplementedError
+
+    def _pass_end(self) -> None:
+        """Tell the server, unless it knows, that nothing follows the active request: its client may be gone."""
+        raise NotImplementedError
+
+    def abort(self, error: Exception | None = None) -> None:
+        """Take the loss of the client's connection."""
+        raise NotImplementedError
+
+    def cut(self, error: Exception | None = None) -> None:
+        """Drop both connections at once, with everything under way."""
+        raise NotImplementedError
+
+    def pause_reading(self) -> None:
+        """Note that the client takes no more for now."""
+        raise NotImplementedError
+
+    def resume_reading(self) -> None:
+        """Note that the client takes more again."""
+        raise NotImplementedError
+
+    # Channel: called by the client's connection
+
+    def write(self, data: Data) -> None:
+        """Take request bytes."""
+        if self._closing:
+            self.deadline = min(self._after(self._options.linger_s), self._lingers_until)
+            return
+        try:
+            if self._backlog or len(data) > SLICE_BYTES or self._blocked():
+                self._backlog.append(data)
+                self._pump()
+            else:
+                self._parser.feed(data)
+                self._advance()
+        except Exception as error:  # a bug here must end this connection, not the session that carries others
+            log.exception("a connection is cut")
+            self.cut(error)
+
+    def write_eof(self) -> None:
+        """Take the end of the client's data."""
+        self._client_ended = True
+        if self._closing:
+            self._finish()
+        else:
+            self._settle()
+
+    # For the connection's owner
+
+    def drain(self) -> None:
+        """Close when idle."""
+        if self._active is None and not self._parser.begun and not self._closing and not self._tunnelled:
+            self._close()
+
+    def retire(self) -> None:
+        """End with the response under way, or the next one."""
+        if self._active is not None:
+            self.drain()
+
+    def expire(self) -> None:
+        """Handle a deadline that has passed."""
+        if self._closing:
+            self.cut()
+        elif self._active is not None:
+            self._deadline_passed(self._active)
+        else:
+            if self._parser.begun:
+                self._channel.write(local_reply(408, "the request's headers took too long", close=True))
+                self._stats.request("", 408, self._options.head_timeout_s, "timeout")
+            self._close()
+
+    # Requests
+
+    def _blocked(self) -> bool:
+        """Whether received bytes must wait unparsed."""
+        active = self._active
+        if active is not None and (active.complete or self._connecting or self._server_full):
+            return True
+        return bool(self._parser.messages) or self._parser.held is not None
+
+    def _pump(self) -> None:
+        """Parse what can be parsed of the backlog."""
+        backlog = self._backlog
+        while backlog and not self._closing and not self._blocked():
+            data = backlog.popleft()
+            if len(data) > SLICE_BYTES:
+                view = memoryview(data)
+                backlog.appendleft(view[SLICE_BYTES:])
+                data = view[:SLICE_BYTES]
+            self._parser.feed(data)
+            self._turn()
+        self._settle()
+
+    def _advance(self) -> None:
+        """Continue as far as possible after a change of state."""
+        self._turn()
+        if self._backlog:
+            self._pump()
+        else:
+            self._settle()
+
+    def _turn(self) -> None:
+        """Activate the next requests and send on what was added to the active one."""
+        messages = self._parser.messages
+        while not self._closing:
+            if self._active is None:
+                if not messages or self._full:
+                    break
+                message = self._active = messages.popleft()
+                self._request_sent = self._awaits_head = False
+                self._begin(message)
+            elif self._connecting:
+                break
+            else:
+                self._more(self._active)
+                break
+
+    def _settle(self) -> None:
+        """Update from the state: whether to read, whether to close, and the deadline."""
+        if self._done or self._closing:
+            return
+        active, parser = self._active, self._parser
+        if not self._backlog:
+            if active is None and not parser.messages:
+                if self._client_ended or parser.stopped or (self._manager.draining and not parser.begun):
+                    self._close()
+                    return
+                if parser.begun and not self._awaits_head:
+                    self._awaits_head = True
+                    self.deadline = self._after(self._options.head_timeout_s)
+            elif self._client_ended and active is not None:
+                if not active.complete:
+                    self.cut()
+                    return
+                if not parser.messages and not parser.held:
+                    self._pass_end()
+        paused = bool(self._backlog) or (self._server_full and not self._request_sent and self._active is not None)
+        if paused is not self._reading_paused:
+            self._reading_paused = paused
+            if paused:
+                self._channel.pause_reading()
+            else:
+                self._channel.resume_reading()
+
+    # Ends
+
+    def _close(self) -> None:
+        """Send nothing more; discard what the client still sends until it ends too."""
+        if self._closing:
+            return
+        self._closing = True
+        self._backlog.clear()
+        self._parser.messages.clear()
+        self._parser.release()
+        self._drop_server()
+        self._channel.write_eof()
+        if self._client_ended:
+            self._finish()
+            return
+        self.deadline = self._after(self._options.linger_s)
+        self._lingers_until = self._after(LINGER_S_MAX)
+        if self._reading_paused:
+            self._reading_paused = False
+            self._channel.resume_reading()
+
+    def _finish(self) -> None:
+        """Release everything: both directions have ended, or the connection is lost."""
+        if self._done:
+            return
+        self._done = self._closing = True
+        self._active = None
+        self._connecting = False
+        self.deadline = NEVER
+        self._drop_server()
+        self._parser.release()
+        self._manager.connections.discard(self)
+        if self._on_done is not None:
+            self._on_done()
+
+    def _after(self, seconds: float) -> float:
+        return self._loop.time() + seconds if seconds else NEVER

@@ -1,0 +1,478 @@
+"""An upstream connection of HTTP/1.1: requests are sent on it to the app or to an instance, one at a time.
+
+It parses the responses and writes them anew in a form that the client understands.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Protocol
+
+from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
+
+from proxy.http.errors import BadResponse, OutOfMemoryBudget, UnwantedStatus
+from proxy.http.h1.head import Field, RequestHead, ResponseHead, protocols, read_response_head, trailer_lines
+from proxy.http.h1.head_cache import TRIALS, cache_response, cached_response
+from proxy.http.h1.parser import FIELD_BYTES
+from proxy.http.h1.refused_head import KEPT_BYTES_MAX, HeadRefused, RefusedHead, may_be_rewritten
+from proxy.http.options import HttpOptions
+from proxy.mux.core import NO_PEER
+from proxy.mux.flow import MemoryBudget
+from proxy.net.channel import Channel, Data
+
+SLICE_BYTES = 64 * 1024
+"""Bytes parsed at a time."""
+_JOIN_BYTES = 64 * 1024
+_MALFORMED = "the app's response is malformed"
+
+
+def _was_asked_for(switched: bytes, asked: bytes) -> bool:
+    """Whether the protocols to which a server switched are among those that the request asked for."""
+    return set(protocols(switched)) <= set(protocols(asked))
+
+
+def _other_protocol(before: bytes, data: Data) -> str:
+    """Return which protocol an app speaks, if its first bytes show one that is often taken for HTTP/1.1."""
+    first = (before + bytes(data[:4]))[:4]
+    if first[:2] == b"\x15\x03":
+        return "the app answers in TLS, and not in HTTP: it expects HTTPS"
+    if first[:2] == b"\0\0" and first[3:] in (b"\x04", b"\x07"):  # SETTINGS or GOAWAY
+        return "the app answers in HTTP/2: declare its protocol as http2 or grpc"
+    return ""
+
+
+class ResponseHandler(Protocol):
+    """Receiver of responses: the downstream connection whose request is under way. Each call names the upstream
+    connection, since one may come after it was released."""
+
+    def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
+        """Take bytes for the client. ``server.head`` is set once the final response's head is among them."""
+
+    def response_complete(self, server: UpstreamConnection) -> None:
+        """Take the end of the response; ``server.reusable`` tells whether another request may be sent."""
+
+    def response_switched(self, server: UpstreamConnection, rest: Data) -> None:
+        """Take over the connection after it has switched protocols; ``rest`` are the new protocol's first bytes."""
+
+    def server_lost(self, server: UpstreamConnection, error: Exception | None) -> None:
+        """Take the loss of the connection; the response to a request under way is incomplete."""
+
+    def server_full(self, server: UpstreamConnection, full: bool) -> None:
+        """Note that the server takes no more for now, or takes more again."""
+
+
+class UpstreamConnection:
+    """A connection to a server, as the peer of its channel: dial with it, then set :attr:`channel`."""
+
+    request: RequestHead
+    """The request under way, or the last one."""
+
+    def __init__(self, owner: ResponseHandler, options: HttpOptions, memory: MemoryBudget) -> None:
+        self.channel: Channel = NO_PEER
+        self.peer: Channel = NO_PEER
+        self.head: ResponseHead | None = None
+        """The final response's head, once it was received."""
+        self.busy = False
+        """Whether a request is under way."""
+        self.response_began = False
+        """Whether anything of its response was received."""
+        self.lost = False
+        self.request_count = 0
+        """Requests sent, the one under way included."""
+        self.reusable = True
+        self.keep_client = True
+        """Whether the client's connection can stay open after this response; final once the head was received."""
+        self.edit: Callable[[ResponseHead], None] | None = None
+        """Changes the final response's head before it is sent on."""
+        self.discards_status: Callable[[int], bool] | None = None
+        """Returns True for a status whose response is to be discarded: the request will be sent elsewhere."""
+        self._owner = owner
+        self._options = options
+        self._memory = memory
+        self._held_bytes = 0
+        """Bytes counted in the memory budget for an incomplete head or trailers."""
+        self._fields: list[Field] = []
+        self._reason = b""
+        self._out: list[bytes] = []
+        self._bad: BadResponse | None = None
+        self._cacheable: tuple[list[Field], list[bytes], int] | None = None
+        """For the cache: fields and lines before any edit, and the number of fields received."""
+        self._cache_misses = 0
+        """Cache misses in a row; on a connection whose heads all differ, few are cached."""
+        self._incomplete_bytes = 0
+        self._chunks = self._until_eof = self._switched = self._informational = self._interim = False
+        self._requests_ended = False
+        self._tunnel: list[bytes] | None = None
+        """After the server agreed to a CONNECT: the first bytes of the tunnel."""
+        self._head_text: bytes | None = b""
+        """What was received of an incomplete head; None when that is not known, or too long to be kept."""
+        self._refused_head: RefusedHead | None = None
+        """A head that llhttp refused and that may be rewritten once it is whole."""
+        self._closer: asyncio.TimerHandle | None = None
+        self._parser: HttpResponseParser | None = HttpResponseParser(self)
+        """The parser and this object refer to each other; the end of the connection releases it."""
+
+    def attach(self, owner: ResponseHandler) -> None:
+        """Send what follows to another handler."""
+        self._owner = owner
+
+    def begin(self, request: RequestHead, *, keep_client: bool) -> None:
+        """Expect the response to ``request``; ``keep_client``: the client's connection may stay open after it."""
+        self.request = request
+        self.head = None
+        self.response_began = False
+        self.busy = True
+        self.keep_client = keep_client
+        self.request_count += 1
+        self._chunks = self._until_eof = self._interim = False
+        self._head_text = b""
+
+    def end_requests(self) -> bool:
+        """End our direction: no other request follows the one under way, whose response is still awaited. Return
+        False if that was done before."""
+        if not self.busy or self._requests_ended:
+            return False
+        self._requests_ended = True
+        self.reusable = False
+        self.channel.write_eof()
+        return True
+
+    def close(self) -> None:
+        """End the connection gracefully; a request under way is cut off."""
+        if self.lost:
+            return
+        self._close_quietly()
+        if self.busy:
+            self.channel.abort()
+        elif self.channel is not NO_PEER:
+            self.channel.write_eof()
+            self._closer = asyncio.get_running_loop().call_later(self._options.linger_s, self.channel.abort)
+
+    def _close_quietly(self) -> None:
+        self.lost = True
+        self.reusable = False
+        self._parser = None
+        self._refused_head = None
+        self._head_text = None
+        self._fields = []
+        self._count_held(0)
+
+    def _count_held(self, size: int) -> bool:
+        """Set how many bytes the memory budget counts; return False when that is too much."""
+        before, self._held_bytes = self._held_bytes, size
+        return before == size or self._memory.recount(before, size)
+
+    def _memory_problem(self, size: int) -> BadResponse | None:
+        """Count the memory of an incomplete head or trailers after ``size`` more bytes; return the error when that is
+        too much."""
+        if self._out:
+            self._incomplete_bytes = 0
+            if self.busy and self.head is not None and self.head.chunked:
+                self._incomplete_bytes = max(0, size - sum(map(len, self._out)))  # the rest may be trailers
+        elif self.busy:
+            self._incomplete_bytes += size
+            if self._incomplete_bytes > self._options.response_head_bytes_max + SLICE_BYTES:
+                return BadResponse("the app's response headers are too large")
+        else:
+            self._incomplete_bytes = 0
+        count = len(self._fields)
+        if self.busy and count > self._options.response_header_count_max:
+            return BadResponse("the app's response has too many headers or trailers")
+        held = self._incomplete_bytes
+        if held:
+            held += FIELD_BYTES * count + (len(self._head_text) if self._head_text is not None else 0)
+        if not self._count_held(held):
+            return OutOfMemoryBudget("the sidecar holds too many responses that are not whole")
+        return None
+
+    # Channel: called by the server's connection
+
+    def write(self, data: Data) -> None:
+        """Take response bytes."""
+        if self.lost:
+            return
+        if not self.busy:
+            self._fail(BadResponse("the app sent bytes that nobody asked for"))
+            return
+        if not self.response_began:
+            self.response_began = True
+            if isinstance(data, bytes) and len(data) <= SLICE_BYTES:
+                if not self._take_cached(data):
+                    self._feed(data, first=True)
+                return
+        if len(data) <= SLICE_BYTES:
+            self._feed(data)
+            return
+        view = memoryview(data)
+        for at in range(0, len(data), SLICE_BYTES):
+            if not self._feed(view[at : at + SLICE_BYTES], view[at + SLICE_BYTES :]):
+                return
+
+    def _take_cached(self, data: bytes) -> bool:
+        """Take a whole response from the cache; return False when ``data`` is not one that is cached."""
+        request, options = self.request, self._options
+        if self.discards_status is not None or request.method == b"HEAD" or request.method == b"CONNECT":
+            return False
+        found = cached_response(data, options.response_head_bytes_max, options.response_header_count_max)
+        if found is None:
+            return False
+        self._cache_misses = 0
+        head, end = found
+        self.head = head
+        if self.edit is not None:
+            self.edit(head)
+        extra = b""
+        if not self.keep_client:
+            extra = b"connection: close\r\n"
+        elif request.http10:
+            extra = b"connection: keep-alive\r\n"
+        self.busy = False
+        self._owner.response_output(self, [head.wire(extra=extra, body=data[end:])])
+        if not self.lost:
+            self._owner.response_complete(self)
+        return True
+
+    def _feed(self, data: Data, later: Data = b"", *, first: bool = False) -> bool:
+        """Parse ``data``, which ``later`` follows at once; return whether that is still to be parsed.
+
+        ``first``: these are the response's first bytes; if they are all of it, its head is cached.
+        """
+        parser = self._parser
+        if parser is None:
+            return False
+        if self._refused_head is not None:
+            return self._rewrite(self._refused_head, bytes(data), later)
+        if first:
+            self._cacheable = None
+        text = self._head_text if self.head is None else None
+        problem: BadResponse | None = None
+        try:
+            parser.feed_data(data)
+        except HttpParserUpgrade as upgrade:
+            rest = bytes(data[upgrade.args[0] :]) + bytes(later)
+            self._flush()
+            self._switch(rest)
+            return False
+        except HttpParserError as error:
+            if (
+                self._bad is None
+                and text is not None
+                and not self._out
+                and may_be_rewritten(str(error), is_request=False)
+            ):
+                self._head_text = None
+                return self._rewrite(RefusedHead(is_request=False), text + bytes(data), later)
+            problem = self._bad or BadResponse(_other_protocol(text or b"", data) or f"{_MALFORMED}: {error}")
+        if self._tunnel is not None:
+            tunnel, self._tunnel = self._tunnel, None
+            if problem is None:
+                self._flush()
+                self._switch(b"".join(tunnel) + bytes(later))
+                return False
+        if text is not None:
+            kept = not self._out and self.head is None and len(text) + len(data) <= KEPT_BYTES_MAX
+            self._head_text = text + bytes(data) if kept else None
+        if self.busy or self._held_bytes:
+            problem = problem or self._memory_problem(len(data))
+        if self._out:
+            self._flush()
+        if not self.busy:
+            if problem is not None or later:
+                self.reusable = False  # the response was complete; what follows it is invalid
+            elif first and self.reusable and self._cacheable is not None and self.head is not None:
+                self._cache_misses += 1
+                if self._cache_misses <= TRIALS or self._cache_misses % TRIALS == 0:
+                    cache_response(bytes(data), self.head, *self._cacheable)
+            if self.request.method == b"HEAD" and not self.lost:
+                self._parser = HttpResponseParser(self)  # the old parser may wait for a body
+                self._fields = []
+            if not self.lost:
+                self._owner.response_complete(self)
+            return False
+        if problem is not None:
+            self._fail(problem)
+            return False
+        return True
+
+    def _rewrite(self, refused: RefusedHead, data: bytes, later: Data) -> bool:
+        """Add ``data`` to a head that llhttp refused, and parse it anew when it is whole. Return as :meth:`_feed`."""
+        self._fields = []
+        self._reason = b""
+        try:
+            made = refused.add(data)
+        except HeadRefused as error:
+            self._fail(BadResponse(f"{_MALFORMED}: {error}"))
+            return False
+        if made is None:
+            self._refused_head = refused
+            self._incomplete_bytes = 0
+            problem = self._memory_problem(refused.size)
+            if problem is not None:
+                self._fail(problem)
+            return problem is None
+        self._refused_head = None
+        self._parser = HttpResponseParser(self)
+        return self._feed(made[0] + made[1], later)
+
+    def _switch(self, rest: bytes) -> None:
+        """Hand the connection over: what follows is another protocol's, beginning with ``rest``."""
+        self._switched = True
+        self._parser = None
+        self._count_held(0)
+        self._owner.response_switched(self, rest)
+
+    def _flush(self) -> None:
+        if self._out:
+            out, self._out = self._out, []
+            self._owner.response_output(self, out)
+
+    def write_eof(self) -> None:
+        """Take the end of the server's data."""
+        if self._closer is not None:
+            self._closer.cancel()
+        if self.lost:
+            return
+        if self.busy and self._until_eof and self.head is not None:
+            self.busy = False
+            self.reusable = False
+            if self._chunks:
+                self._owner.response_output(self, [b"0\r\n\r\n"])
+            self._owner.response_complete(self)
+        else:
+            self._fail(None)
+
+    def abort(self, error: Exception | None = None) -> None:
+        """Take the loss of the connection."""
+        if self._closer is not None:
+            self._closer.cancel()
+        self._fail(error)
+
+    def pause_reading(self) -> None:
+        self._owner.server_full(self, True)
+
+    def resume_reading(self) -> None:
+        self._owner.server_full(self, False)
+
+    def _fail(self, error: Exception | None) -> None:
+        if self.lost:
+            return
+        self._close_quietly()
+        if error is None and not self.busy:
+            self.channel.write_eof()
+        else:
+            self.channel.abort(error)
+        self._owner.server_lost(self, error)
+
+    # Callbacks of httptools: they only collect
+
+    def on_message_begin(self) -> None:
+        if not self.busy:
+            raise BadResponse("the app sent a response that nobody asked for")
+
+    def on_status(self, reason: bytes) -> None:
+        self._reason += reason
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._fields.append((name, value))
+
+    def on_headers_complete(self) -> None:
+        fields, self._fields = self._fields, []
+        reason, self._reason = self._reason, b""
+        try:
+            if len(fields) > self._options.response_header_count_max:
+                raise BadResponse("the app's response has too many headers")
+            parser = self._parser
+            assert parser is not None
+            self._read_head(parser, read_response_head(parser.get_status_code(), reason, fields), len(fields))
+        except BadResponse as error:
+            self._bad = error
+            raise
+
+    def _read_head(self, parser: HttpResponseParser, head: ResponseHead, count: int) -> None:
+        request, status = self.request, head.status
+        version = parser.get_http_version()
+        if version not in ("1.1", "1.0"):
+            raise BadResponse("the app does not speak HTTP/1.1")
+        if status < 200:
+            if status < 100:
+                raise BadResponse("the app's response has no status of three digits")
+            if status == 101:
+                if not request.upgrade or not _was_asked_for(head.upgrade, request.upgrade):
+                    raise BadResponse("the app switched protocols without being asked to")
+                if not parser.should_upgrade():
+                    raise BadResponse("the app switched protocols without saying so in Connection")
+                self._out.append(head.wire(extra=b"connection: upgrade\r\nupgrade: " + head.upgrade + b"\r\n"))
+                return
+            self._informational = True
+            self._interim = True
+            if not request.http10:
+                self._out.append(head.wire())
+            return
+        if request.method == b"CONNECT" and status < 300:
+            if head.chunked or head.length:
+                raise BadResponse("the app agrees to a CONNECT with a body")
+            self._tunnel = []
+            self._out.append(head.wire())
+            return
+        if self.discards_status is not None and self.discards_status(status):
+            raise UnwantedStatus(f"it answered {status}")
+        self.head = head
+        if version == "1.1" and request.method != b"HEAD" and not self._interim:
+            self._cacheable = (head.fields, head.lines, count)
+        if self.edit is not None:
+            self.edit(head)
+        if not parser.should_keep_alive():
+            self.reusable = False
+        extra = b""
+        if request.method == b"HEAD" or status in (204, 304):
+            if head.chunked and status != 204 and not request.http10:
+                extra = b"transfer-encoding: chunked\r\n"
+        elif head.length is None:
+            self._until_eof = not head.chunked
+            if request.http10:
+                self.keep_client = False
+            else:
+                self._chunks = True
+                extra = b"transfer-encoding: chunked\r\n"
+        if not self.keep_client:
+            extra += b"connection: close\r\n"
+        elif request.http10:
+            extra += b"connection: keep-alive\r\n"
+        self._out.append(head.wire(extra=extra))
+        if request.method == b"HEAD":
+            self.busy = False
+
+    def on_chunk_header(self) -> None:
+        if not self.busy:
+            raise BadResponse("the app sent a body where there is none")
+
+    def on_body(self, body: bytes) -> None:
+        if not self.busy:
+            raise BadResponse("the app sent a body where there is none")
+        if self._tunnel is not None:
+            self._tunnel.append(body)
+            return
+        if self._chunks:
+            self._out += (b"%x\r\n" % len(body), body, b"\r\n")
+        else:
+            self._out.append(body)
+
+    def on_message_complete(self) -> None:
+        if self._informational:
+            self._informational = False
+        elif self.busy and self.head is not None:
+            self.busy = False
+            if self._chunks:
+                fields, self._fields = self._fields, []
+                self._out.append(b"0\r\n" + trailer_lines(fields) + b"\r\n")
+            self._fields = []
+
+
+def joined(pieces: list[bytes]) -> list[bytes]:
+    """Return the pieces joined into as few as is cheap: long ones are not copied."""
+    if len(pieces) == 1:
+        return pieces
+    if sum(map(len, pieces)) <= _JOIN_BYTES:
+        return [b"".join(pieces)]
+    return pieces

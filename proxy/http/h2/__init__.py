@@ -1,0 +1,6 @@
+"""The HTTP/2 codec, which also carries gRPC.
+
+A *core* is one end of a connection without I/O: it turns bytes into events and back (RFC 9113). An *endpoint* is a
+core on a channel. Requests arrive on a *downstream connection* and are forwarded on an *upstream connection*.
+Connections start with prior knowledge or ALPN; an upgrade from HTTP/1.1 to ``h2c`` is not offered.
+"""

@@ -1,0 +1,251 @@
+"""An HTTP/2 endpoint: a core on a channel, with the channel's back-pressure."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from h2.errors import ErrorCodes
+
+from proxy.errors import ProxyError
+from proxy.http.h2.core import Http2Core
+from proxy.http.h2.errors import Http2Error
+from proxy.http.h2.events import Event
+from proxy.http.h2.fields import FieldList
+from proxy.http.h2.frames import LAST_STREAM_ID, goaway
+from proxy.net.channel import NO_PEER, Channel, Data
+
+STREAMS_MAX: Final = 128
+STREAM_WINDOW_BYTES: Final = 128 * 1024
+"""The connection's window is the sum of its streams' windows, so a stream that is not read never blocks the
+others."""
+SETTINGS_TIMEOUT_S: Final = 10.0
+"""Time the peer has to send its SETTINGS and to acknowledge ours (RFC 9113, section 6.5.3)."""
+_CONTROL_WHILE_FULL_MAX: Final = 1000
+"""PING and SETTINGS frames accepted from a peer that reads nothing; beyond that it is cut off."""
+UNREAD_BYTES_MAX: Final = 1024 * 1024
+"""Bytes sent to a peer that reads nothing, bodies excepted, which wait: responses, resets and acknowledgements.
+Beyond that it is cut off."""
+
+
+def _ignore_events(endpoint: Http2Endpoint, events: list[Event]) -> None:
+    """Callback of a closed endpoint."""
+
+
+def _ignore_end(endpoint: Http2Endpoint, error: Exception | None) -> None:
+    """Callback of a closed endpoint."""
+
+
+def _ignore_writable(endpoint: Http2Endpoint) -> None:
+    """Callback of a closed endpoint."""
+
+
+class Http2Endpoint:
+    """The peer of a channel that speaks HTTP/2. Its callbacks report events, the end, and that the channel is
+    writable again."""
+
+    __slots__ = (
+        "_closer", "_controls_while_full", "_linger_s", "_on_end", "_on_events", "_on_writable",
+        "_settings_timeout_s", "_settings_timer", "_unread_bytes", "channel", "closed", "core", "full", "peer",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        *,
+        client: bool,
+        linger_s: float,
+        list_bytes_max: int,
+        on_events: Callable[[Http2Endpoint, list[Event]], None],
+        on_end: Callable[[Http2Endpoint, Exception | None], None],
+        on_writable: Callable[[Http2Endpoint], None],
+        streams_max: int = STREAMS_MAX,
+        settings_timeout_s: float = SETTINGS_TIMEOUT_S,
+    ) -> None:
+        """``list_bytes_max``: size limit of a field list that the peer sends."""
+        self.channel: Channel = NO_PEER
+        self.peer: Channel = NO_PEER
+        self.closed = False
+        """Nothing more is sent or received."""
+        self.full = False
+        """The channel takes no more for now: no DATA frames are made for it."""
+        self._controls_while_full = 0
+        self._linger_s = linger_s
+        self._closer: asyncio.TimerHandle | None = None
+        """Aborts the channel when the peer does not end the connection after we have."""
+        self._settings_timeout_s = settings_timeout_s
+        """0 once the timer below runs."""
+        self._settings_timer: asyncio.TimerHandle | None = None
+        """Runs from our first bytes until SETTINGS were exchanged and acknowledged."""
+        self._on_events = on_events
+        self._on_end = on_end
+        self._on_writable = on_writable
+        self._unread_bytes = 0
+        """Bytes sent since the channel was full."""
+        self.core = Http2Core(
+            client=client,
+            streams_max=streams_max,
+            stream_window=STREAM_WINDOW_BYTES,
+            list_bytes_max=list_bytes_max,
+        )
+
+    def flush(self) -> None:
+        """Send what the core has produced."""
+        if self.core.has_output and not self.closed and self.channel is not NO_PEER:
+            data = self.core.to_send()
+            if self.full:
+                self._unread_bytes += len(data)
+            self.channel.write(data)
+            if self._settings_timeout_s:
+                timer = asyncio.get_running_loop().call_later(self._settings_timeout_s, self._settings_timed_out)
+                self._settings_timer = timer
+                self._settings_timeout_s = 0.0
+
+    def _settings_timed_out(self) -> None:
+        self._settings_timer = None
+        if not self.closed:
+            on_end = self._on_end
+            slow = Http2Error(ErrorCodes.SETTINGS_TIMEOUT, "sent no SETTINGS in time, or did not acknowledge ours")
+            self.go_away(ErrorCodes.SETTINGS_TIMEOUT, self.core.last_stream_id)
+            self.close()
+            on_end(self, slow)
+
+    # Streams. Each method returns False when the stream has ended: a reset may have been received whose event is not
+    # handled yet.
+
+    def send_fields(self, stream_id: int, message: FieldList, *, end: bool) -> bool:
+        """Send the fields of a request, a response or trailers."""
+        return self.core.send_fields(stream_id, message, end=end)
+
+    def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> bool:
+        """Send data, for which :meth:`room` must have been checked."""
+        return self.core.send_data(stream_id, data if isinstance(data, bytes) else bytes(data), end=end)
+
+    def send_whole(self, stream_id: int, data: bytes, *, end: bool) -> bool:
+        """Send data if the windows and the channel take all of it now; return whether it was sent."""
+        return not self.full and not self.closed and self.core.send_whole(stream_id, data, end=end)
+
+    def room(self, stream_id: int) -> int:
+        """Return how many bytes one frame on a stream may carry; -1 when the stream has ended."""
+        return self.core.room(stream_id)
+
+    def acknowledge(self, stream_id: int, size: int) -> None:
+        """Return ``size`` bytes of its window to the peer. ``stream_id``: 0 where the peer has ended the stream."""
+        if size and not self.closed:
+            self.core.give_back(stream_id, size)
+
+    def reset(self, stream_id: int, code: ErrorCodes | int) -> None:
+        """Reset a stream."""
+        if not self.closed:
+            self.core.reset(stream_id, code)
+
+    def go_away(self, error: ErrorCodes = ErrorCodes.NO_ERROR, last_stream_id: int = LAST_STREAM_ID) -> None:
+        """Ask the peer to open no more streams; those under way go on."""
+        if not self.closed:
+            self.channel.write(goaway(last_stream_id, error))
+
+    def drain(self) -> None:
+        """Ask the peer to open no more streams. Once it has read that, there is a
+        :class:`~proxy.http.h2.events.PingAcknowledged`: RFC 9113 (section 6.8) wants streams to be served until
+        then."""
+        self.go_away()
+        if not self.closed:
+            self.core.ping()
+            self.flush()
+
+    def count_control_frame(self) -> bool:
+        """Count a frame that needs an immediate answer; return False when a peer that reads nothing has sent too
+        many."""
+        if self.full:
+            self._controls_while_full += 1
+        return self._controls_while_full <= _CONTROL_WHILE_FULL_MAX
+
+    def close_gracefully(self) -> None:
+        """End the connection after its last stream, with a GOAWAY that names the last stream processed: the peer may
+        safely send later ones elsewhere."""
+        if not self.closed:
+            self.flush()
+            self.go_away(last_stream_id=self.core.last_stream_id)
+            self.close()
+
+    def close(self) -> None:
+        """Send what is left and end our direction. A peer that does not end its own is cut off after a while."""
+        if not self.closed:
+            self.flush()
+            self._release()
+            self.channel.write_eof()
+            self._closer = asyncio.get_running_loop().call_later(self._linger_s, self.channel.abort)
+
+    def cut(self, error: Exception | None = None) -> None:
+        """Drop the connection at once."""
+        if not self.closed:
+            self._release()
+            self.channel.abort(error)
+
+    def _release(self) -> None:
+        """Mark the endpoint closed and release its callbacks: reference cycles would wait for the garbage collector,
+        which runs seldom."""
+        self.closed = True
+        self._settings_timeout_s = 0.0
+        self._stop_settings_timer()
+        self._on_events = _ignore_events
+        self._on_end = _ignore_end
+        self._on_writable = _ignore_writable
+
+    # Channel
+
+    def write(self, data: Data) -> None:
+        """Take bytes from the peer."""
+        if self.closed:
+            return
+        if self.full and self._unread_bytes > UNREAD_BYTES_MAX:
+            on_end = self._on_end
+            beyond = ProxyError("makes us answer but reads nothing")
+            self.cut(beyond)
+            on_end(self, beyond)
+            return
+        try:
+            events = self.core.receive(data if isinstance(data, bytes) else bytes(data))
+        except Http2Error as error:
+            on_end = self._on_end
+            self.flush()  # with the GOAWAY that the core has made
+            self.close()
+            on_end(self, error)
+            return
+        if self._settings_timer is not None and self.core.settings_exchanged:
+            self._stop_settings_timer()
+        self._on_events(self, events)
+
+    def write_eof(self) -> None:
+        """Take the end of the peer's data, which in HTTP/2 ends the connection."""
+        on_end = self._on_end
+        self.close()
+        self._stop_closer()
+        on_end(self, None)
+
+    def abort(self, error: Exception | None = None) -> None:
+        """Take the loss of the connection."""
+        self._stop_closer()
+        if not self.closed:
+            on_end = self._on_end
+            self._release()
+            on_end(self, error)
+
+    def _stop_settings_timer(self) -> None:
+        if self._settings_timer is not None:
+            self._settings_timer.cancel()
+            self._settings_timer = None
+
+    def _stop_closer(self) -> None:
+        if self._closer is not None:
+            self._closer.cancel()
+            self._closer = None
+
+    def pause_reading(self) -> None:
+        self.full = True
+
+    def resume_reading(self) -> None:
+        self.full = False
+        self._controls_while_full = self._unread_bytes = 0
+        if not self.closed:
+            self._on_writable(self)

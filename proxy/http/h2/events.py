@@ -1,0 +1,103 @@
+"""Events of an HTTP/2 connection, returned by :meth:`proxy.http.h2.core.Http2Core.receive`."""
+
+from __future__ import annotations
+
+from proxy.http.h1.head import Field
+from proxy.http.h2.fields import FieldList
+
+
+class Event:
+    """Base of all events. ``stream_id`` is 0 for those of the connection."""
+
+    def __init__(self, stream_id: int) -> None:
+        self.stream_id = stream_id
+
+
+class RequestReceived(Event):
+    """The fields of a request; ``end``: it has no body."""
+
+    def __init__(self, stream_id: int, message: FieldList, *, end: bool) -> None:
+        super().__init__(stream_id)
+        self.message = message
+        self.end = end
+
+    @property
+    def fields(self) -> list[Field]:
+        """The request's fields."""
+        return self.message.fields
+
+
+class ResponseReceived(Event):
+    """The fields and status of a response. One below 200 is informational, and another follows."""
+
+    def __init__(self, stream_id: int, message: FieldList, status: int, *, end: bool) -> None:
+        super().__init__(stream_id)
+        self.message = message
+        self.status = status
+        self.end = end
+
+    @property
+    def fields(self) -> list[Field]:
+        """The response's fields."""
+        return self.message.fields
+
+
+class DataReceived(Event):
+    """A part of a body. ``flow`` is its cost in our window, padding included."""
+
+    def __init__(self, stream_id: int, data: bytes, flow: int, *, end: bool) -> None:
+        super().__init__(stream_id)
+        self.data = data
+        self.flow = flow
+        self.end = end
+
+
+class TrailersReceived(Event):
+    """The trailers that end a message."""
+
+    def __init__(self, stream_id: int, message: FieldList) -> None:
+        super().__init__(stream_id)
+        self.message = message
+
+    @property
+    def fields(self) -> list[Field]:
+        """The trailers' fields."""
+        return self.message.fields
+
+
+class WindowUpdated(Event):
+    """The peer takes more data on a stream or, with stream id 0, on the whole connection."""
+
+
+class StreamReset(Event):
+    """A stream was reset: by the peer or, when ``text`` is set, by us for a stream error of the peer, which may be
+    the request itself."""
+
+    def __init__(self, stream_id: int, code: int, text: str = "") -> None:
+        super().__init__(stream_id)
+        self.code = code
+        self.text = text
+
+
+class SettingsReceived(Event):
+    """The peer's settings; ``windows``: its initial window size changed."""
+
+    def __init__(self, *, windows: bool) -> None:
+        super().__init__(0)
+        self.windows = windows
+
+
+class PingReceived(Event):
+    """The peer sent a PING; its acknowledgement is ready to be sent."""
+
+
+class PingAcknowledged(Event):
+    """The peer has read everything that was sent before :meth:`proxy.http.h2.core.Http2Core.ping`."""
+
+
+class GoAwayReceived(Event):
+    """The peer takes no more streams and does not process those above ``last_stream_id``."""
+
+    def __init__(self, last_stream_id: int) -> None:
+        super().__init__(0)
+        self.last_stream_id = last_stream_id

@@ -1,0 +1,205 @@
+"""The sending part of an HTTP/2 connection (RFC 9113): frames within the peer's windows and limits."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from proxy.http.h2.fields import FieldList
+from proxy.http.h2.frames import (
+    CONTINUATION,
+    DATA,
+    ENABLE_PUSH,
+    END_HEADERS,
+    END_STREAM,
+    FRAME_BYTES_MAX,
+    HEADERS,
+    INITIAL_WINDOW,
+    LAST_STREAM_ID,
+    LIST_SIZE,
+    PING,
+    PREFACE,
+    RST_STREAM,
+    SETTINGS,
+    STREAMS_MAX,
+    WINDOW_UPDATE,
+    frame,
+    number,
+    setting,
+)
+from proxy.http.h2.hpack import Encoder
+from proxy.http.h2.streams import WINDOW_MAX, Resets, Stream, Window
+
+_WINDOW: Final = 65535
+"""Initial size of every window (section 6.9.2)."""
+PING_PAYLOAD: Final = b"draining"
+"""Payload of our PINGs."""
+
+
+class FrameSender:
+    """The sending part of :class:`proxy.http.h2.core.Http2Core`. :meth:`to_send` returns what it has to send."""
+
+    def __init__(self, *, client: bool, streams_max: int, stream_window: int, list_bytes_max: int) -> None:
+        """See :class:`proxy.http.h2.core.Http2Core`."""
+        self._client = client
+        self._streams_max = streams_max
+        self._stream_window = stream_window
+        self._streams: dict[int, Stream] = {}
+        self._resets = Resets()
+        self._next_id = 1
+        """The id of the next stream that we open."""
+        self._encoder = Encoder()
+        self._window = Window(max(streams_max * stream_window, _WINDOW))
+        """Bytes that the peer may send on all streams together."""
+        self._connection_room = _WINDOW
+        """Bytes that the peer takes on all streams together."""
+        self.peer_streams_max = WINDOW_MAX
+        """Concurrent streams that the peer takes."""
+        self._peer_window = _WINDOW
+        self._peer_frame_bytes = FRAME_BYTES_MAX
+        self._pings = 0
+        """PINGs of ours that the peer has not acknowledged."""
+        self._out: list[bytes] = []
+        self.used_frames = 0
+        """Frames with fields or data, of both sides."""
+        self.carried_bytes = 0
+        """Bytes of data, of both sides."""
+        self._send_preface(list_bytes_max)
+
+    def _send_preface(self, list_bytes_max: int) -> None:
+        settings = setting(STREAMS_MAX, self._streams_max) + setting(INITIAL_WINDOW, self._stream_window)
+        settings += setting(LIST_SIZE, list_bytes_max)
+        if self._client:
+            self._out.append(PREFACE)
+            settings += setting(ENABLE_PUSH, 0)
+        self._out.append(frame(SETTINGS, 0, 0, settings))
+        if self._window.size > _WINDOW:
+            self._update_window(0, self._window.size - _WINDOW)
+
+    @property
+    def has_output(self) -> bool:
+        """Whether there is something to send."""
+        return len(self._out) > 0
+
+    def to_send(self) -> bytes:
+        """Return the bytes to send, once."""
+        if not self._out:
+            return b""
+        data = self._out[0] if len(self._out) == 1 else b"".join(self._out)
+        self._out = []
+        return data
+
+    def open(self) -> int:
+        """Open a stream and return its id, which must be used at once; 0 when the ids are used up."""
+        stream_id = self._next_id
+        if stream_id > LAST_STREAM_ID:
+            return 0
+        self._next_id = stream_id + 2
+        self._streams[stream_id] = Stream(stream_id, self._stream_window, self._peer_window)
+        return stream_id
+
+    def send_fields(self, stream_id: int, message: FieldList, *, end: bool) -> bool:
+        """Send the fields of a request, a response or trailers. Return False when the stream has ended."""
+        stream = self._streams.get(stream_id)
+        if stream is None or stream.end_sent:
+            return False
+        if self._client and not stream.head_sent:
+            stream.no_body = message.asks_for_head
+        stream.head_sent = True
+        self.used_frames += 1
+        block = self._encoder.encode_list(message)
+        flags = END_STREAM if end else 0
+        most = self._peer_frame_bytes
+        if len(block) <= most:
+            self._frame(HEADERS, flags | END_HEADERS, stream_id, block)
+        else:
+            self._frame(HEADERS, flags, stream_id, block[:most])
+            for at in range(most, len(block), most):
+                last = at + most >= len(block)
+                self._frame(CONTINUATION, END_HEADERS if last else 0, stream_id, block[at : at + most])
+        if end:
+            self._end_sent(stream)
+        return True
+
+    def send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
+        """Send data, for which there must be :meth:`room`. Return False when the stream has ended."""
+        sent = self.send_whole(stream_id, data, end=end)
+        assert sent or self.room(stream_id) < 0
+        return sent
+
+    def send_whole(self, stream_id: int, data: bytes, *, end: bool) -> bool:
+        """Send data if one frame can carry all of it now; return whether it was sent."""
+        stream = self._streams.get(stream_id)
+        if stream is None or stream.end_sent:
+            return False
+        size = len(data)
+        if size:
+            if size > stream.room or size > self._connection_room or size > self._peer_frame_bytes:
+                return False
+            stream.room -= size
+            self._connection_room -= size
+            self.used_frames += 1
+            self.carried_bytes += size
+        self._frame(DATA, END_STREAM if end else 0, stream_id, data)
+        if end:
+            self._end_sent(stream)
+        return True
+
+    def room(self, stream_id: int) -> int:
+        """Return how many bytes one frame on a stream may carry: 0 for none, -1 when the stream has ended."""
+        stream = self._streams.get(stream_id)
+        if stream is None or stream.end_sent:
+            return -1
+        room = stream.room if stream.room < self._connection_room else self._connection_room
+        if room > self._peer_frame_bytes:
+            return self._peer_frame_bytes
+        return room if room > 0 else 0
+
+    def is_open(self, stream_id: int) -> bool:
+        """Whether a stream has not ended in both directions."""
+        return stream_id in self._streams
+
+    def ping(self) -> None:
+        """Send a PING. Its acknowledgement shows that the peer has read everything before it."""
+        self._pings += 1
+        self._frame(PING, 0, 0, PING_PAYLOAD)
+
+    def give_back(self, stream_id: int, size: int) -> None:
+        """Return ``size`` bytes that were received on a stream and dealt with to the peer's windows. ``stream_id``: 0
+        where the peer has ended the stream."""
+        self._return_to_connection(size)
+        stream = self._streams.get(stream_id) if stream_id else None
+        if stream is not None and not stream.end_received:
+            more = stream.give_back(size)
+            if more:
+                self._update_window(stream_id, more)
+
+    def reset(self, stream_id: int, code: int) -> None:
+        """Reset a stream, unless it has ended."""
+        if stream_id in self._streams:
+            self._send_reset(stream_id, code)
+
+    def _return_to_connection(self, size: int) -> None:
+        """Return ``size`` bytes to the connection's window alone."""
+        more = self._window.give_back(size)
+        if more:
+            self._update_window(0, more)
+
+    def _send_reset(self, stream_id: int, code: int) -> None:
+        self._streams.pop(stream_id, None)
+        self._resets.add(stream_id, by_us=True)
+        self._frame(RST_STREAM, 0, stream_id, number(code))
+
+    def _frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
+        size = len(payload)
+        # As one number: compiled, that takes half the time of a struct.
+        self._out.append((size << 48 | kind << 40 | flags << 32 | stream_id).to_bytes(9, "big"))
+        if size:
+            self._out.append(payload)
+
+    def _update_window(self, stream_id: int, size: int) -> None:
+        self._frame(WINDOW_UPDATE, 0, stream_id, number(size))
+
+    def _end_sent(self, stream: Stream) -> None:
+        stream.end_sent = True
+        if stream.end_received:
+            del self._streams[stream.id]

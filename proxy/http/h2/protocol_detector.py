@@ -1,0 +1,66 @@
+"""Detection of a connection's version of HTTP by its first bytes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from proxy.http.h2.frames import PREFACE
+from proxy.net.channel import Channel, Data
+
+_DECISIVE_BYTES: Final = 3
+"""``PRI`` begins no method of HTTP/1.1 that is accepted; fewer bytes could begin ``PUT``, ``POST`` or ``PATCH``."""
+
+
+class ProtocolDetector:
+    """Peer of a new connection until its first bytes show HTTP/2 with prior knowledge (RFC 9113, section 3.3), or
+    HTTP/1.1."""
+
+    __slots__ = ("_begin", "_decided", "_first", "_on_abort", "peer")
+
+    def __init__(
+        self, channel: Channel, begin: Callable[[bool], None], on_abort: Callable[[Exception | None], None]
+    ) -> None:
+        """``begin`` is called once, with whether it is HTTP/2, and gives the channel its peer; ``on_abort`` if the
+        connection is cut before that."""
+        self._first = b""
+        self._decided = False
+        self._begin = begin
+        self._on_abort = on_abort
+        self.peer = channel
+        channel.peer = self
+
+    def write(self, data: Data) -> None:
+        """Take the next bytes; those of one who still has this as the peer are passed on."""
+        if self._decided:
+            self.peer.peer.write(data)
+            return
+        self._first += bytes(data)
+        if len(self._first) >= _DECISIVE_BYTES or not PREFACE.startswith(self._first):
+            self._decide()
+
+    def write_eof(self) -> None:
+        """Take the end; a connection that has sent nothing counts as HTTP/1.1."""
+        if not self._decided:
+            self._decide()
+        self.peer.peer.write_eof()
+
+    def _decide(self) -> None:
+        self._decided = True
+        first, self._first = self._first, b""
+        self._begin(first[:_DECISIVE_BYTES] == PREFACE[:_DECISIVE_BYTES])
+        if first:
+            self.peer.peer.write(first)
+
+    def abort(self, error: Exception | None = None) -> None:
+        """Report that the connection was cut."""
+        if self._decided:
+            self.peer.peer.abort(error)
+        else:
+            self._on_abort(error)
+
+    def pause_reading(self) -> None:
+        """Do nothing: nothing has been sent to the connection yet."""
+
+    def resume_reading(self) -> None:
+        """Do nothing, as :meth:`pause_reading`."""

@@ -1,0 +1,104 @@
+"""Streams of an HTTP/2 connection and their flow-control windows (RFC 9113, sections 5.1 and 5.2)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from h2.errors import ErrorCodes
+
+from proxy.http.h2.errors import Http2Error
+from proxy.http.h2.fields import UNKNOWN, malformed
+
+WINDOW_MAX: Final = (1 << 31) - 1
+_RESETS_KEPT: Final = 1024
+"""At least this many recently reset streams are remembered; no peer has as many under way."""
+
+
+class Window:
+    """A receive window. What was dealt with is returned to the sender in few updates."""
+
+    def __init__(self, size: int) -> None:
+        self.size = size
+        """Bytes that the peer may send now."""
+        self._size_max = size
+        self._done = 0
+
+    def take(self, size: int) -> None:
+        """Count received bytes. Raises :class:`Http2Error` when they exceed the window."""
+        self.size -= size
+        if self.size < 0:
+            raise Http2Error(ErrorCodes.FLOW_CONTROL_ERROR, "more data than there was room for")
+
+    def give_back(self, size: int) -> int:
+        """Count bytes that were dealt with; return the window increment to send now, or 0.
+
+        An update is sent once half of the window is due, or when the window is used up.
+        """
+        self._done += size
+        shut = self.size == 0 and self._done > min(1024, self._size_max // 4)
+        if not shut and self._done < self._size_max // 2:
+            return 0
+        more = min(self._done, self._size_max - self.size)
+        self._done = 0
+        self.size += more
+        return more
+
+
+class Stream(Window):
+    """A stream that has not ended in both directions, with its receive window."""
+
+    def __init__(self, stream_id: int, window: int, room: int) -> None:
+        super().__init__(window)
+        self.id = stream_id
+        self.room = room
+        """Bytes that the peer takes; may be negative (section 6.9.2)."""
+        self.head_received = False
+        """Whether the fields of a final response, or of a request, were received."""
+        self.end_received = False
+        self.head_sent = False
+        self.end_sent = False
+        self.informational_count = 0
+        """Number of informational responses received."""
+        self.no_body = False
+        """Whether the response has no body because it answers a HEAD."""
+        self._length = UNKNOWN
+        self._received = 0
+
+    def expect(self, length: int, *, end: bool) -> None:
+        """Set the declared length of the body; ``end``: the message has none. Raises
+        :class:`~proxy.http.h2.errors.StreamError`."""
+        self._length = length
+        if end and length > 0:
+            raise malformed(f"Content-Length is {length}, and there is no body")
+
+    def count(self, size: int, *, end: bool) -> None:
+        """Count received bytes of the body. Raises :class:`StreamError` when they differ from the
+        declared length."""
+        self._received += size
+        if self._length != UNKNOWN and (self._received > self._length or (end and self._received < self._length)):
+            raise malformed(f"a body that is not of the {self._length} bytes that Content-Length says")
+
+
+class Resets:
+    """Recently reset streams, and which end reset them."""
+
+    def __init__(self) -> None:
+        self._recent: dict[int, bool] = {}
+        self._before: dict[int, bool] = {}
+
+    def add(self, stream_id: int, *, by_us: bool) -> None:
+        """Remember a stream that was reset."""
+        if len(self._recent) >= _RESETS_KEPT:
+            self._before = self._recent
+            self._recent = {}
+        self._recent[stream_id] = by_us
+
+    def has(self, stream_id: int) -> bool:
+        """Whether a stream was reset by either end."""
+        return stream_id in self._recent or stream_id in self._before
+
+    def by_us(self, stream_id: int) -> bool:
+        """Whether we reset a stream: frames that still arrive on it were under way, or the peer ignores the reset."""
+        if stream_id in self._recent:
+            return self._recent[stream_id]
+        return self._before.get(stream_id, False)

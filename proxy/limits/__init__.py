@@ -1,0 +1,1 @@
+"""Rate limits and concurrency limits. Pure: the clock is passed in."""

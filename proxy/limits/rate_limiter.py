@@ -1,0 +1,214 @@
+"""Rate limits: how many requests a second a sidecar or gateway admits.
+
+Each limit counts by client, caller or value of a header, and has a bucket for each: a request is admitted while there
+is room in it, and it empties steadily. A limit that several sidecars or gateways share empties by this one's share
+(:mod:`node.mesh.limit_shares`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from hashlib import blake2b
+from math import ceil
+from operator import attrgetter
+from typing import Final
+
+import msgspec
+
+from proxy.authz import Request
+from proxy.authz.claims import claim_at
+from proxy.http.local_reply import RATE_LIMITED, OwnReply
+from proxy.limits.fair_shares import client_of
+from proxy.matching.conditions import Conditions, DecodedRequest, RequestView
+from raftstate.model.request_limits import (
+    CALLER,
+    CLAIM,
+    CLIENT,
+    HEADER,
+    Demand,
+    LimitShare,
+    RequestLimit,
+    RequestLimits,
+)
+
+WAIT_S_MAX: Final = 3600
+KEYS_MAX: Final = 10_000
+"""Clients, callers or values that one limit counts. Beyond that those are forgotten that asked longest ago."""
+DEMANDS_MAX: Final = 200
+"""Clients, callers and values of a limit that are reported at a time: those that ask for most."""
+ASKED_MIN: Final = 1 / 64
+"""Share of a limit below which nothing is reported: that many places would have to be asked for as much."""
+_ROUNDING: Final = 1e-6
+
+
+def for_conditions(request: Request) -> DecodedRequest:
+    """Return a request in the form that the conditions of a ``Match`` take, with its path in normal form, so that
+    another spelling of it has the same limit."""
+    target = request.target if request.ambiguity else request.forward_target
+    return DecodedRequest(RequestView(request.method.encode("latin-1"), target.encode("latin-1"), request.headers))
+
+
+class _Bucket:
+    """What one client, caller or value has used."""
+
+    def __init__(self, now: float) -> None:
+        self.used: float = 0.0
+        """Requests that were admitted, less those that the limit has allowed since."""
+        self.at: float = now
+        self.asked: int = 0
+        self.admitted: int = 0
+        """Both since the last report."""
+        self.asked_before: float = 0.0
+        """How many times the limit it was asked for until then."""
+
+
+class _Limit:
+    """One limit, with what was used of it."""
+
+    def __init__(self, entry: RequestLimits, number: int) -> None:
+        limit = self._limit = entry.limits[number]
+        self.id = f"{entry.named} {number}"
+        self.per_second: float = limit.requests_per_second
+        self.burst: float = limit.burst
+        self.conditions = Conditions(limit.match)
+        self.text = f"{_words(limit, entry.shared)}, by {entry.named}"
+        self.buckets: dict[str, _Bucket] = {}
+        self.shares: dict[str, float] = {}
+        """By client, caller or value: which share of the limit is ours, where it is not all."""
+        self._header = limit.header.lower().encode()
+
+    def key(self, request: Request, caller: str, client: str) -> str:
+        """Return whose request it is."""
+        per = self._limit.per
+        if not per:
+            return ""
+        if per == CALLER:
+            return caller
+        if per == CLIENT:
+            return client or _outside_client(request) or caller
+        if per == CLAIM:
+            said = claim_at(request.claims, self._limit.claim)
+            value = msgspec.json.encode(said) if said is not None else b""
+        else:
+            value = b"\n".join(request.values(self._header))
+        # Not as it is: it may be a secret, and of any length.
+        return blake2b(value, digest_size=12).hexdigest() if value else ""
+
+    def bucket(self, key: str, now: float) -> _Bucket:
+        """Return what a client, caller or value has used until now."""
+        bucket = self.buckets.get(key)
+        if bucket is None:
+            if len(self.buckets) >= KEYS_MAX:
+                self._make_room()
+            bucket = self.buckets[key] = _Bucket(now)
+        bucket.used = max(0.0, bucket.used - (now - bucket.at) * self.rate(key))
+        bucket.at = now
+        return bucket
+
+    def rate(self, key: str) -> float:
+        """Return how many requests a second we admit of one client, caller or value."""
+        return self.per_second * self.shares.get(key, 1.0) if self.shares else self.per_second
+
+    def _make_room(self) -> None:
+        oldest = sorted(self.buckets.items(), key=lambda each: each[1].at)[: KEYS_MAX // 10]
+        for key, _ in oldest:
+            del self.buckets[key]
+
+    def demands(self, elapsed_s: float) -> list[Demand]:
+        """Return what was asked for since the last report, so many seconds ago."""
+        found = []
+        for key, bucket in self.buckets.items():
+            if not bucket.asked and not bucket.asked_before:
+                continue
+            asked, before = bucket.asked / elapsed_s / self.per_second, bucket.asked_before
+            asked = (asked + before) / 2 if before else asked  # even, where few requests come
+            bucket.asked_before = asked if asked >= ASKED_MIN else 0.0
+            if bucket.asked_before:
+                admitted_s, burst_s = bucket.admitted / self.per_second, self.burst / self.per_second
+                found.append(Demand(self.id, key, round(asked, 4), round(admitted_s, 4), round(burst_s, 4)))
+            bucket.asked = bucket.admitted = 0
+        found.sort(key=attrgetter("asked"), reverse=True)
+        return found[:DEMANDS_MAX]
+
+
+def _outside_client(request: Request) -> str:
+    """Return the address of the client outside for whom a gateway has made a request; empty if none has."""
+    said = request.values(b"x-forwarded-for")
+    return client_of(said[-1].rpartition(b",")[2].strip().decode("latin-1"))[:64] if said else ""
+
+
+def _words(limit: RequestLimit, shared: bool) -> str:
+    whose = "in all" if shared else "for each instance"
+    if limit.per == CLIENT:
+        whose = "for each client"
+    elif limit.per == CALLER:
+        whose = "for each calling service"
+    elif limit.per == HEADER:
+        whose = f"for each value of {limit.header}"
+    elif limit.per == CLAIM:
+        whose = f"for each value of the claim {'.'.join(limit.claim)}"
+    return f"{limit.requests_per_second:g} requests a second {whose}{limit.match.to_path}"
+
+
+class RequestLimiter:
+    """Decides for one sidecar or gateway which requests its limits admit."""
+
+    def __init__(self, entries: Iterable[RequestLimits]) -> None:
+        self._entries: list[tuple[bool, list[_Limit]]] = []
+        self._shared: list[_Limit] = []
+        for entry in entries:
+            limits = [_Limit(entry, number) for number in range(len(entry.limits))]
+            self._entries.append((entry.first_only, limits))
+            if entry.shared:
+                self._shared += limits
+        self._by_request = any(not limit.conditions.always for _, limits in self._entries for limit in limits)
+        """Whether it takes the request's head to tell which limits count."""
+        self._reported_at: float = 0.0
+
+    def refuse(self, request: Request, caller: str, now: float, client: str = "") -> OwnReply | None:
+        """Return the reply to a request that is refused; None: it is admitted, and counted.
+
+        ``caller``: the calling service; ``client``: the address of a client outside; ``now``: seconds, always by the
+        same clock.
+        """
+        read = for_conditions(request) if self._by_request else None
+        counted: list[tuple[_Limit, _Bucket, str]] = []
+        refused: OwnReply | None = None
+        for first_only, limits in self._entries:
+            for limit in limits:
+                if not limit.conditions.always and (read is None or not limit.conditions.hold(read)):
+                    continue
+                key = limit.key(request, caller, client)
+                bucket = limit.bucket(key, now)
+                bucket.asked += 1
+                counted.append((limit, bucket, key))
+                if first_only:
+                    break
+        for limit, bucket, key in counted:
+            over = bucket.used + 1.0 - limit.burst
+            if over > _ROUNDING:
+                wait_s = over / max(limit.rate(key), _ROUNDING)
+                if refused is None or wait_s > refused.wait_s:
+                    refused = OwnReply(429, limit.text, RATE_LIMITED, wait_s=ceil(min(wait_s, WAIT_S_MAX)))
+        if refused is None:
+            for _, bucket, _ in counted:
+                bucket.used += 1.0
+                bucket.admitted += 1
+        return refused
+
+    def demands(self, now: float) -> tuple[Demand, ...]:
+        """Return what was asked for of the shared limits since this was called last."""
+        elapsed_s = max(now - self._reported_at, 0.1) if self._reported_at else 1.0
+        self._reported_at = now
+        found: list[Demand] = []
+        for limit in self._shared:
+            found += limit.demands(elapsed_s)
+        return tuple(found)
+
+    def share(self, shares: Iterable[LimitShare]) -> None:
+        """Take our shares. What has none, we admit as if nobody else did."""
+        by_limit: dict[str, dict[str, float]] = {}
+        for one in shares:
+            by_limit.setdefault(one.limit, {})[one.key] = one.share
+        for limit in self._shared:
+            limit.shares = by_limit.get(limit.id, {})

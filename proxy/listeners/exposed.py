@@ -1,0 +1,148 @@
+"""Exposed paths: requests for them are passed to the app without mutual TLS, and all others refused."""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from typing import Any
+
+from proxy.admission.service import AppService
+from proxy.authz import Decision, Request
+from proxy.config.configuration import Configuration
+from proxy.errors import PortUnavailable
+from proxy.http.caller import Caller
+from proxy.http.options import HttpOptions
+from proxy.listeners.kept_sockets import KeptSockets
+from proxy.net.acceptor import Acceptor
+from proxy.net.channel import Channel
+from proxy.net.socket_channel import SocketChannel
+from proxy.net.tcp import TcpTransport
+from proxy.router.entry import InboundHttp
+from proxy.router.entry2 import InboundHttp2
+from raftstate.model.address import host_port
+from raftstate.model.expose import CONNECTIONS_MAX, IDLE_S, ExposedPath
+from raftstate.model.identity import Identity
+from raftstate.model.sidecar import SidecarSelf
+
+log = logging.getLogger("lictor.proxy.exposed")
+
+HEAD_TIMEOUT_S = 10.0
+STRANGER = Identity(service="")
+_SHOWN = Decision(True, None, "the path is exposed")
+_HIDDEN = Decision(False, None, "the path is not exposed")
+
+
+class _Listener:
+    """One port, with the paths that are exposed there."""
+
+    def __init__(
+        self, sock: socket.socket, app_port: int, protocol: str, config: Configuration, service: AppService
+    ) -> None:
+        self.leads_to = app_port, protocol
+        self._paths: frozenset[str] = frozenset()
+        self._config, self._service = config, service
+        me = config.self
+        options = HttpOptions(
+            service=me.service if me is not None else "",
+            head_timeout_s=HEAD_TIMEOUT_S,
+            idle_timeout_s=IDLE_S,
+            dial_timeout_s=service.connect_timeout_s,
+        )
+        self.http = InboundHttp2(options) if protocol == "http2" else InboundHttp(options)
+        self.http.memory = service.memory
+        self.sock = sock
+        self._acceptor = Acceptor(service.poller, sock, self._take)
+        self._acceptor.start()
+
+    def _take(self, fd: int, address: tuple[Any, ...]) -> None:
+        if len(self.http.connections) >= CONNECTIONS_MAX:
+            os.close(fd)
+            return
+        channel = SocketChannel()
+        self.http.serve(channel, Caller(STRANGER, self._dial, self._decide, self._service.http_stats(STRANGER)))
+        TcpTransport(self._service.poller, channel).accepted(fd, address)
+
+    def _decide(self, request: Request) -> Decision:
+        # As it was sent: whatever the app may read otherwise is another path.
+        shown = self._config.registered and request.target.partition("?")[0] in self._paths
+        return _SHOWN if shown else _HIDDEN
+
+    async def _dial(self, peer: Channel) -> Channel:
+        return await self._service.connected(self._service.pair(STRANGER), peer, self.leads_to[0])
+
+    def show(self, paths: frozenset[str]) -> None:
+        """Expose these paths, and end requests under way for others."""
+        if paths != self._paths:
+            self._paths = paths
+            self.http.recheck({(STRANGER.service, STRANGER.instance)})
+
+    def drain(self) -> None:
+        """Accept no more; requests under way go on."""
+        self._acceptor.close()
+        self.http.drain()
+
+
+class ExposedPaths:
+    """The listeners of a sidecar for its exposed paths, by port."""
+
+    def __init__(self, config: Configuration, service: AppService, sockets: KeptSockets, *, shared: bool) -> None:
+        """``shared``: whether other processes listen on the same ports."""
+        self._config, self._service, self._shared = config, service, shared
+        self._sockets = sockets
+        self._listeners: dict[tuple[str, int], _Listener] = {}
+        self._failed: set[tuple[str, int]] = set()
+
+    def update(self) -> None:
+        """Listen as the configuration says."""
+        me = self._config.self
+        wanted: dict[tuple[str, int], list[ExposedPath]] = {}
+        for one in me.exposed if me is not None else ():
+            wanted.setdefault((_host(me), one.listener_port), []).append(one)
+        for at, listener in list(self._listeners.items()):
+            if at not in wanted or listener.leads_to != _target(wanted[at][0]):
+                del self._listeners[at]
+                listener.drain()
+                self._service.tasks.spawn(listener.http.close())
+        for at, paths in wanted.items():
+            if at in self._listeners or self._open(at, paths[0]):
+                self._listeners[at].show(frozenset(one.path for one in paths))
+        self._failed &= wanted.keys()
+        self._sockets.keep("exposed", {host_port(*at): listener.sock for at, listener in self._listeners.items()})
+
+    def _open(self, at: tuple[str, int], path: ExposedPath) -> bool:
+        try:
+            sock = self._sockets.bind("exposed", host_port(*at), *at, shared=self._shared)
+        except PortUnavailable as error:
+            if at not in self._failed:
+                log.warning("the exposed path %s is not served: %s", path.path, error)
+                self._failed.add(at)
+            return False
+        self._failed.discard(at)
+        self._listeners[at] = _Listener(sock, *_target(path), self._config, self._service)
+        return True
+
+    def retry(self) -> None:
+        """Try again to listen where it was not possible. Called every half minute."""
+        if self._failed:
+            self.update()
+
+    def drain(self) -> None:
+        """Accept no more connections, and let requests under way end."""
+        for listener in self._listeners.values():
+            listener.drain()
+
+    async def close(self) -> None:
+        """Close everything at once."""
+        self.drain()
+        for listener in self._listeners.values():
+            await listener.http.close()
+        self._listeners.clear()
+
+
+def _host(me: SidecarSelf | None) -> str:
+    return (me.listen_address or me.public_address) if me is not None else ""
+
+
+def _target(path: ExposedPath) -> tuple[int, str]:
+    return path.local_path_port, path.protocol.lower() or "http"

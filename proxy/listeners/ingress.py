@@ -1,0 +1,203 @@
+"""The public side of a gateway's listeners: who may connect, and the handshake with one of their certificates."""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Iterable
+from itertools import takewhile
+from typing import Any
+
+from proxy.identity.challenge_tls import ChallengeCertificates, ClientHello
+from proxy.identity.contexts import explain_handshake_failure
+from proxy.identity.ingress_tls import HTTP_ALPN, PublicCertificates, challenge_context
+from proxy.limits.fair_shares import FairShares, client_of
+from proxy.listeners.http_connection import HttpAppConnection
+from proxy.listeners.slow_clients import SlowClients
+from proxy.listeners.upstream import Upstream
+from proxy.logs.limited_log import BurstLog
+from proxy.mux.peername import source_address
+from proxy.net.acceptor import Acceptor
+from proxy.net.poller import Poller
+from proxy.net.tcp import TcpTransport
+from proxy.net.tls import TlsTransport
+from proxy.router.tcp import AppConnection, TcpCall
+from proxy.telemetry.metrics import Metrics
+from raftstate.model.plan import HTTP_PROTOCOLS
+from raftstate.model.public_certificate import AcmeChallenge
+from raftstate.model.sidecar import ListenerTls, SidecarUpstream
+
+log = logging.getLogger("lictor.proxy.public")
+
+CONNECTIONS_MAX = 20_000
+"""Connections to one listener."""
+COUNTED_FROM = CONNECTIONS_MAX // 8
+"""With fewer connections nobody is short of any, and they are not counted by client."""
+RECOUNT_S = 1.0
+HANDSHAKES_MAX = 512
+"""TLS handshakes at a time; further connections wait in the kernel's backlog."""
+HANDSHAKE_TIMEOUT_S = 10.0
+
+
+class PublicSide:
+    """Takes the connections to one listener."""
+
+    def __init__(self, upstream: Upstream, poller: Poller, metrics: Metrics, ticket_keys: bytes) -> None:
+        self.certificates: PublicCertificates | None = None
+        """None: the listener takes plain connections."""
+        self._tls: ListenerTls | None = None
+        self._challenges: tuple[AcmeChallenge, ...] = ()
+        self._challenge_certificates = ChallengeCertificates(())
+        """What authorities that ask about hosts are shown."""
+        self._speaks_http = True
+        self._upstream, self._poller, self._metrics, self._ticket_keys = upstream, poller, metrics, ticket_keys
+        self._connections = FairShares(CONNECTIONS_MAX)
+        self._counted_s = float("-inf")
+        self._handshakes = FairShares(HANDSHAKES_MAX)
+        self._shaking: dict[TlsTransport, tuple[float, str]] = {}
+        """Handshakes under way, each with the time by which it must end and its client; the earliest first."""
+        self._counted = "lictor_public_handshakes_total", (("listener", upstream.name),)
+        """The counter of handshakes."""
+        self._acceptor: Acceptor | None = None
+        self._log = BurstLog(log)
+        self._slow = SlowClients(upstream.service, self._refused)
+
+    def accept_by(self, acceptor: Acceptor) -> None:
+        """Stop and start ``acceptor`` by the handshakes under way."""
+        self._acceptor = acceptor
+
+    def update(self, spec: SidecarUpstream) -> None:
+        """Take the listener's configuration, before any connection."""
+        challenges = spec.listener.challenges if spec.listener is not None else ()
+        if challenges != self._challenges:
+            self._challenges, self._challenge_certificates = challenges, ChallengeCertificates(challenges)
+        tls = spec.listener.tls if spec.listener is not None else None
+        speaks_http = spec.protocol in HTTP_PROTOCOLS
+        if tls != self._tls or speaks_http is not self._speaks_http:
+            self._tls, self._speaks_http = tls, speaks_http
+            alpn = HTTP_ALPN if speaks_http else ()
+            self.certificates = None if tls is None else PublicCertificates(tls, alpn, self._ticket_keys)
+
+    @property
+    def trouble(self) -> str:
+        """What somebody has to see to at the listener's certificates; empty: nothing."""
+        found = self.certificates.trouble(time.time()) if self.certificates is not None else ()
+        return f"listener {self._upstream.name}: {'; '.join(found)}" if found else ""
+
+    def tick(self) -> None:
+        """Read changed files of certificates, and end connections that are too slow. Called every second."""
+        now = time.monotonic()
+        self._end_handshakes(now)
+        self._slow.tick(now)
+        if self.certificates is not None and (renewed := self.certificates.renewed()) is not None:
+            log.info("listener %s: its certificates were read anew", self._upstream.name)
+            self.certificates = renewed
+
+    def take(self, fd: int, address: tuple[Any, ...]) -> None:
+        """Take a connection, which is closed if its client has its share of them already. Raises OSError."""
+        client = client_of(str(address[0]))
+        many = str(address[0]) in self._upstream.service.trusted
+        if not self._may_connect(client, many=many):
+            os.close(fd)
+            self._refused("too-many-connections")
+        elif self._tls is None:
+            TcpTransport(self._poller, self._protocol()).accepted(fd, address)
+        elif not self._handshakes.take(client, many=many):
+            os.close(fd)
+            self._refused("too-many-handshakes")
+        else:
+            if self._handshakes.taken >= HANDSHAKES_MAX and self._acceptor is not None:
+                self._acceptor.stop()  # the end of a handshake starts it again
+            self._shake_hands(fd, address, client)
+
+    def _protocol(self) -> AppConnection | HttpAppConnection:
+        protocol = self._upstream.protocol_factory()
+        if isinstance(protocol, HttpAppConnection):
+            self._slow.add(protocol, time.monotonic())
+        return protocol
+
+    def _may_connect(self, client: str, *, many: bool) -> bool:
+        if len(self._upstream.service.connections) < COUNTED_FROM:
+            return True
+        now = time.monotonic()
+        if now - self._counted_s > RECOUNT_S:
+            self._counted_s = now
+            self._connections.recount(self._clients())
+        return self._connections.take(client, many=many)
+
+    def _clients(self) -> Iterable[str]:
+        for connection in self._upstream.service.connections:
+            channel: Any = connection.app if isinstance(connection, TcpCall) else connection
+            yield client_of(source_address(channel))
+
+    def _shake_hands(self, fd: int, address: tuple[Any, ...], client: str) -> None:
+        context = self.certificates.context if self.certificates is not None else None
+        if context is None and self._challenge_certificates:
+            context = challenge_context()
+        if context is None:
+            os.close(fd)
+            self._failed("no-certificate-here", "the listener has no certificate that can be shown")
+            self._handshakes.give_back(client)
+            return
+        poller, protocol = self._poller, self._protocol()
+        hello = ClientHello(self._challenge_certificates) if self._challenge_certificates else None
+        transport = TlsTransport(
+            poller,
+            protocol,
+            context,
+            server=True,
+            on_shaken=self._shaken,
+            on_hello=hello.take if hello is not None else None,
+        )
+        if hello is not None:
+            transport.get_extra_info("ssl_object").hello = hello
+        self._shaking[transport] = (time.monotonic() + HANDSHAKE_TIMEOUT_S, client)
+        try:
+            transport.accepted(fd, address)
+        except OSError:
+            self._ended(transport)
+            raise
+
+    def _shaken(self, transport: TlsTransport, error: Exception | None) -> None:
+        """Take the end of a handshake."""
+        in_time = self._ended(transport)
+        if error is None:
+            self._metrics.counters[self._counted] += 1
+        else:
+            self._failed(*explain_handshake_failure(error if in_time else TimeoutError()))
+
+    def _ended(self, transport: TlsTransport) -> bool:
+        """Count a handshake no more; return whether it was not ended for its slowness."""
+        due, client = self._shaking.pop(transport)
+        if self._handshakes.taken >= HANDSHAKES_MAX and self._acceptor is not None:
+            self._acceptor.start()
+        self._handshakes.give_back(client)
+        return due > 0
+
+    def _end_handshakes(self, now: float) -> None:
+        """End the handshakes that must have ended by ``now``."""
+        late = list(takewhile(lambda each: each[1][0] <= now, self._shaking.items()))
+        for transport, (_, client) in late:
+            self._shaking[transport] = (0.0, client)
+            transport.abort()
+
+    @property
+    def busy(self) -> bool:
+        """Whether there are clients."""
+        return bool(self._shaking or self._upstream.service.connections)
+
+    def close(self) -> None:
+        """End the handshakes under way."""
+        self._end_handshakes(float("inf"))
+
+    def _refused(self, reason: str) -> None:
+        self._metrics.count("lictor_refused_total", direction="outbound", reason=reason)
+        self._log.warning(f"listener {self._upstream.name} closes connections: {reason}")
+
+    def _failed(self, cause: str, text: str) -> None:
+        self._metrics.count("lictor_public_handshake_failures_total", listener=self._upstream.name, cause=cause)
+        if cause in ("no-certificate-here", "no-certificate", "untrusted-certificate", "expired-certificate"):
+            self._log.warning(f"listener {self._upstream.name} closed a connection: {text}")
+        else:
+            log.debug("listener %s closed a connection: %s", self._upstream.name, text)

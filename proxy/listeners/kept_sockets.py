@@ -1,0 +1,128 @@
+"""Listening sockets that pass from one process to the next, so that no connection is refused in between."""
+
+from __future__ import annotations
+
+import hashlib
+import socket
+import time
+from collections.abc import Callable, Mapping, Sequence
+from ipaddress import ip_address
+from urllib.parse import quote
+
+from proxy.errors import PortUnavailable
+from proxy.listeners.mesh import bind, share
+from raftstate.model.address import is_ip
+
+NAME_MAX = 200
+"""Characters of a socket's name; service managers take up to 255."""
+FREED_WITHIN_S = 2.0
+"""How long the service manager may take to close a socket."""
+Keep = Callable[[str, socket.socket], None]
+
+
+def kept_name(kind: str, name: str = "") -> str:
+    """Return the name by which a socket is kept, of characters that a service manager takes."""
+    text = quote(f"{kind} {name}".strip(), safe=" /")
+    return text if len(text) <= NAME_MAX else f"{kind} {hashlib.sha256(name.encode()).hexdigest()}"
+
+
+def shared_names(name: str, sockets: Sequence[socket.socket]) -> dict[str, socket.socket]:
+    """Return the sockets of one address by the names under which :meth:`KeptSockets.bind_shared` finds them."""
+    return {f"{name} {number}" if number else name: sock for number, sock in enumerate(sockets)}
+
+
+class KeptSockets:
+    """The listening sockets of this process, and those that the last one has left."""
+
+    def __init__(
+        self,
+        found: Mapping[str, socket.socket] | None = None,
+        keep: Keep = lambda name, sock: None,
+        forget: Callable[[str], None] = lambda name: None,
+    ) -> None:
+        """``found``: what the last process has left, by name. ``keep`` and ``forget`` tell a service manager."""
+        self._found = dict(found or {})
+        self.inherited = bool(found)
+        """Whether there was a last process. Callers may wait, or it still serves: nothing is accepted before all is
+        known that an answer needs."""
+        self._keep, self._forget = keep, forget
+        self._told = False
+        self._freed_by = 0.0
+        """Until when a port may still be taken by what the last process has left."""
+        self._held: dict[str, dict[str, socket.socket]] = {}
+        """By kind and name."""
+
+    def bind(
+        self, kind: str, name: str, host: str, port: int, first: int = 0, *, shared: bool = False
+    ) -> socket.socket:
+        """Return the socket that the last process has left for this purpose; else bind a new one."""
+        if (left := self.take(kind, name, host, port)) is not None:
+            return left
+        while True:
+            try:
+                return bind(host, port, first, shared=shared)
+            except PortUnavailable:
+                if time.monotonic() > self._freed_by:
+                    raise
+                time.sleep(0.01)  # only at a start: the service manager is closing a socket that has the port
+
+    def bind_shared(self, kind: str, name: str, host: str, port: int, first: int, count: int) -> list[socket.socket]:
+        """As :func:`proxy.listeners.mesh.bind_shared`, with the sockets that the last process has left."""
+        sockets = [self.bind(kind, name, host, port, first)]
+        while len(sockets) < count and (left := self.take(kind, f"{name} {len(sockets)}", host, port)) is not None:
+            sockets.append(left)
+        return share(sockets, count)
+
+    def take(self, kind: str, name: str, host: str, port: int) -> socket.socket | None:
+        """Return what the last process has left for this purpose, if it listens there; port 0: anywhere."""
+        sock = self._found.pop(kept_name(kind, name), None)
+        if sock is None:
+            return None
+        there = sock.getsockname()
+        if _same_address(there[0], host) and port in (0, there[1]):
+            return sock
+        sock.close()
+        self._forget(kept_name(kind, name))
+        self._freed_by = time.monotonic() + FREED_WITHIN_S
+        return None
+
+    def keep(self, kind: str, sockets: Mapping[str, socket.socket]) -> None:
+        """Keep these sockets for the next process, in place of those of the same kind until now."""
+        before = self._held.get(kind, {})
+        self._held[kind] = dict(sockets)
+        if self._told:
+            self._tell(kind, before)
+
+    def _tell(self, kind: str, before: Mapping[str, socket.socket]) -> None:
+        now = self._held[kind]
+        for name, sock in before.items():
+            if now.get(name) is not sock:
+                self._forget(kept_name(kind, name))
+        for name, sock in now.items():
+            if before.get(name) is not sock:
+                self._keep(kept_name(kind, name), sock)
+
+    def begin(self) -> None:
+        """Close what the last process has left and this one has no use for, and give the service manager the rest."""
+        for name, sock in self._found.items():
+            sock.close()
+            self._forget(name)
+        self._found.clear()
+        if not self._told:
+            self._told = True
+            for kind in self._held:
+                self._tell(kind, {})
+
+    def all(self) -> dict[str, socket.socket]:
+        """Return the open sockets by the names under which the next process finds them."""
+        return {
+            kept_name(kind, name): sock
+            for kind, sockets in self._held.items()
+            for name, sock in sockets.items()
+            if sock.fileno() >= 0
+        }
+
+
+def _same_address(bound: str, host: str) -> bool:
+    """Whether a socket that is bound to an address listens at ``host``, however that is written."""
+    return bound == host or (is_ip(host) and ip_address(host) == ip_address(bound))

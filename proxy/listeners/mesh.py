@@ -1,0 +1,343 @@
+"""Listening sockets: bound before the sidecar is registered, accepting once it runs.
+
+The public listener uses the current TLS contexts for each handshake, so that a renewed certificate takes effect at
+once and no connection is dropped for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import os
+import socket
+import ssl
+import time
+from typing import Any
+
+from proxy.admission.call import Call
+from proxy.admission.calls import InboundCalls
+from proxy.admission.service import HTTP2_PROTOCOLS
+from proxy.config.configuration import Configuration
+from proxy.errors import BadCertificate, PortUnavailable, StreamClosed
+from proxy.identity.contexts import PeerProof, explain_handshake_failure, proof_of
+from proxy.identity.peer import check_trusted
+from proxy.logs.limited_log import BurstLog
+from proxy.mux import ALPN, frames
+from proxy.mux.core import MAX_STREAMS
+from proxy.mux.flow import MemoryBudget
+from proxy.mux.peer_channel import PeerChannel
+from proxy.mux.session import MuxSession
+from proxy.net.acceptor import Acceptor
+from proxy.net.tasks import Tasks
+from proxy.net.tcp import KEEPALIVE
+from proxy.net.tls import TlsTransport
+from proxy.telemetry.metrics import Metrics
+from raftstate.model.sidecar import HANDSHAKE_TIMEOUT_S
+
+log = logging.getLogger("lictor.proxy.public")
+
+BACKLOG = 1024
+MAX_HANDSHAKES = 512
+"""Handshakes at a time; further connections wait in the kernel's backlog."""
+MAX_CONNECTIONS = 20_000
+FORMER_PLACE_S = 5.0
+"""How long the listener still accepts at the address that it had before."""
+SOURCES_MAX = 256
+"""Services whose failed handshakes are counted by name; the others are counted as ``other``."""
+
+
+def bind(host: str, port: int, first_free_from: int = 0, *, shared: bool = False) -> socket.socket:
+    """Bind and listen; with port 0, on the first free port from ``first_free_from``.
+
+    ``shared``: other processes of this user may listen on the port too (SO_REUSEPORT). Raises
+    :class:`PortUnavailable`.
+    """
+    if port or not first_free_from:
+        try:
+            return _listen(host, port, shared=shared)
+        except OSError as error:
+            raise PortUnavailable(f"cannot listen on {host}:{port}: {error.strerror}; choose another port") from error
+    for candidate in range(first_free_from, min(first_free_from + 1000, 65536)):
+        try:
+            return _listen(host, candidate)
+        except OSError as error:
+            if error.errno not in (errno.EADDRINUSE, errno.EACCES):
+                raise PortUnavailable(f"cannot listen on {host}:{candidate}: {error.strerror}") from error
+    raise PortUnavailable(f"no free port from {first_free_from} to {candidate} on {host}")
+
+
+def share(sockets: list[socket.socket], count: int) -> list[socket.socket]:
+    """Return ``count`` sockets at the address of those given, among which the kernel distributes connections.
+
+    The first was bound exclusively, so that no other program has the port, and is then opened to the others. Raises
+    :class:`PortUnavailable`.
+    """
+    address = sockets[0].getsockname()
+    try:
+        sockets[0].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        while len(sockets) < count:
+            sockets.append(bind(address[0], address[1], shared=True))
+    except (OSError, PortUnavailable) as error:
+        for sock in sockets:
+            sock.close()
+        raise PortUnavailable(f"{address[0]}:{address[1]} cannot be shared by workers: {error}") from error
+    return sockets
+
+
+def _listen(host: str, port: int, *, shared: bool = False) -> socket.socket:
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    sock = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if shared:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if host == "::":
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # all addresses: those of IPv4 too
+        sock.bind((host, port))
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # handed down to what is accepted
+        # Handed down as well. Without it a vanished peer looks like one that merely waits for its response.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in KEEPALIVE:
+            sock.setsockopt(socket.IPPROTO_TCP, option, value)
+        sock.listen(BACKLOG)  # from now on nobody else can have the port
+        sock.setblocking(False)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+class ForeignCaller(PeerChannel):
+    """A TLS connection to the public listener: it becomes a mux session, or one call of a peer without mux."""
+
+    def __init__(self, listener: PublicListener) -> None:
+        super().__init__()
+        self.listener = listener
+        self.call: Call | None = None
+
+    def on_closed(self) -> None:
+        self.listener.callers.pop(self, None)
+        if self.call is not None:
+            self.call.end()
+
+
+class PublicListener:
+    """Listener for other sidecars: handshake and checks, then a mux session or a single call."""
+
+    def __init__(
+        self,
+        sock: socket.socket,
+        config: Configuration,
+        inbound: InboundCalls,
+        metrics: Metrics,
+        tasks: Tasks,
+        memory: MemoryBudget | None = None,
+    ) -> None:
+        self.sessions: dict[MuxSession, PeerProof] = {}
+        self.callers: dict[ForeignCaller, PeerProof] = {}
+        self._config = config
+        self._inbound = inbound
+        self._metrics = metrics
+        self._tasks = tasks
+        self._memory = memory or MemoryBudget()
+        self._log = BurstLog(log)
+        self._poller = inbound.service.poller
+        self.sock = sock
+        """Where it listens."""
+        self._acceptor = Acceptor(self._poller, sock, self._taken)
+        self._former: Acceptor | None = None
+        """Accepts where the listener was before, until callers know of the new place."""
+        self._handshakes = 0
+        self._failed_sources: set[str] = set()
+        self._closed = self._replaced = False
+
+    def start(self) -> None:
+        """Start to accept."""
+        if not self._closed:
+            self._acceptor.start()
+
+    def move(self, host: str, port: int) -> None:
+        """Listen elsewhere; what is connected stays. Raises :class:`PortUnavailable`: then nothing changes."""
+        if self._closed:
+            return
+        address = self._acceptor.address
+        if address[1] == port:  # the same port of other addresses is not free before this one is closed
+            self._acceptor.close()
+        try:
+            sock = bind(host, port)
+        except PortUnavailable:
+            if address[1] == port:
+                self._accept_at(bind(*address))
+            raise
+        if address[1] != port:
+            self._close_former()
+            self._former = self._acceptor
+            asyncio.get_running_loop().call_later(FORMER_PLACE_S, self._acceptor.close)
+        self._accept_at(sock)
+
+    def _accept_at(self, sock: socket.socket) -> None:
+        self.sock = sock
+        self._acceptor = Acceptor(self._poller, sock, self._taken)
+        self._acceptor.start()
+
+    def _close_former(self) -> None:
+        if self._former is not None:
+            self._former.close()
+
+    def _taken(self, fd: int, address: tuple[Any, ...]) -> None:
+        if len(self.sessions) + len(self.callers) >= MAX_CONNECTIONS:
+            self._metrics.count("lictor_refused_total", direction="inbound", reason="too-many-connections")
+            os.close(fd)
+            return
+        self._handshakes += 1
+        if self._handshakes >= MAX_HANDSHAKES:
+            self._acceptor.stop()  # the end of a handshake starts it again
+        self._tasks.spawn(self._take(fd, address))
+
+    async def _take(self, fd: int, address: tuple[Any, ...]) -> None:
+        try:
+            await self._handshake(fd, address)
+        finally:
+            self._handshakes -= 1
+            self.start()
+
+    @property
+    def _handshake_timeout_s(self) -> float:
+        return self._inbound.service.setting("handshake_timeout_ms", HANDSHAKE_TIMEOUT_S * 1000) / 1000
+
+    async def _handshake(self, fd: int, peername: tuple[Any, ...]) -> None:
+        address = f"{peername[0]}:{peername[1]}"
+        material = self._config.material
+        if material is None:
+            os.close(fd)
+            self._failed(address, "not-ready", "no certificate yet")
+            return
+        caller = ForeignCaller(self)
+        me = self._config.self
+        speaks_http2 = me is not None and me.protocol in HTTP2_PROTOCOLS
+        try:
+            context = (material.server_http2 if speaks_http2 else material.server).current()
+        except OSError as error:
+            os.close(fd)
+            self._failed(address, "no-context", f"no TLS context could be made: {error}")
+            return
+        transport = TlsTransport(self._poller, caller, context, server=True)
+        try:
+            transport.accepted(fd, peername)
+            async with asyncio.timeout(self._handshake_timeout_s):
+                await transport.handshake()
+        except (ssl.SSLError, OSError) as error:
+            self._failed(address, *explain_handshake_failure(error))
+            return
+        source = ""
+        try:
+            proof = proof_of(transport.get_extra_info("ssl_object"))
+            source = proof.identity.service
+            self._check(proof)
+        except BadCertificate as error:
+            transport.abort()
+            self._failed(address, error.cause, str(error), source)
+            return
+        self._metrics.count("lictor_handshakes_total", direction="inbound", resumed="yes" if proof.resumed else "no")
+        if proof.alpn == ALPN:
+            self._begin_session(caller, proof, address)
+        elif not caller.lost:
+            self.callers[caller] = proof
+            caller.call = self._inbound.admit_connection(caller, proof.identity, proof.sha256)
+            if caller.call is not None:
+                caller.pass_on()
+
+    def _begin_session(self, caller: ForeignCaller, proof: PeerProof, address: str) -> None:
+        session = MuxSession(
+            identity=proof.identity,
+            name=f"{proof.identity.service} ({proof.identity.instance}) from {address}",
+            acceptor=self._inbound.admit_stream,
+            on_lost=lambda session, _: self.sessions.pop(session, None) and None,
+            max_streams=MAX_STREAMS,
+            memory=self._memory,
+            poller=self._poller,
+            certificate_sha256=proof.sha256,
+        )
+        self.sessions[session] = proof
+        caller.become(session)
+        if self._closed and not session.closed:  # it began meanwhile: let the peer leave at once
+            session.close(frames.DRAINING, "sidecar is draining", self._replaced)
+        self._metrics.count("lictor_sessions_opened_total", direction="inbound")
+
+    def _failed(self, address: str, cause: str, text: str, source: str = "") -> None:
+        """``source``: the service in the peer's verified certificate; empty if there is none."""
+        me = self._config.self
+        if source and source not in self._failed_sources:
+            if len(self._failed_sources) >= SOURCES_MAX:
+                source = "other"
+            else:
+                self._failed_sources.add(source)
+        pair = {"source": source, "destination": me.service if me is not None else ""}
+        self._metrics.count("lictor_handshake_failures_total", direction="inbound", **pair, cause=cause)
+        line = f"public listener closed a connection from {address}: {text}"
+        if cause == "closed":  # as `lictor check` and the probes of monitoring do
+            log.debug("%s", line)
+        else:
+            self._log.warning(line)
+
+    def _check(self, proof: PeerProof) -> None:
+        """Raise :class:`BadCertificate` unless a peer may connect. A resumed handshake proves only what held at the
+        first one, so everything is checked again."""
+        if (problem := self._problem(proof)) is not None:
+            raise problem
+        material = self._config.material
+        if material is not None:
+            check_trusted(proof.chain_der, material.bundle, time.time())
+
+    def _problem(self, proof: PeerProof) -> BadCertificate | None:
+        """Return why a connected peer may not stay connected."""
+        config = self._config
+        me, material = config.self, config.material
+        if me is None or material is None or config.revocations is None:
+            return BadCertificate("not-ready", "sidecar has no configuration yet")
+        return material.problem(proof, me.trust_domain, config.revoked)
+
+    # Withdrawal and end
+
+    def recheck(self) -> None:
+        """End the sessions and calls that trust or revocations no longer allow, and let nobody resume a session."""
+        if self._config.material is not None:
+            self._config.material.forget_sessions()
+        for session, proof in list(self.sessions.items()):
+            if problem := self._problem(proof):
+                self._metrics.count("lictor_cut_total", direction="inbound", reason=problem.cause)
+                self._log.warning(f"session with {session.name} ended: {problem}")
+                session.kill(StreamClosed(str(problem)), frames.REVOKED)
+        for caller, proof in list(self.callers.items()):
+            if problem := self._problem(proof):
+                self._metrics.count("lictor_cut_total", direction="inbound", reason=problem.cause)
+                if caller.call is not None:
+                    caller.call.cut(frames.REVOKED, str(problem))
+                else:
+                    caller.abort()
+
+    def drain(self, reason: str, *, replaced: bool = False) -> None:
+        """Accept no more connections, and no more streams on sessions; existing calls go on. ``replaced``: so do
+        those that callers begin before they know, because there may be no other instance."""
+        self._closed, self._replaced = True, replaced
+        self._acceptor.close()
+        self._close_former()
+        for session in list(self.sessions):
+            session.close(frames.DRAINING, reason, replaced)
+
+    @property
+    def callers_know_of_drain(self) -> bool:
+        """Whether every session's peer has acknowledged that it may begin nothing more, and no session is being
+        made."""
+        return not self._handshakes and all(session.core.goaway_acknowledged for session in self.sessions)
+
+    def close(self) -> None:
+        """Close everything at once."""
+        self._closed = True
+        self._acceptor.close()
+        self._close_former()
+        for session in list(self.sessions):
+            session.kill(StreamClosed("the sidecar is stopping"))
+        for caller in list(self.callers):
+            caller.abort()

@@ -1,0 +1,1 @@
+"""Log output that can neither block the proxy nor fill the disk."""

@@ -1,0 +1,123 @@
+"""Output and log of a process that serves: what it prints can neither end it nor keep it waiting."""
+
+from __future__ import annotations
+
+import io
+import logging
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import TextIO
+
+from proxy.logs.line_writer import Descriptor, LineWriter
+
+
+class LineStream(io.TextIOBase):
+    """Standard output or error by way of a :class:`LineWriter`."""
+
+    def __init__(self, writer: LineWriter, instead_of: TextIO) -> None:
+        self.writer = writer
+        self._instead_of = instead_of
+        self._begun = ""
+        """A line without its end."""
+
+    @property
+    def encoding(self) -> str:  # type: ignore[override]
+        """The encoding of the stream in whose place this one stands."""
+        return self._instead_of.encoding or "utf-8"
+
+    def fileno(self) -> int:
+        """Return the descriptor, which child processes inherit."""
+        return self._instead_of.fileno()
+
+    def isatty(self) -> bool:
+        """Whether people read it at a terminal."""
+        return self._instead_of.isatty()
+
+    def writable(self) -> bool:
+        """Whether one can write: yes."""
+        return True
+
+    def write(self, text: str) -> int:
+        """Queue the whole lines of a text."""
+        lines, end, rest = (self._begun + text).rpartition("\n")
+        self._begun = rest
+        if end:
+            self._put(lines + end)
+        return len(text)
+
+    def flush(self) -> None:
+        """Queue a line without its end, such as a question or a bar of progress."""
+        begun, self._begun = self._begun, ""
+        if begun:
+            self._put(begun)
+
+    def _put(self, text: str) -> None:
+        self.writer.put(text.encode(self.encoding, "backslashreplace"))
+
+
+class LineHandler(logging.Handler):
+    """Log handler that queues lines for a :class:`LineWriter`."""
+
+    def __init__(self, writer: LineWriter) -> None:
+        super().__init__()
+        self.writer = writer
+        writer.notice = self._notice
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Queue a line."""
+        try:
+            line = self.line_of(record)
+        except Exception:  # noqa: BLE001 - a mistake in a log call must not end its caller
+            self.handleError(record)
+            return
+        self.writer.put(line)
+
+    def line_of(self, record: logging.LogRecord) -> bytes:
+        """Return a record as a line."""
+        return self.format(record).encode("utf-8", "backslashreplace") + b"\n"
+
+    def _notice(self, text: str) -> bytes:
+        return self.line_of(logging.LogRecord("lictor.log", logging.WARNING, __file__, 0, text, None, None))
+
+
+def log_handler() -> logging.Handler:
+    """Return the handler for lines on standard error."""
+    stream = sys.stderr
+    return LineHandler(stream.writer) if isinstance(stream, LineStream) else logging.StreamHandler(stream)
+
+
+@contextmanager
+def serving_output() -> Iterator[None]:
+    """Let nothing that this process prints or logs end it or keep it waiting, until the block ends."""
+    before = sys.stdout, sys.stderr
+    out, err = _descriptor(sys.stdout), _descriptor(sys.stderr)
+    writers: list[LineWriter] = []
+    try:
+        if err is not None:
+            writers.append(LineWriter(Descriptor("stderr", err)))
+            sys.stderr = LineStream(writers[0], sys.stderr)
+        if out is not None:
+            # What goes to one place keeps its order.
+            shared = err is not None and os.path.sameopenfile(out, err)
+            writer = writers[0] if shared else LineWriter(Descriptor("stdout", out))
+            writers.append(writer)
+            sys.stdout = LineStream(writer, sys.stdout)
+        yield
+    finally:
+        for stream in (sys.stdout, sys.stderr):
+            stream.flush()
+        for writer in writers:
+            writer.flush()
+        sys.stdout, sys.stderr = before
+
+
+def _descriptor(stream: TextIO) -> int | None:
+    """Return a stream's descriptor; None for one that is kept in memory, as a test does."""
+    with suppress(OSError):
+        stream.flush()
+    try:
+        return stream.fileno()
+    except (OSError, ValueError):
+        return None

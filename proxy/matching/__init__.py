@@ -1,0 +1,1 @@
+"""Matching of paths, headers and query parameters, shared by permissions, routes and filters. Pure."""

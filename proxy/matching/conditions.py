@@ -1,0 +1,141 @@
+"""What a route requires of a request, and whether a request fulfils it. Pure.
+
+A header that occurs several times fulfils a condition if any of its values does, and an inverted one if none does. An
+absent one counts as empty where the condition is inverted. Envoy decides alike.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, Protocol
+from urllib.parse import parse_qsl
+
+from proxy.matching.patterns import full_match, value_test
+from raftstate.model.intention import HeaderMatch
+from raftstate.model.plan import Match, QueryCondition
+
+log = logging.getLogger("lictor.proxy.outbound")
+
+Field = tuple[bytes, bytes]
+
+
+class Asked(Protocol):
+    """The head of a request."""
+
+    @property
+    def method(self) -> bytes: ...
+    @property
+    def target(self) -> bytes: ...
+    @property
+    def fields(self) -> Sequence[Field]:
+        """Names in lower case."""
+        ...
+
+
+class RequestView(NamedTuple):
+    """A request as routes see it."""
+
+    method: bytes
+    target: bytes
+    fields: Sequence[Field]
+
+
+class DecodedRequest:
+    """A request in the form that conditions match."""
+
+    def __init__(self, asked: Asked) -> None:
+        path, _, self.query = asked.target.partition(b"?")
+        self.path = path.decode("latin-1")
+        self.method = asked.method.decode("latin-1")
+        self.fields = asked.fields
+        self._query: dict[str, str] | None = None
+
+    def parameter(self, name: str) -> str | None:
+        """Return the first value of a query parameter."""
+        if self._query is None:
+            self._query = parameters(self.query)
+        return self._query.get(name)
+
+
+def parameters(query: bytes) -> dict[str, str]:
+    """Return the first value of each query parameter; nothing when there are too many."""
+    found: dict[str, str] = {}
+    try:
+        pairs = parse_qsl(query.decode("latin-1"), keep_blank_values=True, max_num_fields=256)
+    except ValueError:
+        return found
+    for name, value in pairs:
+        found.setdefault(name, value)
+    return found
+
+
+_Test = Callable[[DecodedRequest], bool]
+
+
+class Conditions:
+    """The conditions of one route."""
+
+    def __init__(self, match: Match) -> None:
+        tests: list[_Test] = []
+        if match.methods:
+            methods = frozenset(method.upper() for method in match.methods)
+            tests.append(lambda request: request.method in methods)
+        try:
+            if match.path_exact or match.path_regex or match.path_prefix not in ("", "/"):
+                tests.append(_path(match))
+            tests += [_header(condition) for condition in match.header]
+            tests += [_parameter(condition) for condition in match.query_param]
+        except ValueError as error:
+            log.warning("a route matches nothing: %s", error)
+            tests.append(lambda request: False)
+        self._tests = tests
+        self.always = not tests
+        """Whether every request fulfils them."""
+
+    def hold(self, request: DecodedRequest) -> bool:
+        """Return whether a request fulfils all of them."""
+        return all(test(request) for test in self._tests)
+
+
+def _path(match: Match) -> _Test:
+    fold = match.case_insensitive
+    if match.path_regex:
+        full = full_match(match.path_regex, fold=fold)
+        return lambda request: full(request.path)
+    wanted = match.path_exact or match.path_prefix
+    if fold:
+        wanted = wanted.lower()
+        if match.path_exact:
+            return lambda request: request.path.lower() == wanted
+        return lambda request: request.path.lower().startswith(wanted)
+    if match.path_exact:
+        return lambda request: request.path == wanted
+    return lambda request: request.path.startswith(wanted)
+
+
+def _header(condition: HeaderMatch) -> _Test:
+    name, invert = condition.name.lower().encode(), condition.invert
+    if condition.present:
+        return lambda request: any(key == name for key, _ in request.fields) is not invert
+    test = value_test(condition)
+
+    def holds(request: DecodedRequest) -> bool:
+        values = [value for key, value in request.fields if key == name]
+        if not values:
+            if not invert:
+                return False
+            values = [b""]
+        return any(test(value) for value in values) is not invert
+
+    return holds
+
+
+def _parameter(condition: QueryCondition) -> _Test:
+    name = condition.name
+    if condition.present:
+        return lambda request: request.parameter(name) is not None
+    if condition.exact:
+        return lambda request: request.parameter(name) == condition.exact
+    full = full_match(condition.regex)
+    return lambda request: (value := request.parameter(name)) is not None and full(value)

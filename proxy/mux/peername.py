@@ -1,0 +1,23 @@
+"""Where a channel's connection came from."""
+
+from __future__ import annotations
+
+from proxy.mux.core import MuxStream
+from proxy.net.channel import Channel
+from proxy.net.socket_channel import SocketChannel
+
+
+def peername_of(channel: Channel) -> tuple[str, int] | None:
+    """Return the address and port that a channel's connection came from; None when unknown."""
+    name: object = None
+    if isinstance(channel, MuxStream):
+        name = channel.peername()
+    elif isinstance(channel, SocketChannel):
+        name = channel.transport.get_extra_info("peername")
+    return (str(name[0]), int(name[1])) if isinstance(name, tuple) and len(name) > 1 else None
+
+
+def source_address(channel: Channel) -> str:
+    """Return the address alone; empty when unknown."""
+    name = peername_of(channel)
+    return name[0] if name is not None else ""

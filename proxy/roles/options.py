@@ -1,0 +1,78 @@
+"""A sidecar's options, and the ports that it binds by them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from proxy.errors import PortUnavailable
+from proxy.identity.ticket_keys import new_keys
+from proxy.listeners.kept_sockets import KeptSockets
+from proxy.mux.flow import BUFFER_BYTES
+from proxy.telemetry.admin import AdminServer, Subject
+from proxy.telemetry.otlp_headers import Headers
+from raftstate.model.address import LOOPBACK
+
+FIRST_PUBLIC_PORT = 20000
+FIRST_UPSTREAM_PORT = 21000
+FIRST_ADMIN_PORT = 19000
+OFF = -1
+
+
+@dataclass(frozen=True)
+class SidecarOptions:
+    """Options that do not depend on the agent."""
+
+    public_host: str = "127.0.0.1"
+    public_port: int = 0
+    """0: the first free port from 20000."""
+    upstreams: tuple[tuple[str, str, int], ...] = ()
+    """(name, host, port) to bind for each upstream; port 0: the first free one from 21000."""
+    admin_port: int = OFF
+    """On loopback; -1: none, 0: the first free one from 19000."""
+    metrics_address: tuple[str, int] | None = None
+    """Address on which ``/metrics`` alone is served, also to other hosts; None: nowhere but at the admin endpoint."""
+    worker: int = 0
+    """Which of a sidecar's processes this is."""
+    shared: bool = False
+    """Whether this is one of several worker processes that listen on the same ports."""
+    access_log: str = ""
+    """File for one line of JSON per call; ``-``: standard output; empty: none."""
+    otlp_endpoint: str = ""
+    """URL of an OTLP/HTTP collector to which the spans of traced requests go; empty: none."""
+    otlp_headers: Headers = field(default=(), repr=False)
+    """Request headers for the collector, usually a token."""
+    otlp_resource: Headers = ()
+    """Resource attributes of the spans beside the sidecar's own."""
+    otlp_sample: float = 0.0
+    """Share of requests without a trace for which one is started, 0 to 1."""
+    ticket_keys: bytes = field(default_factory=new_keys, repr=False)
+    """What a gateway's TLS tickets are sealed by; its workers share them."""
+    buffer_bytes: int = BUFFER_BYTES
+    """Limit of the data held for slow peers and apps, in each worker process."""
+
+
+@dataclass(frozen=True)
+class BoundPorts:
+    """The ports that :meth:`Sidecar.bind` has bound."""
+
+    public_port: int
+    upstreams: dict[str, int] = field(default_factory=dict)
+    admin_port: int = 0
+    """0 without an admin endpoint."""
+
+
+def bind_admin(options: SidecarOptions, sidecar: Subject, sockets: KeptSockets) -> AdminServer | None:
+    """Bind the admin endpoint and that for metrics, if there are any. Raises :class:`PortUnavailable`."""
+    admin = metrics = None
+    if options.admin_port != OFF:
+        admin = sockets.bind("admin", "", LOOPBACK, options.admin_port, FIRST_ADMIN_PORT)
+        sockets.keep("admin", {"": admin})
+    try:
+        if options.metrics_address is not None:
+            metrics = sockets.bind("metrics", "", *options.metrics_address)
+            sockets.keep("metrics", {"": metrics})
+    except PortUnavailable:
+        if admin is not None:
+            admin.close()
+        raise
+    return AdminServer(admin, metrics, sidecar) if admin is not None or metrics is not None else None

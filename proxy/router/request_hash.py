@@ -1,0 +1,59 @@
+"""Hashes of requests and connections, by which a service's instances are chosen. Pure."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Sequence
+
+from proxy.clusters.hashing import hash_of
+from proxy.matching.conditions import Asked, Field, parameters
+from raftstate.model.plan import HashPolicy
+
+_COOKIE = re.compile(rb"\s*([^=;\s]+)\s*=\s*\"?([^;\"]*)")
+
+
+def hash_request(
+    policies: Sequence[HashPolicy], asked: Asked, source_ip: str, random: Callable[[], float]
+) -> tuple[int | None, tuple[str, ...]]:
+    """Return a request's hash (None: nothing to hash) and the cookies to set with the response."""
+    parts: list[bytes] = []
+    cookies: tuple[str, ...] = ()
+    for policy in policies:
+        value: bytes | None = None
+        if policy.source_ip:
+            value = source_ip.encode() or None
+        elif policy.field == "header":
+            wanted = policy.field_value.lower().encode()
+            values = [given for name, given in asked.fields if name == wanted]
+            value = b",".join(values) if values else None
+        elif policy.field == "query_parameter":
+            text = parameters(asked.target.partition(b"?")[2]).get(policy.field_value)
+            value = None if text is None else text.encode("latin-1", "replace")
+        elif policy.field == "cookie":
+            value = _cookie(asked.fields, policy.field_value.encode())
+            if value is None and (policy.cookie_ttl_s or policy.cookie_session):
+                made = f"{int(random() * 2**53):014x}{int(random() * 2**53):014x}"
+                value = made.encode()
+                age = f"; Max-Age={math.ceil(policy.cookie_ttl_s)}" if policy.cookie_ttl_s else ""
+                path = f"; Path={policy.cookie_path}" if policy.cookie_path else ""
+                cookies = (*cookies, f"{policy.field_value}={made}{age}{path}; HttpOnly")
+        if value is not None:
+            parts.append(value)
+            if policy.terminal:
+                break
+    return (hash_of(b"\0".join(parts)) if parts else None), cookies
+
+
+def _cookie(fields: Sequence[Field], wanted: bytes) -> bytes | None:
+    for name, value in fields:
+        if name == b"cookie":
+            for key, given in _COOKIE.findall(value):
+                if key == wanted:
+                    return bytes(given).rstrip()
+    return None
+
+
+def hash_connection(policies: Sequence[HashPolicy], source_ip: str) -> int | None:
+    """Return a connection's hash; None when the policies use nothing of a connection."""
+    return hash_of(source_ip.encode()) if source_ip and any(policy.source_ip for policy in policies) else None

@@ -1,0 +1,424 @@
+"""TCP calls of our app: a connection to an upstream's listener, and its way to an instance that accepts it.
+
+Until an instance has accepted, what the app sends is stored, so that the next one can be tried with the same bytes
+when an instance refuses or cannot be reached.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Any, Final
+
+from proxy.clusters.balancer import Instance, Key
+from proxy.errors import ConnectFailed, StreamClosed
+from proxy.mux import frames
+from proxy.mux.core import MuxStream
+from proxy.mux.peer_channel import ForeignChannel
+from proxy.mux.peername import source_address
+from proxy.mux.session import MuxSession
+from proxy.net.channel import Channel, Data, join
+from proxy.net.socket_channel import SocketChannel
+from proxy.net.trusted import plain_address
+from proxy.router.decision import INSTANCE_FAULTS
+from proxy.router.request_hash import hash_connection
+from proxy.router.routes import InstancePicker
+from proxy.router.service import UpstreamService
+
+REPLAY_BYTES = 64 * 1024
+"""Bytes stored for another attempt; the app is read no further until an instance has accepted."""
+MAX_ATTEMPTS = 5
+OPEN_DELAY_TURNS = 2
+"""Turns of the event loop for which OPEN waits for the app's first bytes. None come where the server speaks first."""
+ACCEPT_TIMEOUT_S = 10.0
+_COUNTED: Final = frozenset({frames.DENIED, frames.APP_DOWN})
+"""Refusals that the callee's sidecar counts among the calls of the mesh."""
+
+
+class PendingCalls:
+    """Calls of one upstream that no instance has accepted yet: one timer for all of them."""
+
+    def __init__(self) -> None:
+        self.deadlines: dict[TcpCall, float] = {}
+        """Calls whose stream is open, the earliest deadline first."""
+        self._delayed: list[list[TcpCall]] = [[] for _ in range(OPEN_DELAY_TURNS)]
+        """Calls that wait for their app's first bytes, which then go out with OPEN, by the turns left to them."""
+        self._scheduled = False
+
+    def tick(self, now: float) -> None:
+        """Time out calls that no instance accepted. Called every second."""
+        while self.deadlines:
+            call, deadline = next(iter(self.deadlines.items()))
+            if deadline > now:
+                break
+            call.accept_timed_out()
+
+    def open_soon(self, call: TcpCall) -> None:
+        """Have :meth:`TcpCall.open_now` called in :data:`OPEN_DELAY_TURNS`."""
+        self._delayed[-1].append(call)
+        if not self._scheduled:
+            self._scheduled = True
+            asyncio.get_running_loop().call_soon(self._turn)
+
+    def _turn(self) -> None:
+        due = self._delayed.pop(0)
+        self._delayed.append([])
+        self._scheduled = any(self._delayed)
+        if self._scheduled:
+            asyncio.get_running_loop().call_soon(self._turn)
+        for call in due:
+            call.open_now()
+
+
+class AppConnection(SocketChannel):
+    """A connection that our app made to a TCP upstream's listener."""
+
+    __deletable__ = ("call",)  # for mypyc: which attributes may be deleted
+
+    def __init__(self, service: UpstreamService, pending: PendingCalls) -> None:
+        super().__init__()
+        self.call = TcpCall(service, pending, self)
+        self.peer = self.call
+        self._stats = service.stats
+        self._service = service if service.observer is not None else None
+        self._started = time.monotonic() if self._service is not None else 0.0
+
+    def connection_made(self, transport: Any) -> None:
+        super().connection_made(transport)
+        self._stats.total += 1
+        self._stats.active += 1
+        self.call.start()
+
+    def on_closed(self) -> None:
+        self._stats.active -= 1
+        self._stats.bytes_in += self.received
+        self._stats.bytes_out += self.sent
+        if self._service is not None:
+            instance = self.call.instance
+            if self._service.public:
+                self._service.note_outside(plain_address(source_address(self)), b"", self.call.reason)
+            self._service.observe_connection(
+                instance.key.instance if instance is not None else "", self.sent, time.monotonic() - self._started
+            )
+        self.call.end()
+
+
+class TcpCall:
+    """One call: the app connection's peer until an instance has accepted, and the attempts at that."""
+
+    def __init__(self, service: UpstreamService, pending: PendingCalls, app: AppConnection) -> None:
+        self.service = service
+        self.app = app
+        self.peer: Channel = app
+        self.instance: Instance | None = None
+        self.reason = ""
+        """Why the last attempt failed."""
+        self._pending = pending
+        self._unaccepted = True
+        """Whether the app is connected and no instance has accepted yet."""
+        self._replay: list[Data] = []
+        self._replay_bytes = 0
+        self._eof = False
+        self._paused = False
+        """Whether the app is read no further because enough is stored."""
+        self._stream: MuxStream | None = None
+        self._session: MuxSession | None = None
+        """Session on which the stream will be opened, when the app has sent something or a moment has passed."""
+        self._stream_full = False
+        self._attempts = 0
+        self._counted = False
+        """Whether the last instance's sidecar has refused the call, and counted that."""
+        self._tried: set[Key] = set()
+        self._picker: InstancePicker = service.balancer
+        self._hash: int | None = None
+
+    def start(self) -> None:
+        """Make the first attempt."""
+        service = self.service
+        service.connections.add(self)
+        if reason := service.unavailable() or service.too_many_connections():
+            # A turn later: the app, whose connect() is hardly over, sees its connection made, and then reset.
+            asyncio.get_running_loop().call_soon(self._fail, "unavailable", reason)
+        else:
+            service.retries.connection()
+            if service.routing is not None:
+                destination = service.routing.connection().destination
+                self._picker = destination
+                self._hash = hash_connection(destination.hash_policies, source_address(self.app))
+            self._attempt()
+
+    # Attempts
+
+    def _attempt(self, *, free: bool = True) -> None:
+        """``free``: the last attempt reached no app, so this one does not take from the retry budget; hundreds may
+        wait for one connection to an instance that ends."""
+        service = self.service
+        now = service.pool.poller.now()
+        self._release_instance()
+        if self._stream_full:
+            self.stream_flow(full=False)  # the last attempt's stream was full, not the next one's
+        instance = self._picker.pick(now, self._tried, self._hash)
+        if instance is None:
+            self._fail("exhausted", self.reason or self._picker.why_none())
+            return
+        if self._attempts:
+            if self._attempts >= MAX_ATTEMPTS or not (free or service.take_retry()):
+                self._fail("retries", f"{self.reason}; no more retries")
+                return
+            service.count("lictor_retries_total")
+        self._attempts += 1
+        self._tried.add(instance.key)
+        self.instance = instance
+        instance.active += 1
+        session = service.pool.ready(instance.key)
+        if session is None:
+            service.tasks.spawn(self._connect(instance))
+        elif self._replay or self._eof:
+            self._open(session, instance)
+        else:
+            self._session = session
+            self._pending.open_soon(self)
+
+    def open_now(self) -> None:
+        """Open the stream, if that still waits for the app's first bytes."""
+        session, self._session = self._session, None
+        if session is not None and self.instance is not None and self._unaccepted:
+            self._open(session, self.instance)
+
+    async def _connect(self, instance: Instance) -> None:
+        service = self.service
+        try:
+            result = await service.connect(instance)
+        except ConnectFailed as error:
+            if self._unaccepted and self.instance is instance:
+                if error.ours:
+                    self._fail(error.cause, str(error))
+                else:
+                    self._retry(instance, str(error))
+            return
+        if not self._unaccepted or self.instance is not instance:
+            if isinstance(result, ForeignChannel):
+                result.abort()
+        elif isinstance(result, MuxSession):
+            self._open(result, instance)
+        else:
+            self._join(result)
+
+    def _open(self, session: MuxSession, instance: Instance) -> None:
+        if session.closed or not session.core.can_open:
+            self.service.tasks.spawn(self._connect(instance))
+            return
+        guard = _UnacceptedStream(self)
+        stream = self._stream = guard.stream = session.core.open(instance.key.service, guard, self)
+        for data in self._replay:
+            stream.write(data)
+        if self._eof:
+            stream.write_eof()
+        deadlines = self._pending.deadlines
+        if self not in deadlines:
+            deadlines[self] = self.service.pool.poller.now() + ACCEPT_TIMEOUT_S
+
+    def accept_timed_out(self) -> None:
+        """Give up on an instance that neither accepted nor refused in time."""
+        self._drop_deadline()
+        stream = self._stream
+        if self._unaccepted and stream is not None:
+            self._stream = None
+            stream.owner = None
+            stream.reset(frames.TIMED_OUT, "not accepted in time")
+            self.stream_lost(stream, "instance did not accept in time")
+
+    def leave(self, reason: str) -> None:
+        """Try another instance, unless this one has accepted or may have got data."""
+        stream = self._stream
+        if not self._unaccepted or (stream is not None and stream.data_sent):
+            return
+        self._stream = None
+        if stream is not None:
+            stream.owner = None
+            stream.reset(frames.CANCELLED, reason)
+        self.reason = reason
+        self._attempt()
+
+    def _retry(self, instance: Instance, reason: str, *, free: bool = True) -> None:
+        """Report a failed instance, and try the next one; ``free`` as for :meth:`_attempt`."""
+        self.reason = reason
+        self.service.report_failure(instance, reason)
+        self._attempt(free=free)
+
+    def stream_lost(self, stream: MuxStream, reason: str) -> None:
+        """Handle a stream that ended before it was accepted: try the next instance if nothing was sent on it."""
+        self.reason = reason
+        if stream.data_sent or self.instance is None:
+            self._fail("lost", reason)
+        else:
+            self._retry(self.instance, reason, free=False)
+
+    def _join(self, channel: Channel) -> None:
+        """Join the app with the instance that accepted; this object is its peer no longer."""
+        self._unaccepted = False
+        self._drop_deadline()
+        app = self.app
+        if self.instance is not None:
+            self.instance.owner.succeeded(self.instance)
+        if isinstance(channel, ForeignChannel):
+            replay, self._replay = self._replay, []
+            channel.attach(app)
+            if self._paused:
+                app.resume_reading()  # first: what is sent now may be more than the connection takes
+            for data in replay:
+                channel.write(data)
+            if self._eof:
+                channel.write_eof()
+        else:
+            self._replay = []
+            join(app, channel)
+            if self._paused and not self._stream_full:
+                app.resume_reading()
+
+    # Ends
+
+    def _fail(self, cause: str, text: str) -> None:
+        if self._unaccepted:
+            self._unaccepted = False
+            self._drop_deadline()
+            self._replay = []
+            self.service.report_refused(cause, text)
+            if not self._counted:
+                self.service.refused(text)
+            self.app.abort(StreamClosed(text))
+
+    def cut(self, reason: str) -> None:
+        """End the call now, whatever its state."""
+        if self._unaccepted:
+            self._unaccepted = False
+            self._drop_deadline()
+            if self._stream is not None:
+                self._stream.abort(StreamClosed(reason))
+        else:
+            self.app.peer.abort(StreamClosed(reason))
+        self.app.abort(StreamClosed(reason))
+
+    def end(self) -> None:
+        """Release everything: the app's connection is closed. The last call on this object."""
+        self._unaccepted = False
+        self._drop_deadline()
+        self._replay = []
+        self._release_instance()
+        self.service.connections.discard(self)
+        del self.app.call  # the two refer to each other; parted, they are freed without the cyclic collector
+
+    def _release_instance(self) -> None:
+        if self.instance is not None:
+            self.instance.active -= 1
+            self.instance = None
+        self._stream = self._session = None
+
+    def _drop_deadline(self) -> None:
+        self._pending.deadlines.pop(self, None)
+
+    # StreamOwner
+
+    def stream_accepted(self, stream: MuxStream) -> None:
+        if stream is self._stream and self._unaccepted:
+            self._join(stream)
+
+    def stream_refused(self, stream: MuxStream, code: int, text: str) -> None:
+        if stream is not self._stream or not self._unaccepted or self.instance is None:
+            return
+        instance, self._stream = self.instance, None
+        self._counted = code in _COUNTED
+        reason = f"{instance.key.instance} refused: {frames.CODE_NAMES.get(code, str(code))}: {text}"
+        self.service.count("lictor_refusals_received_total", reason=frames.CODE_NAMES.get(code, "other"))
+        if code in INSTANCE_FAULTS:
+            self._retry(instance, reason)
+        else:
+            self.reason = reason
+            instance.owner.refused(instance, self.service.pool.poller.now())
+            self._attempt()
+
+    def stream_closed(self, stream: MuxStream) -> None:
+        pass  # the app's connection ends with it, and calls end()
+
+    # Channel: what the app sends before an instance has accepted
+
+    def write(self, data: Data) -> None:
+        if not self._unaccepted:
+            return
+        self._replay.append(data)
+        self._replay_bytes += len(data)
+        if self._replay_bytes >= REPLAY_BYTES and not self._paused:
+            self._paused = True
+            self.app.pause_reading()
+        if self._stream is not None:
+            self._stream.write(data)
+        elif self._session is not None:
+            self.open_now()
+
+    def write_eof(self) -> None:
+        self._eof = True
+        if self._stream is not None:
+            self._stream.write_eof()
+        else:
+            self.open_now()
+
+    def abort(self, error: Exception | None = None) -> None:
+        self._unaccepted = False
+        if self._stream is not None:
+            self._stream.abort(error)
+
+    def pause_reading(self) -> None:
+        pass  # the app reads slowly; nothing goes to it before an instance has accepted
+
+    def resume_reading(self) -> None:
+        pass
+
+    def stream_flow(self, *, full: bool) -> None:
+        """Read the app no further while the stream is full."""
+        self._stream_full = full
+        if full:
+            self.app.pause_reading()
+        elif not self._paused:
+            self.app.resume_reading()
+
+    def is_waiting_for(self, stream: MuxStream) -> bool:
+        """Whether this stream is the one that an instance is to accept."""
+        return stream is self._stream and self._unaccepted
+
+    def forget_stream(self) -> None:
+        """Note that the stream is gone."""
+        self._stream = None
+
+
+class _UnacceptedStream:
+    """A stream's peer until it is accepted: it takes no data, passes flow control on, and reports the end."""
+
+    def __init__(self, call: TcpCall) -> None:
+        self._call = call
+        self.peer: Channel = call
+        self.stream: MuxStream | None = None
+
+    def write(self, data: Data) -> None:
+        self._violated("data before the stream was accepted")
+
+    def write_eof(self) -> None:
+        self._violated("end before the stream was accepted")
+
+    def _violated(self, reason: str) -> None:
+        # Reset, or it would stay open, and what comes on it next would be taken for the next attempt's.
+        if self.stream is not None:
+            self.stream.reset(frames.PROTOCOL_ERROR, reason)
+        self.abort(StreamClosed(reason))
+
+    def abort(self, error: Exception | None = None) -> None:
+        call, stream = self._call, self.stream
+        self.stream = None
+        if stream is not None and call.is_waiting_for(stream):
+            call.forget_stream()
+            call.stream_lost(stream, str(error) if error else "stream was lost")
+
+    def pause_reading(self) -> None:
+        self._call.stream_flow(full=True)
+
+    def resume_reading(self) -> None:
+        self._call.stream_flow(full=False)

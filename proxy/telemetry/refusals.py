@@ -1,0 +1,73 @@
+"""Calls of our app that this sidecar sent to no instance, by the service that they were for.
+
+No other sidecar hears of them, so this one reports them. What an instance's sidecar has refused, that one counts.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from proxy.http.local_reply import RATE_LIMITED, OwnReply
+from raftstate.chain.listener_name import is_listener
+from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
+from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal
+
+TEXT_MAX = 500
+
+
+class OwnRefusals:
+    """The refusals of one upstream; its configuration may lead to one service after the other."""
+
+    def __init__(self) -> None:
+        self._counts: dict[tuple[str, str], CallerCounts] = {}
+
+    def add(self, me: SidecarSelf, upstream: SidecarUpstream, text: str, now: float) -> None:
+        """Count a call. ``text``: why it was refused; ``now``: seconds since the epoch."""
+        if destination := destination_of(upstream, text):
+            self._add(me.service, destination, upstream.protocol, _reason(me.service, upstream, text), now)
+
+    def add_outside(self, gateway: str, destination: str, reply: OwnReply, now: float) -> None:
+        """Count a request from outside that a gateway refused because of a limit or its token."""
+        if reply.origin == RATE_LIMITED:
+            text = f"Clients of {gateway} make too many requests to {destination}: the limit is {reply.text}."
+            reason = Refusal("limited", "", text)
+        else:
+            reason = Refusal("token", "", f"Requests to {destination} at {gateway} need a token, and {reply.text}.")
+        self._add(gateway, destination, "http", reason, now)
+
+    def _add(self, source: str, destination: str, protocol: str, reason: Refusal, now: float) -> None:
+        key = (source, destination)
+        counts = self._counts.get(key)
+        if counts is None:
+            if len(self._counts) >= CALLERS_MAX:
+                return
+            counts = CallerCounts(source, destination=destination)
+        self._counts[key] = msgspec.structs.replace(
+            counts,
+            protocol=protocol,
+            refusals=counts.refusals + 1,
+            last_refusal=now,
+            refused_by=reason,
+        )
+
+    def report(self) -> tuple[CallerCounts, ...]:
+        """Return the counts by destination."""
+        return tuple(self._counts.values())
+
+
+def destination_of(upstream: SidecarUpstream, text: str) -> str:
+    """Return the service that a refused call was for. Behind a gateway's listener there may be several: the one that
+    the reason begins with, if it does; empty where it can't be told."""
+    named = upstream.denied or upstream.service or upstream.name
+    if not is_listener(named):
+        return named
+    behind = [one for one in upstream.plan.targets.values() if not is_listener(one.service)] if upstream.plan else []
+    said = {one.service for one in behind if text.startswith(f"{one.named} ")} or {one.service for one in behind}
+    return said.pop() if len(said) == 1 else ""
+
+
+def _reason(source: str, upstream: SidecarUpstream, text: str) -> Refusal:
+    if upstream.denied and text == upstream.error:
+        said = f"The upstream {upstream.name} leads by its port to {upstream.denied}, which no intention lets"
+        return Refusal("denied", "", f"{said} {source} call.")
+    return Refusal("unavailable", "", f"The sidecar of {source} sent the call to no instance: {text[:TEXT_MAX]}.")
