@@ -1,4 +1,4 @@
-"""The compiled part of the build; everything else about the package stands in ``pyproject.toml``.
+"""Compiles the data plane and records the commit; everything else about the package is in ``pyproject.toml``.
 
 The modules below, which admit the data plane's connections and carry its bytes, are compiled by mypyc when the
 package is built. The same files run as plain Python where they are not. See ``docs/design/data-plane.md``;
@@ -15,6 +15,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import os
+import runpy
 import shutil
 import sys
 import sysconfig
@@ -27,6 +28,8 @@ from typing import Any
 
 from setuptools import Distribution, Extension, setup
 from setuptools.command.build_ext import build_ext
+from setuptools.command.build_py import build_py
+from setuptools.command.sdist import sdist
 from setuptools.errors import BaseError, CCompilerError
 
 COMPILED = [
@@ -191,6 +194,31 @@ class Build(build_ext):
                 os.utime(HERE / self.get_ext_filename(extension.name), (STARTED_S, STARTED_S))
 
 
+def record_commit(root: Path) -> None:
+    """Write the commit of the sources into the copy of the packages under ``root``, for ``lictor version``."""
+    installation = runpy.run_path(str(HERE / "node" / "installation.py"))
+    file = root / installation["COMMIT_FILE"]
+    file.unlink(missing_ok=True)  # it may be a hard link to the source file
+    file.write_text(installation["commit"]() + "\n")
+
+
+class BuildPy(build_py):
+    """Records the commit in a wheel. An editable install asks git instead."""
+
+    def run(self) -> None:
+        super().run()
+        if not self.editable_mode:
+            record_commit(Path(self.build_lib))
+
+
+class Sdist(sdist):
+    """Records the commit in a source distribution."""
+
+    def make_release_tree(self, base_dir: str, files: list[str]) -> None:
+        super().make_release_tree(base_dir, files)
+        record_commit(Path(base_dir))
+
+
 def why_not() -> str | None:
     """Compile a file that needs Python's headers; return why that fails, or None."""
     with tempfile.TemporaryDirectory() as place:
@@ -243,4 +271,4 @@ def extensions() -> list[Any]:
 
 
 os.chdir(HERE)
-setup(ext_modules=extensions(), cmdclass={"build_ext": Build})
+setup(ext_modules=extensions(), cmdclass={"build_ext": Build, "build_py": BuildPy, "sdist": Sdist})

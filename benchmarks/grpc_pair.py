@@ -3,7 +3,7 @@
     python -m benchmarks.grpc_pair [--calls 4000] [--at-once 16] [--rounds 3] [--protocol grpc|tcp]
 
 The calling sidecar gives each call an instance, the called one decides it by its method; with ``tcp`` both relay the
-connection as it is, for comparison. Needs the extra ``lictor[envoy]``. Client and app share a process of their own,
+connection as it is, for comparison. Needs the ``envoy`` extra. Client and app share a process of their own,
 whose CPU does not count. Rounds are interleaved; medians are compared.
 """
 

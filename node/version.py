@@ -1,10 +1,9 @@
-"""The version of Lictor that is installed, and that of Consul whose clients it serves."""
+"""Lictor's version, and the versions of Consul and Envoy that it is compatible with."""
 
 from __future__ import annotations
 
-import functools
-from importlib import metadata
-
+LICTOR_VERSION = "0.4.0"
+"""The version of this release; ``pyproject.toml`` reads it from here."""
 CONSUL_VERSION, CONSUL_BUILD_DATE = "1.20.0", "2025-01-01T00:00:00Z"
 """The version of Consul's API and command that Lictor follows; clients read it and expect what it has."""
 ENVOY_VERSIONS = ("1.40.2", "1.39.3")
@@ -21,12 +20,3 @@ def unsupported_envoy(version: tuple[int, ...]) -> str:
         return ""
     found, lowest = (".".join(map(str, one)) for one in (version, ENVOY_LOWEST))
     return f"Envoy {found} is not supported and may let through what intentions deny: run {lowest} or later"
-
-
-@functools.cache
-def lictor_version() -> str:
-    """Return the version; ``0.0.0`` in a tree that was never installed."""
-    try:
-        return metadata.version("lictor")
-    except metadata.PackageNotFoundError:
-        return "0.0.0"

@@ -11,11 +11,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from cli.commands.version import version
 from cli.completion import bash, choices, fish, zsh
 from cli.errors import EXIT_CODES
 from cli.flags import Command
 from cli.main import FAMILIES, load
+from node.version import LICTOR_VERSION
 
 
 def _roff(text: str) -> str:
@@ -33,7 +33,7 @@ def man_page(word: str, family: Mapping[str, Command]) -> str:
     """Return the manual page of one family of commands."""
     name = f"lictor-{word}"
     lines = [
-        f'.TH {name.upper()} 1 "" "Lictor {version()}" "Lictor"',
+        f'.TH {name.upper()} 1 "" "Lictor {LICTOR_VERSION}" "Lictor"',
         f".SH NAME\n{_roff(name)} \\- {_roff(FAMILIES[word][1])}",
         ".SH COMMANDS",
     ]
@@ -52,7 +52,7 @@ def man_page(word: str, family: Mapping[str, Command]) -> str:
 def overview_page(families: Iterable[str]) -> str:
     """Return the manual page of ``lictor`` itself."""
     lines = [
-        f'.TH LICTOR 1 "" "Lictor {version()}" "Lictor"',
+        f'.TH LICTOR 1 "" "Lictor {LICTOR_VERSION}" "Lictor"',
         ".SH NAME\nlictor \\- service mesh and service registry",
         ".SH SYNOPSIS\n.B lictor\n.I COMMAND\n[flags]",
         ".SH DESCRIPTION\nRuns the servers, agents and sidecars of a service mesh, and the commands for them.",

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from cli.check.finding import FAILED, OK, WARNING, Finding, counted
+from cli.member_versions import EARLY_RELEASES, UNKNOWN, by_version, displayed, mixed_versions
 from cli.output import named
 from raftstate.model.catalog import NODE_WARNING
 
@@ -18,7 +19,7 @@ ROOT_SOON = datetime.timedelta(days=60)
 def agent(own: Mapping[str, Any], installed: str) -> Finding:
     """Judge ``/v1/agent/self``. ``installed``: the version of this command."""
     config = own["DebugConfig"]
-    text = f"the agent of {config['NodeName']} answers; it runs version {config['LictorVersion']}"
+    text = f"the agent of {config['NodeName']} answers; it runs version {displayed(config['LictorVersion'])}"
     if config["LictorVersion"] != installed:
         return Finding(
             "agent", WARNING, f"{text}, this command is of {installed}", "restart the agent after an upgrade"
@@ -38,19 +39,17 @@ def members(rows: Rows) -> Iterator[Finding]:
         )
     else:
         yield Finding("agents", OK, f"{counted(len(rows), 'agent')}, all alive")
-    yield _versions([row for row in rows if row["Status"] == ALIVE])
+    yield _versions(rows)
 
 
 def _versions(rows: Rows) -> Finding:
-    by_version: dict[str, list[str]] = {}
-    for row in rows:
-        by_version.setdefault(str((row.get("Tags") or {}).get("lictor", "an older one")), []).append(row["Name"])
-    if len(by_version) < 2:
-        return Finding("versions", OK, f"all agents run {next(iter(by_version), 'nothing')}")
-    parts = [f"{version} on {named(names)}" for version, names in sorted(by_version.items())]
-    return Finding(
-        "versions", WARNING, f"agents run several versions: {'; '.join(parts)}", "upgrade the servers first"
-    )
+    if warning := mixed_versions(rows):
+        return Finding("versions", WARNING, warning, "finish the upgrade, servers first: lictor upgrade -help")
+    version = next(iter(by_version(rows)), UNKNOWN)
+    if version in (EARLY_RELEASES, UNKNOWN):
+        text = "all agents run releases before 0.4.0, which cannot be told apart and may be mixed"
+        return Finding("versions", WARNING, text, "upgrade them, servers first: lictor upgrade -help")
+    return Finding("versions", OK, f"all agents run {version}")
 
 
 def warnings(checks: Rows) -> Iterator[Finding]:

@@ -12,13 +12,13 @@ from typing import Any
 from cli.check import cluster, host
 from cli.check.finding import FAILED, OK, SKIPPED, WARNING, Finding
 from cli.client import API_FLAGS, Api
-from cli.commands.version import version
 from cli.connection import setting
 from cli.errors import EXIT_NO_AGENT, EXIT_REFUSED, CliError, NoAgent, NoLeader, Refused, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, one_line, print_json, say
 from node.config import ANY_ADDRESS, ClusterConfig, NodeConfig
 from node.kept_state import load_config_of
+from node.version import LICTOR_VERSION
 from raftstate.clock import utc_now
 from raftstate.model.address import LOOPBACK
 
@@ -104,7 +104,7 @@ def _examine(api: Api, config: ClusterConfig | None, node: NodeConfig | None) ->
         yield host.clock()
         yield from _node(config, node, own)
     if own is not None:
-        yield cluster.agent(own, version())
+        yield cluster.agent(own, LICTOR_VERSION)
         yield from _cluster(api, own, here=here)
         if here and (port := own["DebugConfig"]["DNSPort"]):
             address = node.dns_address if node is not None else LOOPBACK

@@ -11,10 +11,11 @@ from cli.commands.overview import shown
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import EXIT_NO_LEADER, EXIT_USAGE, CliError, UsageError
 from cli.flags import Args, Commands, Flag
+from cli.member_versions import mixed_versions, version_of
 from cli.output import Styled, called_as_consul, note, print_json, print_table, say
 from raftstate.model.address import host_port
 
-_COLUMNS: tuple[str, ...] = ("Node", "Address", "Status", "Type", "Build", "DC")
+_COLUMNS: tuple[str, ...] = ("Node", "Address", "Status", "Type", "Build", "DC", "Version")
 _CONSULS_COLUMNS = ("Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Partition", "Segment")
 """Scripts that call ``consul members`` count them."""
 _STATES = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
@@ -54,6 +55,8 @@ def members(args: Args) -> int:
     for one in found:
         if warning := (one.get("Tags") or {}).get("warning"):
             note(f"Warning: {one['Name']}: {warning}")
+    if warning := mixed_versions(found):
+        note(f"Warning: {warning}")
     return 0
 
 
@@ -72,11 +75,12 @@ def _tags(tags: dict[str, Any]) -> str:
 def _member_row(member: dict[str, Any]) -> tuple[str, ...]:
     tags = member.get("Tags") or {}
     kind = "server" if tags.get("role") in ("consul", "server") else "client"
-    return member["Name"], _address(member), _state(member), kind, tags.get("build", "-"), tags.get("dc", "-")
+    build, datacenter = tags.get("build", "-"), tags.get("dc", "-")
+    return member["Name"], _address(member), _state(member), kind, build, datacenter, version_of(member)
 
 
 def _consuls_member_row(member: dict[str, Any]) -> tuple[str, ...]:
-    name, address, state, kind, build, datacenter = _member_row(member)
+    name, address, state, kind, build, datacenter, _version = _member_row(member)
     return name, address, state, kind, build.partition(":")[0], "2", datacenter, "default", "<all>"
 
 

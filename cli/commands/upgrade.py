@@ -14,7 +14,8 @@ from cli.client import API_FLAGS, Api, quote
 from cli.commands.lock import program
 from cli.errors import CliError, Refused, UsageError
 from cli.flags import Args, Commands, Flag, duration
-from cli.output import print_table, say
+from cli.member_versions import mixed_versions, version_of
+from cli.output import note, print_table, say
 
 PROGRESS_FILE = "lictor-upgrade.json"
 WITHIN_S = 300.0
@@ -34,7 +35,7 @@ class Member(NamedTuple):
     address: str
     role: str
     """``server`` or ``client``."""
-    build: str
+    version: str
     leads: bool
 
 
@@ -54,7 +55,7 @@ def members_of(api: Api) -> tuple[list[Member], list[str]]:
     for row in rows:
         tags = row.get("Tags") or {}
         role = "server" if tags.get("role") in ("consul", "server") else "client"
-        found.append(Member(row["Name"], row["Addr"], role, tags.get("build", "-"), row["Name"] == leader))
+        found.append(Member(row["Name"], row["Addr"], role, version_of(row), row["Name"] == leader))
     return found, [row["Name"] for row in rows if row["Status"] != _ALIVE]
 
 
@@ -160,8 +161,8 @@ def upgrade(args: Args) -> int:
     if unknown := set(wanted) - {one.name for one in members}:
         raise UsageError(f"lictor upgrade: no node is called {', '.join(sorted(unknown))}. See: lictor members")
     plan = in_order([one for one in members if not wanted or one.name in wanted])
-    rows = [(n, one.name, one.role, one.address, one.build, _state(one, progress)) for n, one in enumerate(plan, 1)]
-    print_table(("", "Node", "Type", "Address", "Build", ""), rows)
+    rows = [(n, one.name, one.role, one.address, one.version, _state(one, progress)) for n, one in enumerate(plan, 1)]
+    print_table(("", "Node", "Type", "Address", "Version", ""), rows)
     say(f"For each, one after the other: {' '.join(command)}")
     say("The next one begins when all nodes answer, the servers are healthy, and no other check of the node fails.")
     if args.on("dry-run"):
@@ -176,6 +177,8 @@ def upgrade(args: Args) -> int:
         return EXIT_STOPPED
     progress.finish()
     say(f"Done: {len(plan)} nodes")
+    if warning := mixed_versions(api.rows("/v1/agent/members")):
+        note(f"Warning: {warning}")
     return 0
 
 
@@ -203,4 +206,6 @@ def _upgrade_one(api: Api, one: Member, command: Sequence[str], within_s: float)
         await_well(api, one.name, known, within_s)
     except CliError as error:
         raise CliError(f"{one.name}: not well {within_s:g} s after its upgrade: {error}. {again}") from None
-    say(f"{one.name}: well after {time.monotonic() - began:.0f} s")
+    version = next((member.version for member in members_of(api)[0] if member.name == one.name), one.version)
+    change = f"still {version}" if version == one.version else f"{one.version} -> {version}"
+    say(f"{one.name}: healthy after {time.monotonic() - began:.0f} s, version {change}")

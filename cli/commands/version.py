@@ -1,4 +1,4 @@
-"""``lictor version``: the installed version, and whether the data plane is compiled."""
+"""``lictor version``: the version, the commit it was built from, and whether the data plane is compiled."""
 
 from __future__ import annotations
 
@@ -8,19 +8,10 @@ from cli.compiled import is_compiled
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import called_as_consul, print_json, say
+from node.installation import commit
+from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, LICTOR_VERSION
 
 commands = Commands()
-
-
-def version() -> str:
-    """Return the installed version."""
-    from importlib.metadata import PackageNotFoundError
-    from importlib.metadata import version as installed
-
-    try:
-        return installed("lictor")
-    except PackageNotFoundError:
-        return "(not installed)"
 
 
 @commands.add("version", Flag("format", "pretty or json (default pretty)", "FORMAT"), example="-format=json")
@@ -35,21 +26,21 @@ def run(args: Args) -> None:
     if called_as_consul():
         _consuls(form)
         return
+    revision = commit()
     plane = "compiled" if is_compiled() else "plain Python, not compiled"
     if form == "json":
-        print_json({"Version": version(), "DataPlane": plane})
+        print_json({"Version": LICTOR_VERSION, "Revision": revision, "DataPlane": plane})
     else:
-        say(f"Lictor v{version()}")
+        say(f"Lictor v{LICTOR_VERSION}")
+        say(f"Revision: {revision or 'unknown'}")
         say(f"Data plane: {plane}")
 
 
 def _consuls(form: str) -> None:
     """Print what programs read that look for a version of Consul."""
-    from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION
-
     facts: dict[str, Any] = {
         "Version": CONSUL_VERSION,
-        "Revision": f"lictor-{version()}",
+        "Revision": f"lictor-{LICTOR_VERSION}",
         "Prerelease": "",
         "BuildDate": CONSUL_BUILD_DATE,
         "RPC": {"Default": 2, "Min": 2, "Max": 3},
@@ -59,4 +50,4 @@ def _consuls(form: str) -> None:
         return
     say(f"Consul v{CONSUL_VERSION}")
     say(f"Revision {facts['Revision']}")
-    say(f"This is Lictor v{version()}, which answers as this version of Consul does.")
+    say(f"This is Lictor v{LICTOR_VERSION}, which answers as this version of Consul does.")

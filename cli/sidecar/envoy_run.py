@@ -21,6 +21,7 @@ from cli.client import Api, quote
 from cli.errors import CliError, Refused
 from cli.output import say
 from cli.sidecar.run import DEREGISTER_WAIT_S
+from node.installation import envoy_install_command
 from node.version import unsupported_envoy
 from proxy.logs.serving_output import serving_output
 from proxy.net.light_aiohttp import aiohttp
@@ -152,7 +153,7 @@ class EnvoyRun:
             say(f"  upstream  {name} -> {host_port('localhost' if host == LOOPBACK else host, one['LocalBindPort'])}")
         say(f"  admin     http://{self._admin_address()}/")
         if remark := unsupported_envoy(await self._version(admin)):
-            say(f"Warning: {remark}: pip install -U 'lictor[envoy]'")
+            say(f"Warning: {remark}: {envoy_install_command()}")
 
     async def _version(self, admin: aiohttp.ClientSession) -> tuple[int, ...]:
         """Return Envoy's version; empty when it does not say."""

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from node.acme.schedule import OrderError
-from node.version import lictor_version
+from node.version import LICTOR_VERSION
 from proxy.net.memory_file import memory_file
 from raftstate.chain.kinds.acme_certificate import TLS_ALPN_01, AcmeEntry
 from raftstate.model.public_certificate import AcmeChallenge
@@ -96,7 +96,7 @@ class Directory:
         self._form, self._external_key = form, external_key
         self._key = josepy.jwk.JWK.load(account_key.encode())
         self._net = client.ClientNetwork(
-            self._key, alg=josepy.jwa.ES256, user_agent=f"lictor/{lictor_version()}", timeout=REQUEST_TIMEOUT_S
+            self._key, alg=josepy.jwa.ES256, user_agent=f"lictor/{LICTOR_VERSION}", timeout=REQUEST_TIMEOUT_S
         )
         self._net.session.trust_env = False  # what counts is in the cluster's configuration
         if proxy:

@@ -31,7 +31,7 @@ from node.external.sharing import OFFER_META
 from node.host.data_dir import node_id
 from node.tasks import Tasks
 from node.verbs import AskHealth, RemovePeer, TransferLeader, ask
-from node.version import VERSION_META, lictor_version
+from node.version import LICTOR_VERSION, VERSION_META
 from raftstate.model.catalog import ALL_GATEWAYS, NODE_WARNING, WARNING, Node
 
 log = logging.getLogger("lictor.agent")
@@ -143,7 +143,7 @@ class LocalAgent:
     def node_row(self) -> Node:
         """Return this node's row in the catalog."""
         options = self.options
-        meta = {**options.meta, "consul-network-segment": "", VERSION_META: lictor_version()}
+        meta = {**options.meta, "consul-network-segment": "", VERSION_META: LICTOR_VERSION}
         if offers := offered(options):
             meta[OFFER_META] = offers
         if options.zone:

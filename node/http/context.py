@@ -16,6 +16,7 @@ from node.backend import Backend, Reads
 from node.mesh.view import MeshView
 from node.reload import Changes
 from node.tokens import AccessControl
+from node.version import LICTOR_VERSION
 from raftstate.acl import READ, WRITE
 from raftstate.model.catalog import Check
 
@@ -35,7 +36,7 @@ class HttpOptions:
     """Time for a body to arrive; for a snapshot, time for its next part."""
     session_ttl_min_s: float = 10.0
     fault_injection: bool = False
-    lictor_version: str = "0.1.0"
+    lictor_version: str = LICTOR_VERSION
     on_leave: Callable[[], None] | None = None
     """Ends the process, when an operator asks the node to leave."""
     on_reload: Callable[[], Awaitable[Changes]] | None = None

@@ -43,16 +43,16 @@ def health(
     alive: Callable[[str], bool],
     since: Mapping[str, str],
     *,
-    version: str,
+    version: Callable[[str], str],
     config: AutopilotConfig = DEFAULTS,
     silent_s_max: float = Liveness().node_ttl_s,
     names: Mapping[str, str] = MappingProxyType({}),
 ) -> AutopilotHealth:
     """Return Consul's ``/v1/operator/autopilot/health`` from the leader's status.
 
-    `alive` says whether the heartbeats of a node arrive; `names` has the names of the servers' nodes by id; `since`
-    when each server last changed between well and not. A server is well if it follows the leader of this term, over
-    a whole connection, and has answered within `silent_s_max`.
+    `alive` reports whether a node's heartbeats arrive and `version` which version it runs. `names` has the servers'
+    node names by id, and `since` when each server's health last changed. A server is healthy if it follows the leader
+    of this term, over a working connection, and has responded within `silent_s_max`.
     """
     servers: list[AutopilotServer] = []
     well_voters = voters = 0
@@ -71,7 +71,7 @@ def health(
                 "Name": name,
                 "Address": member.address,
                 "SerfStatus": "alive" if leads or alive(name) else "failed",
-                "Version": version,
+                "Version": version(name),
                 "Leader": leads,
                 "LastContact": "0s" if leads else f"{int(silent_s * 1000)}ms",
                 "LastTerm": status.term,

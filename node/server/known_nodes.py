@@ -9,7 +9,7 @@ from node.config import Liveness
 from node.server.autopilot import DEFAULTS, health, shown
 from node.server_names import SERVER_SERVICE, node_names
 from node.verbs import AutopilotHealth, AutopilotSettings
-from node.version import lictor_version
+from node.version import LICTOR_VERSION, VERSION_META
 from raftstate.errors import RaftError
 from raftstate.model.address import host_port
 from raftstate.model.autopilot import AutopilotConfig
@@ -64,13 +64,20 @@ class KnownNodes:
         """Whether a living node has this name, or a server that was renamed still has it in its certificate."""
         return self.is_alive(name) or self.is_alive(self.server_names().get(name, name))
 
+    def version_of(self, name: str) -> str:
+        """Return the Lictor version that a server reports; empty if it has not reported one."""
+        if name == self.server_names().get(self._replica.id, self._replica.id):
+            return LICTOR_VERSION
+        node = self.store.nodes.rows.get(name)
+        return node.meta.get(VERSION_META, "") if node is not None else ""
+
     def health(self, stable_since: Mapping[str, str]) -> AutopilotHealth:
         """Return autopilot's report on the servers. `stable_since`: see `LeaderDuties.stable_since`."""
         return health(
             self._replica.status(),
             self.is_alive,
             stable_since,
-            version=lictor_version(),
+            version=self.version_of,
             config=self._autopilot(),
             silent_s_max=self._liveness.node_ttl_s,
             names=self.server_names(),

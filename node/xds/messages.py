@@ -1,4 +1,4 @@
-"""Conversion of resources from dicts to protobuf messages. Needs the extra ``lictor[envoy]``.
+"""Conversion of resources from dicts to protobuf messages. Needs the ``envoy`` extra.
 
 Importing this module registers every message that may be inside an ``Any``, which parsing the JSON form requires.
 """

@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 import pytest
 
+from node.installation import commit
+from node.version import LICTOR_VERSION
 from tests.support.hosts import Network, require_hosts
 from tests.support.machines import Machine
 
@@ -163,7 +165,9 @@ def test_the_cluster_is_operated_as_the_page_says(machines: Machines) -> None:
 
 def test_the_package_has_commands_pages_and_completion(machines: Machines) -> None:
     machine = machines.by_name["web"]
-    assert "Data plane: compiled" in machine.shell("lictor version").stdout
+    version, revision, data_plane = machine.shell("lictor version").stdout.splitlines()
+    assert (version, data_plane) == (f"Lictor v{LICTOR_VERSION}", "Data plane: compiled")
+    assert (revision != "Revision: unknown") == bool(commit())
     assert machine.shell("cd /usr/share && ls man/man1/lictor*.1.gz | wc -l").stdout.strip() != "0"
     complete = """
         source /usr/share/bash-completion/completions/lictor

@@ -96,12 +96,12 @@ FIVE = (*THREE, ("s4", True), ("s5", True))
 
 def test_autopilot_counts_how_many_may_fail() -> None:
     well = {"s2": 0, "s3": 0}
-    report = health(status(*THREE, lag=well), lambda name: True, {}, version="1")
+    report = health(status(*THREE, lag=well), lambda name: True, {}, version=str)
     assert (report["Healthy"], report["FailureTolerance"]) == (True, 1)
-    report = health(status(*THREE, lag=well), lambda name: name != "s3", {}, version="1")
+    report = health(status(*THREE, lag=well), lambda name: name != "s3", {}, version=str)
     assert (report["Healthy"], report["FailureTolerance"]) == (False, 0)
     assert [server["SerfStatus"] for server in report["Servers"]] == ["alive", "alive", "failed"]
-    lagging = health(status(*THREE, lag={"s2": 0, "s3": 1000}), lambda name: True, {}, version="1")
+    lagging = health(status(*THREE, lag={"s2": 0, "s3": 1000}), lambda name: True, {}, version=str)
     assert [server["Healthy"] for server in lagging["Servers"]] == [True, True, False]
 
 
@@ -110,7 +110,7 @@ def test_a_server_that_does_not_answer_the_leader_is_not_well() -> None:
     well = {"s2": 0, "s3": 0}
 
     def seen(**raft: Any) -> dict[str, Any]:
-        return health(replace(status(*THREE, lag=well), **raft), lambda name: True, {}, version="1", silent_s_max=5)
+        return health(replace(status(*THREE, lag=well), **raft), lambda name: True, {}, version=str, silent_s_max=5)
 
     for dead in (
         seen(silent_s={"s2": 0.05, "s3": 5.1}),
@@ -152,7 +152,7 @@ def test_operators_say_how_dead_servers_are_cleaned_up() -> None:
     many = AutopilotConfig(min_quorum=5)
     assert removable(status(*FIVE), {"s5": 61.0}, after_s=60, config=many) is None
     near = AutopilotConfig(max_trailing_logs=10)
-    report = health(status(*THREE, lag={"s2": 11, "s3": 0}), lambda name: True, {}, version="1", config=near)
+    report = health(status(*THREE, lag={"s2": 11, "s3": 0}), lambda name: True, {}, version=str, config=near)
     assert [server["Healthy"] for server in report["Servers"]] == [True, False, True]
     seen = state(report)
     assert seen["Voters"] == ["s1", "s2", "s3"]

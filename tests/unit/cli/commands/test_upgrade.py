@@ -17,6 +17,10 @@ from tests.support.fake_agent import FakeAgent, agent
 NODES = {"web": "client", "server-1": "server", "server-2": "server", "server-3": "server"}
 
 
+def version(node: str) -> str:
+    return "0.4.0" if Path(f"upgraded.{node}").exists() else "0.1.0"
+
+
 class Cluster:
     """A cluster as its API shows it; ``server-1`` leads."""
 
@@ -31,7 +35,7 @@ class Cluster:
         if path == "/v1/agent/members":
             return [
                 {"Name": name, "Addr": "10.0.0.1", "Port": 8300, "Status": 4 if name in self.silent else 1,
-                 "Tags": {"role": "consul" if role == "server" else "node", "build": "0.1.0"}}
+                 "Tags": {"role": "consul" if role == "server" else "node", "lictor": version(name)}}
                 for name, role in NODES.items()
             ]  # fmt: skip
         if path == "/v1/operator/raft/configuration":
@@ -78,6 +82,16 @@ def test_each_node_gets_the_command_and_a_dry_run_only_shows_it(
         *("server-2 server", "server-3 server", "server-1 server", "web client"),
     ]
     assert not (tmp_path / upgrade.PROGRESS_FILE).exists()
+
+
+def test_versions_are_reported_and_a_mix_at_the_end_is_a_warning(
+    fake: FakeAgent, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(fake, "--", 'test "$ROLE" = client || touch "upgraded.$NODE"') == 0
+    out, err = capsys.readouterr()
+    assert out.count("version 0.1.0-0.3.0 -> 0.4.0") == 3
+    assert out.count("version still 0.1.0-0.3.0") == 1
+    assert "mixed versions: 0.1.0-0.3.0 on web; 0.4.0 on server-1" in err
 
 
 def test_it_stops_at_a_node_that_fails_and_goes_on_there(

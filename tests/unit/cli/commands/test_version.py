@@ -9,7 +9,8 @@ import sys
 import pytest
 
 from cli.main import main
-from node.version import CONSUL_VERSION
+from node.installation import commit
+from node.version import CONSUL_VERSION, LICTOR_VERSION
 
 
 def test_called_as_consul_it_prints_the_version_that_programs_look_for(
@@ -26,6 +27,8 @@ def test_called_as_consul_it_prints_the_version_that_programs_look_for(
 
 def test_under_its_own_name_it_prints_its_own_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["-version"]) == 0
-    assert capsys.readouterr().out.startswith("Lictor v")
+    assert capsys.readouterr().out.startswith(f"Lictor v{LICTOR_VERSION}\nRevision: {commit() or 'unknown'}\n")
+    assert main(["version", "-format=json"]) == 0
+    assert json.loads(capsys.readouterr().out)["Revision"] == commit()
     assert main(["version", "-format", "yaml"]) == 2
     assert "must be pretty or json" in capsys.readouterr().err
