@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, settings
 
 from cli.cluster.processes import reap
 from cli.compiled import warning
-from tests.support.changes import changed_files, is_proved
+from tests.support.reruns import ProcessLeak, record_failures
 
 # No example of a property test has a deadline, and no slow generation of examples fails one: on a loaded machine both
 # would measure the machine. Each test as a whole has pytest's timeout.
@@ -48,14 +48,12 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option that runs everything."""
-    parser.addoption(
-        "--all", action="store_true", help="also run long tests of what has not changed since they passed"
-    )
+    """Accept ``--all``, which scripts written for release 0.3.0 pass."""
+    parser.addoption("--all", action="store_true", help="no effect: all tests run by default")
 
 
 @pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Begin with the long files, so that none is left over at the end, each after a quick one that shows progress."""
     files: dict[str, list[pytest.Item]] = {}
     for item in items:
@@ -65,12 +63,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     quick = (name for name in files if layers[name] not in LONG)
     order = itertools.chain.from_iterable(itertools.zip_longest(quick, long))
     items[:] = itertools.chain.from_iterable(files[name] for name in order if name is not None)
-    if config.getoption("--all") or config.option.file_or_dir:
-        return
-    proved = {name for name in files if is_proved(name, changed_files())}
-    for item in items:
-        if item.nodeid.split("::")[0] in proved:
-            item.add_marker(pytest.mark.skip(reason="passed, and its subject has not changed since: pytest --all"))
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
@@ -79,7 +71,8 @@ def pytest_report_header(config: pytest.Config) -> str | None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Test no code that is not what stands in the sources."""
+    """Reject compiled modules that are older than their sources, and record failures for CI."""
+    record_failures(config)
     if (stale := warning()) is not None:
         raise pytest.UsageError(stale)
 
@@ -97,7 +90,8 @@ def no_process_is_left(request: pytest.FixtureRequest) -> Iterator[None]:
         gc.collect()  # what a failed test left open is told of here, and fails no other file's test
     left = [_told(child) for child in psutil.Process().children() if child.pid not in before]
     # Python's own, begun with the first pool and ended with the interpreter.
-    assert [told for told in left if told and "multiprocessing.resource_tracker" not in told] == []
+    if leaked := [told for told in left if told and "multiprocessing.resource_tracker" not in told]:
+        raise ProcessLeak(f"this file's tests left processes behind: {leaked}")
 
 
 def _told(process: psutil.Process) -> str:
