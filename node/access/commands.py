@@ -301,6 +301,7 @@ BY_COMMAND: dict[type, Callable[[Any], tuple[Need, ...]]] = {
     c.RegisterNode: lambda command: (node_write(command.node.node),),
     c.DeregisterNode: lambda command: (node_write(command.node),),
     c.RenameNode: lambda command: (node_write(command.node), node_write(command.name)),
+    c.SetEntryJwt: lambda command: (intention_need(command.service, WRITE),),
     c.KVDeleteTree: lambda command: (Need("key", WRITE, command.prefix, BELOW),),
     c.SessionCreate: lambda command: (Need("session", WRITE, command.session.node),),
     **dict.fromkeys((c.SetCAConfig, c.Revoke, c.Restore), lambda command: (Need("operator", WRITE),)),

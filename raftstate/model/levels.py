@@ -30,7 +30,7 @@ import msgspec
 from msgspec import inspect
 from msgspec.structs import FieldInfo, fields
 
-LEVEL = 1
+LEVEL = 2
 """The level that this version knows. All that is added between two releases shares one: raise it with the first such
 thing after a release."""
 RAFT_PROTOCOLS = tuple(f"lictor-raft/{level + 1}" for level in range(LEVEL, -1, -1))

@@ -6,8 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 from raftstate.model.acl import Policy, Role
-from raftstate.state import acl, config_entries, intentions, kv
+from raftstate.state import acl, config_entries, entry_jwt, intentions, kv
 from raftstate.state import commands as c
+from raftstate.state.in_use import require_unused
 from raftstate.state.refusal import CONFLICT, Refused
 from raftstate.state.step import Step
 from raftstate.state.store import Store
@@ -28,8 +29,10 @@ def batch(step: Step, command: c.Batch) -> bool:
                 raise Refused(CONFLICT, "its own condition does not hold, so nothing was written")
         except Refused as refused:
             raise Refused(refused.refusal.code, f"{name_of(one)}: {refused.refusal.message}") from None
+    entry_jwt.forget_emptied(step)
     if changed:
         after = config_entries.all_entries(step.store)
+        require_unused(step.store, before.keys() - after.keys())
         config_entries.require_together(step, {key: after.get(key) for key in changed}, before)
     return True
 
@@ -43,6 +46,8 @@ def name_of(command: Any) -> str:
             return f"intention {command.id or f'{command.source} => {command.destination}'}"
         case c.SetConfigEntry() | c.DeleteConfigEntry():
             return f"{command.kind} {command.name}"
+        case c.SetEntryJwt():
+            return f"the JWT of service-intentions {command.service}"
         case c.KVSet() | c.KVDelete():
             return f"key {command.key}"
         case c.UpsertPolicy():
@@ -76,8 +81,9 @@ def _modify_index(store: Store, command: Any) -> int:
 _DELETIONS = (c.DeleteIntention, c.DeleteConfigEntry, c.KVDelete, c.DeletePolicy, c.DeleteRole)
 """Their value may be False because there was nothing to delete."""
 _RUN: dict[type, Callable[[Step, Any], Any]] = {
-    c.UpsertIntention: intentions.upsert,
-    c.DeleteIntention: intentions.delete,
+    c.UpsertIntention: lambda step, command: intentions.upsert(step, command, within_batch=True),
+    c.DeleteIntention: lambda step, command: intentions.delete(step, command, within_batch=True),
+    c.SetEntryJwt: entry_jwt.put,
     c.SetConfigEntry: lambda step, command: config_entries.put(step, command, within_batch=True),
     c.DeleteConfigEntry: lambda step, command: config_entries.delete(step, command, within_batch=True),
     c.KVSet: kv.kv_set,

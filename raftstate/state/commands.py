@@ -17,6 +17,7 @@ from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.catalog import Check, Node, ServiceInstance
 from raftstate.model.certificates import CARoot
 from raftstate.model.intention import Intention
+from raftstate.model.jwt import JwtRequirement
 from raftstate.model.kv import Session
 from raftstate.model.prepared_query import PreparedQuery
 from raftstate.model.public_certificate import AcmeAccount, PublicCertificate
@@ -116,6 +117,14 @@ class DeleteIntention(Command, frozen=True):
     id: str = ""
     source: str = ""
     destination: str = ""
+
+
+class SetEntryJwt(Command, frozen=True):
+    """Set the top-level ``JWT`` of a ``service-intentions`` entry without changing its sources. Value: True."""
+
+    since_level: ClassVar[int] = 2
+    service: str
+    jwt: JwtRequirement | None = None
 
 
 class SetCAConfig(Command, frozen=True):
@@ -439,7 +448,7 @@ class BatchChange(Command, frozen=True):
 
     command: (
         UpsertIntention | DeleteIntention | SetConfigEntry | DeleteConfigEntry | KVSet | KVDelete
-        | UpsertPolicy | DeletePolicy | UpsertRole | DeleteRole
+        | UpsertPolicy | DeletePolicy | UpsertRole | DeleteRole | SetEntryJwt
     )  # fmt: skip
     index: int | None = None
     """Make it only if the row that it changes has this ModifyIndex; 0: only if there is none."""

@@ -20,6 +20,7 @@ from raftstate.state import service_intentions
 from raftstate.state.answer import Answer
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import DeleteConfigEntry, SetConfigEntry
+from raftstate.state.in_use import require_unused
 from raftstate.state.levels import level_of
 from raftstate.state.names import require_name
 from raftstate.state.refusal import INVALID, Refused
@@ -76,6 +77,7 @@ def delete(step: Step, command: DeleteConfigEntry, *, within_batch: bool = False
         return False
     if old is not None:
         if not within_batch:
+            require_unused(step.store, [key])
             require_together(step, {key: None}, all_entries(step.store))
         watch = (("config-kind", command.kind), ("config-all",))
         step.remove(step.store.config_entries, key, *watch, buried=("config", *key))

@@ -22,6 +22,7 @@ from raftstate.state import (
     catalog,
     config_entries,
     digest,
+    entry_jwt,
     intentions,
     kv,
     outside,
@@ -82,7 +83,10 @@ FAMILIES: dict[str, Family] = {
         },
     ),
     "intentions": Family(
-        commands={c.UpsertIntention: intentions.upsert, c.DeleteIntention: intentions.delete},
+        tables=(entry_jwt.EntryJwts,),
+        commands={
+            c.UpsertIntention: intentions.upsert, c.DeleteIntention: intentions.delete, c.SetEntryJwt: entry_jwt.put,
+        },
         queries={
             "intentions.list": intentions.list_all, "intentions.get": intentions.get,
             "intentions.exact": intentions.exact, "intentions.match": intentions.match,

@@ -23,6 +23,7 @@ from raftstate.model.intention import (
     with_jwt,
 )
 from raftstate.model.jwt import JwtRequirement
+from raftstate.state import entry_jwt
 from raftstate.state.answer import Answer
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import DeleteIntention, UpsertIntention
@@ -41,10 +42,15 @@ Side = tuple[str, str]
 """(service, name): the service is named for an instance only."""
 
 
-def upsert(step: Step, command: UpsertIntention) -> Any:
+def upsert(step: Step, command: UpsertIntention, *, within_batch: bool = False) -> Any:
     """Create or change an intention."""
     wanted = resolved(step.store, command.intention, resolve=command.resolve)
-    return put(step, command, with_jwt(wanted, _jwt_of(step.store, wanted)))
+    wanted = with_jwt(wanted, _jwt_of(step.store, wanted, within_batch=within_batch))
+    entry_jwt.preserve(step, wanted)
+    stored = put(step, command, wanted)
+    if not within_batch:
+        entry_jwt.forget_emptied(step)
+    return stored
 
 
 def put(step: Step, command: UpsertIntention, wanted: Intention) -> Any:
@@ -82,21 +88,31 @@ def put(step: Step, command: UpsertIntention, wanted: Intention) -> Any:
     return plain(stamped)
 
 
-def _jwt_of(store: Store, wanted: Intention) -> JwtRequirement | None:
-    """Return the token that an intention asks for. One that says nothing of it asks for the same as before; a new one
-    for the same as all others on the service."""
+def _jwt_of(store: Store, wanted: Intention, *, within_batch: bool) -> JwtRequirement | None:
+    """Return the JWT that an intention requires.
+
+    Without a ``JWT`` it keeps its requirement; a new one gets the entry's, or else the one that all other sources
+    share. An empty ``JWT`` exempts the source, except in a batch: there it stands for a field that was left out.
+    """
+    recorded, service = entry_jwt.is_recorded(store), wanted.destination_service or wanted.destination_name
     if wanted.jwt is not None:
-        return wanted.jwt if wanted.jwt.providers else None
+        if wanted.jwt.providers:
+            return wanted.jwt
+        inherits = recorded and within_batch and not wanted.destination_service
+        return entry_jwt.shown(store, service) if inherits else None
     key = intention_key(wanted)
     old = store.intentions.by_id.get(wanted.id) or store.intentions.rows.get(key)
+    of_entry = entry_jwt.written(store, service) if recorded else None
     if old is not None:
-        return old.jwt
+        return old.jwt or (of_entry if old.action == DENY else None)
+    if of_entry is not None:
+        return of_entry
     watch = intention_watch_keys(key)[-1]
     beside = {row.jwt for row in store.intentions.by_watch.get(watch, {}).values()}
     return beside.pop() if len(beside) == 1 else None
 
 
-def delete(step: Step, command: DeleteIntention) -> bool:
+def delete(step: Step, command: DeleteIntention, *, within_batch: bool = False) -> bool:
     """Delete an intention by id or pair."""
     intentions = step.store.intentions
     if command.id:
@@ -109,7 +125,10 @@ def delete(step: Step, command: DeleteIntention) -> bool:
         row = rows[0] if rows else None
     if row is None:
         return False
+    entry_jwt.preserve(step, row)
     remove(step, row)
+    if not within_batch:
+        entry_jwt.forget_emptied(step)
     return True
 
 

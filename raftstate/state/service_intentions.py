@@ -1,7 +1,8 @@
 """``service-intentions`` configuration entries: another form of the intentions on one destination service.
 
-An entry is not stored: writing one replaces the service's intentions, reading one shows them. Names in it are
-services (or ``service:instance``), never bare instance ids. Source of the form: Consul's service-intentions entry.
+An entry is not stored: writing one replaces the service's intentions, reading one shows them. Only its top-level
+``JWT`` has a table of its own, in `raftstate.state.entry_jwt`. Names in it are services (or ``service:instance``),
+never bare instance ids. Source of the form: Consul's service-intentions entry.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ from typing import Any
 
 import msgspec
 
-from raftstate.model.intention import WILDCARD, Intention, Permission, shown_action, with_jwt
+from raftstate.model.intention import DENY, WILDCARD, Intention, Permission, shown_action, with_jwt
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
-from raftstate.state import intentions
+from raftstate.state import entry_jwt, intentions
 from raftstate.state.answer import Answer
 from raftstate.state.commands import UpsertIntention
 from raftstate.state.intention_tables import intention_key
@@ -78,6 +79,10 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
     for row in _rows(step.store, name):
         if intention_key(row) not in kept:
             intentions.remove(step, row)
+    if kept and (wanted.jwt or any(source.jwt for source in wanted.sources)):
+        entry_jwt.record(step, name, wanted.jwt)
+    else:
+        entry_jwt.forget(step, name)
     return True
 
 
@@ -87,6 +92,7 @@ def delete(step: Step, name: str, cas_index: int | None) -> bool:
         return False
     for row in _rows(step.store, name):
         intentions.remove(step, row)
+    entry_jwt.forget(step, name)
     return True
 
 
@@ -111,20 +117,20 @@ def _shown(store: Store, name: str) -> dict[str, Any] | None:
     rows = _rows(store, name)
     if not rows:
         return None
-    same = all(row.jwt == rows[0].jwt for row in rows)
+    jwt = entry_jwt.shown(store, name)
     return {
         "Kind": KIND,
         "Name": name,
-        "Sources": [_shown_source(row, jwt=not same) for row in rows],
+        "Sources": [_shown_source(row, jwt=row.jwt != jwt and row.action != DENY) for row in rows],
         "Meta": dict(rows[0].meta),
-        **({"JWT": plain(rows[0].jwt)} if same and rows[0].jwt is not None else {}),
+        **({"JWT": plain(jwt)} if jwt is not None else {}),
         "CreateIndex": min(row.create_index for row in rows),
         "ModifyIndex": _modify_index(store, name),
     }
 
 
 def _shown_source(row: Intention, *, jwt: bool) -> dict[str, Any]:
-    """``jwt``: show the token that is asked for."""
+    """``jwt``: whether the source's requirement is its own."""
     shown: dict[str, Any] = {
         "Name": f"{row.source_service}:{row.source_name}" if row.source_service else row.source_name,
         "Type": row.source_type,

@@ -10,6 +10,7 @@ import pytest
 
 from node.errors import BadRequest, Refused
 from node.server.feature_level import FeatureLevel
+from raftstate.model.levels import LEVEL
 from raftstate.state import commands as c
 from tests.support.cluster import Cluster, cluster
 from tests.support.local_backend import LocalBackend
@@ -39,7 +40,7 @@ class Older:
 
 
 async def raised(running: Cluster) -> None:
-    await eventually(lambda: all(server.level.reached == 1 for server in running.servers.values()))
+    await eventually(lambda: all(server.level.reached == LEVEL for server in running.servers.values()))
 
 
 async def test_a_new_cluster_takes_new_writes_from_its_first_moment(tmp_path: Path) -> None:

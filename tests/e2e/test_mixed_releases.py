@@ -19,6 +19,7 @@ from node.client.backend import RpcBackend
 from node.errors import NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.protocol import APPLY, ApplyReply, ApplyRequest, decode, encode
 from node.server.node import ServerNode
+from raftstate.model.levels import LEVEL
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state.machine import StateMachine
@@ -104,7 +105,7 @@ async def no_way_back(running: Cluster, tree: Path, old: dict[str, Agent], caplo
     await eventually(lambda: f"{name} runs an older release of Lictor" in again.log.read_text())
     await asyncio.to_thread(old.pop(name).end)
     server = await running.start_server(name)
-    await eventually(lambda: server.level.reached == 1)
+    await eventually(lambda: server.level.reached == LEVEL)
 
 
 async def test_an_upgrade_server_by_server_under_writes(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -137,7 +138,7 @@ async def test_an_upgrade_server_by_server_under_writes(tmp_path: Path, caplog: 
 
             await running.start_server(NAMES[-1])
             (await client.apply(NEW, timeout_s=PATIENCE_S)).unwrap()
-            await eventually(lambda: all(server.level.reached == 1 for server in running.servers.values()))
+            await eventually(lambda: all(server.level.reached == LEVEL for server in running.servers.values()))
 
             await no_way_back(running, tree, old, caplog)
         finally:

@@ -189,6 +189,7 @@ BY_HAND: dict[type[c.Command], st.SearchStrategy[Any]] = {
         st.builds(c.DeleteIntention, st.sampled_from(["", *(f"i{number}" for number in range(20))])),
         st.builds(c.DeleteIntention, st.just(""), st.sampled_from(REFERENCES), st.sampled_from(REFERENCES)),
     ),
+    c.SetEntryJwt: st.builds(c.SetEntryJwt, st.sampled_from(SERVICES)),
     c.SetCAConfig: st.builds(c.SetCAConfig, trust_domain=st.sampled_from(("td1", "td2", "")), cas_index=_cas),
     c.SetAutopilot: st.builds(
         c.SetAutopilot,

@@ -1,0 +1,54 @@
+"""Rejects the deletion of a certificate or JWT provider that is in use.
+
+Only deletions are checked, so an entry may refer to one that is created later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from raftstate.chain.references import (
+    REFERENCED_KINDS,
+    EntryKey,
+    providers_of,
+    references_of_entry,
+    references_of_intention,
+)
+from raftstate.state import entry_jwt, intentions, service_intentions
+from raftstate.state.levels import level_of
+from raftstate.state.refusal import INVALID, Refused
+from raftstate.state.store import Store
+
+SINCE_LEVEL = 2
+"""Older servers accept these deletions, and their logs must replay to the same state."""
+USERS_NAMED_MAX = 5
+
+
+def require_unused(store: Store, deleted: Iterable[EntryKey]) -> None:
+    """Raise Refused if the state still refers to one of the deleted entries."""
+    users: dict[EntryKey, set[str]] = {key: set() for key in deleted if key[0] in REFERENCED_KINDS}
+    if not users or level_of(store) < SINCE_LEVEL:
+        return
+    for key, user in _references(store):
+        if key in users:
+            users[key].add(user)
+    for (kind, name), found in sorted(users.items()):
+        if found:
+            named = ", ".join(sorted(found)[:USERS_NAMED_MAX])
+            more = f" and {len(found) - USERS_NAMED_MAX} more" if len(found) > USERS_NAMED_MAX else ""
+            raise Refused(
+                INVALID,
+                f"cannot delete {kind} {name!r}: it is in use by {named}{more}. Remove the references first, or in "
+                "the same `lictor apply`",
+            )
+
+
+def _references(store: Store) -> Iterator[tuple[EntryKey, str]]:
+    """Yield each referenced entry with the name of what refers to it."""
+    for row in store.config_entries.rows.values():
+        yield from ((key, f"{row.kind} {row.name!r}") for key in references_of_entry(row.kind, row.entry))
+    for one in store.intentions.rows.values():
+        yield from ((key, f"intention {intentions.described(one)}") for key in references_of_intention(one))
+    for service in store.of(entry_jwt.EntryJwts).rows:
+        user = f"{service_intentions.KIND} {service!r}"
+        yield from ((key, user) for key in providers_of(entry_jwt.shown(store, service)))
