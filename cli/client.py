@@ -33,6 +33,7 @@ from cli.connection import (
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Refused, UsageError
 from cli.flags import Args, Flag, duration
 from cli.output import note
+from raftstate.model.input_warnings import WARNING_HEADER, warn
 
 DEFAULT_WAIT_S = 10.0
 TIMED_OUT = "timed out"
@@ -319,6 +320,8 @@ class Api:
                     f"what answers at {self.address} is another web server, no Lictor agent: name the agent with"
                     " -http-addr or LICTOR_HTTP_ADDR"
                 )
+            for warning in response.headers.get_all(WARNING_HEADER, ()):
+                warn(warning)
             yield connection, response
         except (OSError, http.client.HTTPException) as error:
             raise _Broken(_describe(error)) from error

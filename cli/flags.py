@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from cli.absent import flag_reason
 from cli.errors import UsageError
+from raftstate.model.input_warnings import warn
 from raftstate.model.similar import most_similar
 
 _FLAG = re.compile(r"--?[A-Za-z_]")
@@ -81,6 +82,8 @@ class Flag:
     """Flags of one group are shown together, below the command's own."""
     variable: str = ""
     """What its environment variables, ``LICTOR_…`` and ``CONSUL_…``, end in."""
+    goes_with: tuple[str, ...] = ()
+    """Flags that are incomplete without this one. After one of them, it is never mistaken for data."""
 
 
 class Args:
@@ -140,14 +143,15 @@ class Args:
 
 
 def pairs_of(name: str, texts: Iterable[str], mark: str) -> dict[str, str]:
-    """Return the values of a flag, each a key, a mark and a value. Raises :class:`UsageError`."""
+    """Split a flag's values into key and value at ``mark``. The last value of a key wins. Raises UsageError."""
     result: dict[str, str] = {}
     for text in texts:
         key, found, value = text.partition(mark)
         if not found or not key.strip():
             raise UsageError(f"flag -{name} must be KEY{mark}VALUE, not {text!r}")
-        if result.setdefault(key.strip(), value) != value:
-            raise UsageError(f"flag -{name} gives {key.strip()!r} twice, as {result[key.strip()]!r} and as {value!r}")
+        if result.get(key.strip(), value) != value:
+            warn(f"flag -{name} sets {key.strip()!r} more than once; the last value is used")
+        result[key.strip()] = value
     return result
 
 
@@ -169,6 +173,8 @@ class Command:
     """Help text below the summary."""
     example: str = ""
     """Arguments that make sense, for the help."""
+    data_after: int | None = None
+    """After how many words comes one that is arbitrary data, and so may begin with a dash. None: there is none."""
 
 
 Run = TypeVar("Run", bound=Callable[[Args], int | None])
@@ -186,6 +192,7 @@ class Commands(dict[str, Command]):
         program_after: int | None = None,
         details: str = "",
         example: str = "",
+        data_after: int | None = None,
     ) -> Callable[[Run], Run]:
         """Run a function for ``lictor NAME``. Its docstring is the help: a summary and, after an empty line, details;
         ``details`` follow these. The other arguments are those of `Command`.
@@ -194,7 +201,7 @@ class Commands(dict[str, Command]):
         def register(run: Run) -> Run:
             summary, _, more = inspect.cleandoc(run.__doc__ or "").partition("\n\n")
             shown = " ".join(summary.split()).removesuffix(".")
-            self[name] = Command(shown, run, flags, words, rest, program_after, more + details, example)
+            self[name] = Command(shown, run, flags, words, rest, program_after, more + details, example, data_after)
             return run
 
         return register
@@ -239,6 +246,11 @@ def parse(command: Command, name: str, argv: Sequence[str]) -> Args:
             else:
                 words += arguments
             break
+        if len(words) == command.data_after and _is_data(argument, arguments, known, values):
+            if _is_flag(argument, known) or argument in HELP:
+                warn(f"{where}: the last argument looks like a flag, but is used as the value. Put flags first")
+            words.append(argument)
+            continue
         if argument in HELP:
             raise HelpWanted
         if not _FLAG.match(argument):
@@ -267,9 +279,9 @@ def parse(command: Command, name: str, argv: Sequence[str]) -> Args:
             raise UsageError(f"{where}: flag -{spelled} must be {error}, not {text!r}") from None
         if flag.many:
             values.setdefault(flag.name, []).append(value)
-        elif flag.name in values and values[flag.name] != value:
-            raise UsageError(f"{where}: flag -{spelled} is given twice, as {values[flag.name]} and as {value}")
         else:
+            if values.get(flag.name, value) != value:
+                warn(f"{where}: flag -{spelled} is given more than once; the last value is used")
             values[flag.name] = value
     _check(command, where, values, words)
     return Args(values, words, rest)
@@ -293,8 +305,24 @@ def _unknown(name: str, spelled: str, known: Iterable[str], advice: str) -> str:
     return f"unknown flag -{spelled}.{hint or advice} See: lictor {name} -help"
 
 
+def _flag_name(argument: str) -> str:
+    return argument.removeprefix("-").removeprefix("-").partition("=")[0]
+
+
 def _is_flag(argument: str, known: Mapping[str, Flag]) -> bool:
-    return argument.startswith("-") and argument.removeprefix("-").removeprefix("-").partition("=")[0] in known
+    return argument.startswith("-") and _flag_name(argument) in known
+
+
+def _is_data(argument: str, following: Sequence[str], known: Mapping[str, Flag], given: Mapping[str, Any]) -> bool:
+    """Whether the argument in the position of a command's data is the data, even if it begins with a dash.
+
+    The last argument always is, as in Consul, unless it completes an earlier flag. Others are unless they are flags.
+    """
+    if argument == "--":
+        return False
+    if _is_flag(argument, known):
+        return not following and given.keys().isdisjoint(known[_flag_name(argument)].goes_with)
+    return not following or (argument not in HELP and _is_flag(following[0], known))
 
 
 def _check(command: Command, where: str, values: Mapping[str, Any], words: list[str]) -> None:

@@ -6,7 +6,6 @@ Only the module of that command is imported, so that ``lictor version`` starts q
 from __future__ import annotations
 
 import importlib
-import io
 import os
 import sys
 import traceback
@@ -27,7 +26,9 @@ from cli.flags import (
     suggest,
     usage,
 )
-from cli.output import called_as_consul, note, open_missing_streams, say
+from cli.output import called_as_consul, note, say, warning_printer
+from cli.standard_streams import StdoutError, discard_stdout, prepare_streams
+from raftstate.model.input_warnings import WarningsTo
 
 HELP_WORDS = (*HELP, "help")
 """What asks for help in the place of a command."""
@@ -216,14 +217,13 @@ def run(argv: Sequence[str]) -> int:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Entry point: run the command line, report an error, return the exit code."""
-    open_missing_streams()
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # a terminal may not be UTF-8
+    prepare_streams()
     if (stale := warning()) is not None:
         note(f"Warning: {stale}")
     argv = sys.argv[1:] if argv is None else argv
     try:
-        code = run(argv)
+        with WarningsTo(warning_printer()):
+            code = run(argv)
         sys.stdout.flush()
         return code
     except CliError as error:
@@ -236,10 +236,13 @@ def main(argv: Sequence[str] | None = None) -> int:
         return _consuls_code(argv) if called_as_consul() else error.exit_code
     except KeyboardInterrupt:
         return 130
-    except BrokenPipeError:
-        # The reader of our output went away (``| head``). Python would complain once more while closing stdout.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    except BrokenPipeError:  # the reader of the output has exited, as with ``| head``
+        discard_stdout()
         return 141
+    except StdoutError as error:
+        discard_stdout()
+        note(f"Error: cannot write to stdout: {error.strerror}. The output is incomplete")
+        return EXIT_REFUSED
     except Exception as error:
         if os.environ.get(TRACEBACK):
             raise

@@ -11,8 +11,9 @@ import os
 import re
 import stat
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, TextIO
 
 NAMED_MAX = 5
@@ -72,17 +73,19 @@ def note(text: object) -> None:
         print(several_lines(text), file=sys.stderr, flush=True)
 
 
-def open_missing_streams() -> None:
-    """Have standard streams that the caller has closed lead nowhere.
+def warning_printer() -> Callable[[str], None]:
+    """Return a function that prints warnings to stderr, each distinct one once."""
 
-    Else the next file that is opened, such as a journal, gets their descriptor and all that is printed there.
-    """
-    for number, (name, mode) in enumerate((("stdin", "r"), ("stdout", "w"), ("stderr", "w"))):
-        if getattr(sys, name) is None:
-            if (opened := os.open(os.devnull, os.O_RDWR)) != number:
-                os.dup2(opened, number)
-                os.close(opened)
-            setattr(sys, name, open(number, mode))  # noqa: SIM115 - for as long as the process lives
+    @lru_cache(maxsize=1024)
+    def print_warning(text: str) -> None:
+        note(f"Warning: {one_line(text)}")
+
+    return print_warning
+
+
+def as_text(value: object) -> str:
+    """Return a value from the API for display: a string as it is, anything else in JSON notation."""
+    return json.dumps(value, ensure_ascii=False) if isinstance(value, bool | dict | list) else str(value)
 
 
 def named(names: Sequence[str]) -> str:
@@ -106,7 +109,7 @@ def print_table(head: Sequence[str], rows: Iterable[Sequence[object]], *, empty:
 
 
 def _cell(value: object) -> str:
-    return _styled_as(value, one_line(value))
+    return _styled_as(value, one_line(as_text(value)))
 
 
 def _styled_as(value: object, text: str) -> str:

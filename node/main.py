@@ -30,6 +30,7 @@ from raftstate.clock import boot_clock
 from raftstate.errors import RaftError
 from raftstate.freed_memory import give_back_freed_memory
 from raftstate.model.address import host_port
+from raftstate.model.input_warnings import WarningsTo
 
 if TYPE_CHECKING:
     from node.client.node import ClientNode
@@ -311,7 +312,7 @@ def run_agent(config: ClusterConfig, node: NodeConfig, consul: ConsulFiles | Non
     silent_since = boot_clock()
     raise_limit()  # each parked query and each sidecar is a socket
     try:
-        with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+        with WarningsTo(log.warning), asyncio.Runner(loop_factory=_loop_factory()) as runner:
             return runner.run(_run(config, node, silent_since, consul))
     except RaftError as error:
         raise NodeError(str(error)) from error

@@ -34,7 +34,11 @@ def bootstrap(args: Args) -> None:
 
 
 @commands.add(
-    "acl set-agent-token", *API_FLAGS, words="default|dns TOKEN", example="dns 1f0d9a2e-7a0c-4f0e-9f0c-5a5a8d3b7c11"
+    "acl set-agent-token",
+    *API_FLAGS,
+    words="default|dns TOKEN",
+    data_after=1,
+    example="dns 1f0d9a2e-7a0c-4f0e-9f0c-5a5a8d3b7c11",
 )
 def set_agent_token(args: Args) -> None:
     """Set a token that the agent uses for requests that have none.

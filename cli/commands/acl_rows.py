@@ -12,7 +12,8 @@ from cli.commands.acl_consul import text_of_row, text_of_rows
 from cli.commands.template_file import templated_policies
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Flag
-from cli.output import called_as_consul, one_line, say
+from cli.output import as_text, called_as_consul, one_line, say
+from raftstate.model.input_warnings import warn
 
 
 def print_row(row: dict[str, Any], args: Args) -> None:
@@ -27,7 +28,7 @@ def print_row(row: dict[str, Any], args: Args) -> None:
             continue
         if isinstance(value, list):
             value = ", ".join(link_text(one) for one in value) or "-"
-        say(f"{name + ':':<19} {one_line(value) if value not in ('', None) else '-'}")
+        say(f"{name + ':':<19} {one_line(as_text(value)) if value not in ('', None) else '-'}")
     if "Rules" in row:
         say("Rules:")
         say("\n".join(f"  {line}" for line in row["Rules"].splitlines()))
@@ -140,8 +141,9 @@ def variables(args: Args) -> dict[str, str]:
         name, mark, value = re.split("([:=])", text, maxsplit=1) if re.search("[:=]", text) else (text, "", "")
         if not name or not mark:
             raise UsageError(f"-var must be NAME:VALUE, not {text!r}")
-        if found.setdefault(name, value) != value:
-            raise UsageError(f"-var gives {name!r} twice, as {found[name]!r} and as {value!r}")
+        if found.get(name, value) != value:
+            warn(f"flag -var sets {name!r} more than once; the last value is used")
+        found[name] = value
     return found
 
 

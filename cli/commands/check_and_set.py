@@ -9,8 +9,19 @@ from cli.flags import Args, Flag, whole
 def cas_flags(what: str) -> tuple[Flag, Flag]:
     """Return the two flags; ``what`` names the thing that is written, such as ``key``."""
     return (
-        Flag("cas", f"only if the {what}'s ModifyIndex is still -modify-index", switch=True),
-        Flag("modify-index", f"for -cas; 0 (default): only if there is no such {what}", "INDEX", parse=whole),
+        Flag(
+            "cas",
+            f"only if the {what}'s ModifyIndex is still -modify-index",
+            switch=True,
+            goes_with=("modify-index",),
+        ),
+        Flag(
+            "modify-index",
+            f"for -cas; 0 (default): only if there is no such {what}",
+            "INDEX",
+            parse=whole,
+            goes_with=("cas",),
+        ),
     )
 
 

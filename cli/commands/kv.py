@@ -13,6 +13,7 @@ from cli.commands.rows import print_if_json
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, whole
 from cli.output import called_as_consul, note, one_line, print_json, print_value, say
+from raftstate.model.input_warnings import warn
 
 _CAS = cas_flags("key")
 _BASE64 = Flag("base64", "the value is base64", switch=True)
@@ -91,17 +92,18 @@ def _separator(args: Args) -> dict[str, str]:
     *_CAS,
     Flag("flags", "a number stored beside the value", "NUMBER", parse=whole),
     _BASE64,
-    Flag("session", "the session for -acquire and -release", "ID"),
-    Flag("acquire", "take the key's lock for the session", switch=True),
-    Flag("release", "release the key's lock", switch=True),
+    Flag("session", "the session for -acquire and -release", "ID", goes_with=("acquire", "release")),
+    Flag("acquire", "take the key's lock for the session", switch=True, goes_with=("session",)),
+    Flag("release", "release the key's lock", switch=True, goes_with=("session",)),
     *API_FLAGS,
     words="KEY [DATA]",
-    example="config/web/java-options -- -Xmx512m",
+    data_after=1,
+    example="config/web/java-options -Xmx512m",
 )
 def put(args: Args) -> None:
     """Set a key to DATA, to a file's content (@FILE) or to stdin's (-).
 
-    A value that begins with a dash stands after --.
+    A single argument after KEY is the value, even if it begins with a dash.
     """
     key, text = args.words[0], args.words[1] if len(args.words) > 1 else ""
     if text == "-":
@@ -121,9 +123,9 @@ def put(args: Args) -> None:
                 raise UsageError(f"lictor kv put: -{verb} needs -session ID. See: lictor session create")
             params[verb] = args.text("session")
     if args.text("session") and not params.keys() & {"acquire", "release"}:
-        raise UsageError("lictor kv put: -session needs -acquire (take the key's lock for it) or -release")
+        warn("lictor kv put: -session has no effect without -acquire or -release: the key is written without a lock")
     done = Api.of(args).put(key_path(key), value, params).json()
-    if not done and args.text("session"):
+    if not done and params.keys() & {"acquire", "release"}:
         raise CliError(f"{key} was not written: another session holds its lock, or it was released a moment ago")
     require_done(args, done, key, "written")
     say(f"Success! {_DONE[next((verb for verb in _DONE if args.on(verb)), '')]}: {key}")
@@ -175,7 +177,7 @@ def export(args: Args) -> None:
 def import_(args: Args) -> None:
     """Write the keys of an export, of lictor's or of consul's."""
     entries = [_entry(entry, place) for place, entry in enumerate(_entries(text_of(args.words[0])))]
-    _require_one_value(entries)
+    _warn_of_repeats(entries)
     prefix = args.text("prefix")
     api = Api.of(args)
     for key, flags, value in entries:
@@ -184,12 +186,12 @@ def import_(args: Args) -> None:
         say(f"Imported: {one_line(target)}")
 
 
-def _require_one_value(entries: list[tuple[str, int, bytes]]) -> None:
+def _warn_of_repeats(entries: list[tuple[str, int, bytes]]) -> None:
     seen: dict[str, tuple[int, int, bytes]] = {}
     for place, (key, flags, value) in enumerate(entries):
         earlier, *same = seen.setdefault(key, (place, flags, value))
         if same != [flags, value]:
-            raise UsageError(f"entries {earlier + 1} and {place + 1} give {key} different values")
+            warn(f"entries {earlier + 1} and {place + 1} give {key} different values; the last one is kept")
 
 
 def _entries(text: str) -> list[Any]:

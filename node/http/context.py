@@ -13,6 +13,7 @@ from node.access.reading import Reader
 from node.agent.agent import LocalAgent
 from node.agent.local import LocalCheck, LocalService
 from node.backend import Backend, Reads
+from node.http.request_log import RequestLog
 from node.mesh.view import MeshView
 from node.reload import Changes
 from node.tokens import AccessControl
@@ -93,6 +94,7 @@ class Context:
     agent: LocalAgent
     options: HttpOptions
     rendered: Rendered = field(default_factory=Rendered)
+    request_log: RequestLog = field(default_factory=RequestLog)
     access: AccessControl | None = None
     """Set if access control is on."""
     enforcer: Any = None
@@ -113,6 +115,8 @@ class Context:
 
 Handler = Callable[[Context, web.Request], Awaitable[web.StreamResponse]]
 CONTEXT: web.AppKey[Context] = web.AppKey("lictor", Context)
+REQUEST_BODY = web.RequestKey("lictor.body", bytes)
+"""The JSON body that a handler has read, for the request log."""
 GIVEN = web.RequestKey("lictor.context", Context)
 """The context that access control gives the handler of a request; without it, the application's."""
 

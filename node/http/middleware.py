@@ -8,7 +8,8 @@ import logging
 import re
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
+from typing import cast
 from urllib.parse import urlsplit
 
 import msgspec
@@ -17,15 +18,18 @@ from multidict import CIMultiDict
 
 from node.agent.definitions import BadDefinition
 from node.errors import Busy, NodeError, NoLeader, TimedOut, UnknownOutcome
+from node.host.logs import on_one_line
 from node.http.body import Parked
-from node.http.context import CONTEXT, LOCAL_NAMES
+from node.http.context import CONTEXT, LOCAL_NAMES, REQUEST_BODY
 from node.http.errors import HttpError
 from node.http.options import check_scope
-from node.http.request_metrics import count_answer
+from node.http.request_log import Exchange, logs_every_request
+from node.http.request_metrics import count_answer, path_of
 from node.http.respond import empty, json_response, query_headers
 from node.http.response_forms import finish
 from node.http.writing import REQUEST_ID_HEADER
 from raftstate.model.filter import load_parser
+from raftstate.model.input_warnings import WARNING_HEADER, WarningsTo
 
 log = logging.getLogger("lictor.http")
 
@@ -34,6 +38,8 @@ _parser_loaded = False
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f]")
 METHODS = ("GET", "PUT", "POST", "DELETE")
 """In the order of Consul's ``Allow`` header."""
+WARNINGS_MAX, WARNING_CHARS_MAX = 8, 400
+"""Per response. Proxies commonly limit response headers to 4 KiB."""
 UNKNOWN_PATH = "Invalid URL path: not a recognized HTTP API endpoint"
 _LOOPBACK_NAMES = frozenset({"localhost", "localhost.localdomain", "ip6-localhost"})
 
@@ -47,11 +53,35 @@ def plain_text(status: int, text: str, headers: dict[str, str] | None = None) ->
 
 @web.middleware
 async def guard(request: web.Request, handler: Next) -> web.StreamResponse:
-    """Refuse requests that a web page may have forged, turn exceptions into answers, and count the answers."""
+    """Reject requests that a web page may have forged, turn exceptions into responses, and count and log them."""
     began_s = time.monotonic()
-    response = await _guarded(request, handler)
+    warnings: list[str] = []
+    with WarningsTo(partial(_collect, warnings)):
+        response = await _guarded(request, handler)
     count_answer(request, response, began_s)
+    if warnings and not response.prepared:
+        for warning in warnings:
+            response.headers.add(WARNING_HEADER, _header_value(warning))
+    if warnings or response.status >= 400 or logs_every_request():
+        _log(request, response, warnings)
     return response
+
+
+def _collect(warnings: list[str], warning: str) -> None:
+    if len(warnings) < WARNINGS_MAX and warning not in warnings:
+        warnings.append(warning)
+
+
+def _header_value(text: str) -> str:
+    return on_one_line(text).encode("ascii", "backslashreplace").decode()[:WARNING_CHARS_MAX]
+
+
+def _log(request: web.Request, response: web.StreamResponse, warnings: list[str]) -> None:
+    route, peer, body = path_of(request.match_info), request.remote or "local", request.get(REQUEST_BODY, b"")
+    exchange = Exchange(request.method, request.path, route, peer, response.status, body)
+    is_text = exchange.failed and isinstance(response, web.Response) and response.content_type == "text/plain"
+    reason = cast(web.Response, response).text if is_text else ""
+    request.app[CONTEXT].request_log.record(exchange, reason or "", warnings)
 
 
 async def _guarded(request: web.Request, handler: Next) -> web.StreamResponse:

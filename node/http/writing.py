@@ -11,7 +11,7 @@ from aiohttp import web
 
 from node.certificate_keys import with_sealed_keys
 from node.http.body import Body
-from node.http.context import CONTEXT, Context
+from node.http.context import CONTEXT, REQUEST_BODY, Context
 from node.http.errors import BadRequest, HttpError
 from node.http.protocols import require_http
 from node.http.write_permissions import permit_command
@@ -92,7 +92,7 @@ async def body_as(ctx: Context, request: web.Request, kind: type[T], *, optional
 
     ``optional``: the body may be empty, and then says nothing.
     """
-    data = await read_body(request, ctx.options.body_bytes_max)
+    data = request[REQUEST_BODY] = await read_body(request, ctx.options.body_bytes_max)
     try:
         return loads(_in_unicode(data, request), kind, optional=optional)
     except BadJson as error:

@@ -149,8 +149,9 @@ class Parking:
             timer.cancel()
             del self._by_reader[reader]
             reader.take(answer, ends=ends)
-            if sent:  # the first was counted when its answer was made
+            if sent:  # the first was counted and logged when its response was made
                 count(group.head.method, group.head.match, status)
+                reader.log_shared(group.head, answer)
             sent += 1
             if sent % ANSWERS_A_TURN == 0:
                 await asyncio.sleep(0)

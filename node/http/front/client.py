@@ -13,6 +13,10 @@ class Client(Protocol):
     """One open connection; `node.http.front.connection.Connection` is the implementation."""
 
     @property
+    def peer(self) -> str:
+        """The client's IP address, or ``local`` on a Unix socket."""
+
+    @property
     def closing(self) -> bool:
         """Whether the listener is shutting down: the next answer must say that the connection ends."""
 
@@ -25,6 +29,9 @@ class Client(Protocol):
 
     def take(self, answer: bytes, *, ends: bool) -> None:
         """Send the answer of the current request, then go on with the next one."""
+
+    def log_shared(self, head: Head, answer: bytes) -> None:
+        """Log a request whose response was made for another one with the same head."""
 
     def again(self, head: Head) -> None:
         """Run the handler of a parked request whose time is up."""

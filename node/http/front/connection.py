@@ -16,6 +16,8 @@ from node.http.front.answers import brief, encode, failure
 from node.http.front.heads import HEAD_BYTES_MAX, Head
 from node.http.front.listener import HttpListener
 from node.http.front.repeated_headers import RequestStream
+from node.http.request_log import Exchange, logs_every_request
+from node.http.request_metrics import path_of, status_of
 from raftstate.loop_load import LOOP
 
 if TYPE_CHECKING:
@@ -188,6 +190,7 @@ class Connection(asyncio.Protocol):
         body = bytes(received[head.size : end]) if head.body_size else b""
         self._received = received[end:] if end < len(received) else b""
         if head.memo is not None and (answer := repeats.again(head.memo, listener.ask)) is not None:
+            self.log_shared(head, answer)
             self._send(answer, ends=False)
             return True
         self._busy = True
@@ -247,7 +250,7 @@ class Connection(asyncio.Protocol):
             return encode(failure(504), closing=True)
         except Exception:
             # As aiohttp does: a short answer for the client, the traceback in the log, and the connection ends.
-            log.exception("%s %s failed outside its handler", head.message.method, head.message.path)
+            log.exception("%s %s failed outside its handler", head.method, path_of(head.match))
             return encode(failure(500), closing=True)
         return made
 
@@ -256,6 +259,12 @@ class Connection(asyncio.Protocol):
         self._busy = False
         self._send(answer, ends=ends)
         self._serve()
+
+    def log_shared(self, head: Head, answer: bytes) -> None:
+        """Log a request whose response was made for another one with the same head."""
+        if logs_every_request():
+            path, status = head.target.partition("?")[0], int(status_of(answer))
+            self._listener.request_log.record(Exchange(head.method, path, path_of(head.match), self._peer, status))
 
     def again(self, head: Head) -> None:
         """Run the handler of a parked request whose time is up."""
@@ -292,6 +301,11 @@ class Connection(asyncio.Protocol):
             self._aiohttp.data_received(passed)
 
     # Closing by the listener
+
+    @property
+    def peer(self) -> str:
+        """The client's IP address, or ``local`` on a Unix socket."""
+        return self._peer
 
     @property
     def closing(self) -> bool:
@@ -337,6 +351,7 @@ class Connection(asyncio.Protocol):
         self._discarding = True
         if transport is None or transport.is_closing():
             return
+        self._listener.request_log.record_rejected_connection(self._peer, status, text)
         transport.write(brief(status, reason, text))
         if not self._listener.linger(self):
             transport.close()

@@ -11,6 +11,7 @@ from aiohttp import web
 
 from node.backend import QueryResult
 from node.http.body import Body
+from node.http.context import CONTEXT
 from node.http.front.blocking_queries import Newer, Parking
 from node.http.front.client import Client
 from node.http.front.guards import Admission, Deadlines, FrontOptions
@@ -53,6 +54,7 @@ class HttpListener:
         self.ask: Ask = ask or _never
         self.parking = Parking(newer)
         self.writes = writes
+        self.request_log = app[CONTEXT].request_log
         self.heads = HeadCache(streams)
         self.closing = False
         self.networks: dict[str, Network] = {}

@@ -3,8 +3,9 @@ aiohttp request or a handler, because these cost a server more than the write it
 
 It is taken on the leader and on servers connected to it. All other writes go through middleware and handler, which
 make the command by the same function: requests with a query, with headers that matter for a write, or with a body
-that is refused, and all requests on client agents. With access control on, requests take this path whose token is
-known on this node and meets what the command itself says that it needs; whatever else is for the handler to judge.
+that is rejected or causes a warning, and all requests on client agents. With access control on, a request takes this
+path if its token is known on this node and has the permissions that the command declares; the handler decides the
+other cases.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from node.http.front.answers import encode, json_ok
 from node.http.front.client import Client
 from node.http.front.heads import Fields, Head
 from node.http.middleware import foreign, node_error
+from node.http.request_log import Exchange, logs_every_request
 from node.http.request_metrics import count_path, status_of
 from node.http.respond import JSON_TYPE
 from node.http.writing import REQUEST_ID_HEADER
@@ -32,6 +34,7 @@ from node.input.consul_json import BadJson
 from node.tasks import set_in_time
 from node.tokens import AccessControl, bearer_token
 from raftstate.loop_load import LOOP
+from raftstate.model.input_warnings import WarningsTo
 from raftstate.model.wire import to_json
 
 if TYPE_CHECKING:
@@ -72,13 +75,17 @@ class Writes:
         if len(body) > ctx.options.body_bytes_max:
             return False
         make, path, key = found
+        warnings: list[str] = []
         try:
-            command = make(ctx, key, body)
+            with WarningsTo(warnings.append):
+                command = make(ctx, key, body)
         except (HttpError, BadJson):
             return False
+        if warnings:
+            return False  # the handler reports them
         if ctx.access is not None and not self._is_permitted(ctx.access, head.fields, command):
             return False
-        if not ctx.whole.submit(command, partial(self._done, connection, head.method, path)):
+        if not ctx.whole.submit(command, partial(self._done, connection, head, path, body)):
             return False
         self._pending.add(connection)
         LOOP.requests -= 1  # a pending write is not load: it waits for raft
@@ -115,12 +122,16 @@ class Writes:
             fields.bearer, fields.looked_up_at = access.tokens.known_now(fields.token_hash), now
         return fields.bearer is not None and surely_permits(fields.bearer.authorizer, command)
 
-    def _done(self, connection: Client, method: str, path: str, outcome: Applied | NodeError) -> None:
+    def _done(self, connection: Client, head: Head, path: str, body: bytes, outcome: Applied | NodeError) -> None:
         self._pending.discard(connection)
         if not self._pending:
             self._idle.set()
         answer, ends = self._answer(outcome, closing=connection.closing)
-        count_path(method, path, status_of(answer))
+        status = status_of(answer)
+        count_path(head.method, path, status)
+        if status != "200" or logs_every_request():
+            exchange = Exchange(head.method, head.target, path, connection.peer, int(status), body)
+            self._ctx.request_log.record(exchange, answer.partition(b"\r\n\r\n")[2].decode(errors="replace"))
         connection.take(answer, ends=ends)
 
     @staticmethod

@@ -10,6 +10,7 @@ import pytest
 from cli.errors import UsageError
 from cli.flags import Args, Command, Flag, HelpWanted, duration, parse, port, ratio, usage, whole, words_of
 from cli.main import ALIASES, FAMILIES, find, load, main
+from raftstate.model.input_warnings import WarningsTo
 
 
 def _command(**more: object) -> Command:
@@ -53,10 +54,49 @@ def test_a_word_that_looks_like_a_flag_stands_after_two_dashes() -> None:
         parse(words, "do", ["a", "-Xmx1g"])
 
 
-def test_a_key_has_one_value() -> None:
-    assert parse(_command(), "do", ["-tag", "a=1", "-tag", " a=1", "-tag", "b="]).pairs("tag") == {"a": "1", "b": ""}
-    with pytest.raises(UsageError, match="flag -tag gives 'a' twice, as '1' and as '2'"):
-        parse(_command(), "do", ["-tag", "a=1", "-tag", "a=2"]).pairs("tag")
+def test_the_last_value_of_a_key_wins() -> None:
+    warnings: list[str] = []
+    with WarningsTo(warnings.append):
+        args = parse(_command(), "do", ["-tag", "a=1", "-tag", "b=", "-tag", " b=", "-tag", "a=2"])
+        assert args.pairs("tag") == {"a": "2", "b": ""}
+    assert warnings == ["flag -tag sets 'a' more than once; the last value is used"]
+
+
+def test_the_last_of_a_repeated_flag_wins_and_the_warning_shows_no_value() -> None:
+    warnings: list[str] = []
+    typed = ["-from", "s3cret", "-register", "-port=1", "-source", "other", "-register=false", "-port=1"]
+    with WarningsTo(warnings.append):
+        args = parse(_command(), "do", typed)
+    assert (args.text("from"), args.on("register"), args.number("port")) == ("other", False, 1)
+    assert warnings == [
+        f"lictor do: flag -{name} is given more than once; the last value is used" for name in ("source", "register")
+    ]
+
+
+@pytest.mark.parametrize("value", ["-Xmx512m", "-cas", "-base64", "-flags=3", "-token=x", "--debug", "-h", "-wait"])
+def test_the_argument_after_the_key_is_the_value(value: str) -> None:
+    args = parse(load("kv")["kv put"], "kv put", ["-flags=1", "key", value])
+    assert (args.words, args.number("flags")) == (["key", value], 1)
+
+
+@pytest.mark.parametrize(
+    ("typed", "words", "flag"),
+    [
+        ("key -flags=3 value", "key value", "flags"),
+        ("key -flags 3", "key", "flags"),
+        ("key value -cas", "key value", "cas"),
+        ("key -Xmx1g -flags 3", "key -Xmx1g", "flags"),
+        ("key -acquire -session s", "key", "acquire"),
+        ("-session s key -acquire", "key", "acquire"),
+        ("-release key -session=s", "key", "session"),
+        ("-cas key -modify-index=7", "key", "modify-index"),
+        ("-cas key -- -flags=3", "key -flags=3", "cas"),
+    ],
+)
+def test_flags_may_follow_the_key(typed: str, words: str, flag: str) -> None:
+    args = parse(load("kv")["kv put"], "kv put", typed.split())
+    assert args.words == words.split()
+    assert args.given(flag)
 
 
 def test_repeated_and_aliased_flags() -> None:
@@ -81,7 +121,6 @@ def test_what_follows_two_dashes_is_left_alone() -> None:
         (["-port", "http"], "flag -port must be a port number from 0 to 65535, not 'http'"),
         (["-port", "65536"], "not '65536'"),
         (["-register=maybe"], "must be true or false"),
-        (["-name", "a", "-name", "b"], "given twice, as a and as b"),
         (["stray"], "unexpected argument 'stray'"),
         (["--", "-x"], "unexpected argument '-x'"),
     ],

@@ -239,9 +239,9 @@ def test_nothing_beside_a_file_is_dropped(typed: list[str], words: str, tmp_path
     assert words in capsys.readouterr().err
 
 
-def test_keys_that_come_twice_have_one_value(tmp_path: Path, capsys: Any) -> None:
+def test_the_last_value_of_an_imported_key_wins(tmp_path: Path, capsys: Any) -> None:
     (file := tmp_path / "keys.json").write_text('[{"key": "a", "value": "MQ=="}, {"key": "a", "value": "MQ=="}]')
     assert sent("kv", "import", f"@{file}") == [b"1", b"1"]
     file.write_text('[{"key": "a", "value": "MQ=="}, {"key": "a", "value": "Mg=="}]')
-    assert main(["kv", "import", f"@{file}"]) == 2
+    assert sent("kv", "import", f"@{file}") == [b"1", b"2"]
     assert "entries 1 and 2 give a different values" in capsys.readouterr().err

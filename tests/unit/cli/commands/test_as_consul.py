@@ -65,8 +65,8 @@ def test_locks_and_missing_keys_are_said_in_the_words_that_scripts_look_for(
 
 
 def test_a_session_counts_only_for_a_lock_that_is_taken_or_released(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(True, "kv", "put", "-session", "s", "k", "v") == (2, [])
-    assert "-session needs -acquire" in capsys.readouterr().err
+    assert run(True, "kv", "put", "-session", "s", "k", "v")[0] == 0
+    assert "Warning: lictor kv put: -session has no effect without -acquire" in capsys.readouterr().err
 
 
 def test_details_of_keys_have_a_blank_line_between_them_only(capsys: pytest.CaptureFixture[str]) -> None:

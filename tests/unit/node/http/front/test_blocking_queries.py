@@ -174,6 +174,9 @@ class Reader:
             raise outcome
         return outcome, False
 
+    def log_shared(self, head: object, answer: bytes) -> None:
+        pass
+
     def take(self, answer: bytes, *, ends: bool) -> None:
         self.log.append(f"{self.name} {answer.decode()}")
 
