@@ -111,6 +111,7 @@ def _json(change: Change) -> dict[str, Any]:
 def _require_together(changes: list[Change], held: list[Row]) -> None:
     """Refuse entries that contradict others, also in a dry run, which no server sees."""
     from raftstate.chain import problem_together, stored_kinds
+    from raftstate.chain.plan_limits import size_problem
 
     after: dict[tuple[str, str], Mapping[str, Any] | None] = {
         (one.row.kind, one.row.name): None if one.after is None else one.after.fields
@@ -119,7 +120,7 @@ def _require_together(changes: list[Change], held: list[Row]) -> None:
     }
     if after:
         before = {(row.kind, row.name): row.fields for row in held if row.kind in stored_kinds()}
-        if problem := problem_together(after, before, "dc1"):
+        if problem := size_problem(after, before, "dc1") or problem_together(after, before, "dc1"):
             raise CliError(problem)
 
 

@@ -144,14 +144,17 @@ def _cluster_problems(path: str) -> Iterator[str]:
 
 def _check_entry(entry: dict[str, Any]) -> None:
     from node.input.given_entries import stored_entry
+    from raftstate.chain.entry_limits import limit_problem
     from raftstate.chain.kinds import KINDS, unknown_kind
 
     try:
-        kind, _, _ = stored_entry(entry)
+        kind, name, fields = stored_entry(entry)
     except ValueError as error:
         raise CliError(str(error)) from None
     if kind not in KINDS:
         raise CliError(unknown_kind(kind))
+    if problem := limit_problem(kind, name, fields):
+        raise CliError(problem)
 
 
 def _service_problems(content: dict[str, Any]) -> Iterator[str]:

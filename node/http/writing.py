@@ -12,6 +12,7 @@ from aiohttp import web
 from node.certificate_keys import with_sealed_keys
 from node.http.body import Body
 from node.http.context import CONTEXT, REQUEST_BODY, Context
+from node.http.entry_limits import require_within_limits
 from node.http.errors import BadRequest, HttpError
 from node.http.protocols import require_http
 from node.http.write_permissions import permit_command
@@ -37,6 +38,7 @@ async def write(ctx: Context, request: web.Request, command: Any) -> Any:
     """Apply a command and return its value. Raises the refusal, or the backend's errors; 403 without permission."""
     if ctx.access is not None:
         await permit_command(ctx, request, command)
+    await require_within_limits(ctx, command)
     await require_http(ctx, command)
     command = await with_sealed_keys(ctx.backend, command)
     return (await ctx.whole.apply(command, request_id=request_id(request))).unwrap()

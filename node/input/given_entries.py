@@ -10,6 +10,7 @@ from typing import Any
 
 from proxy.authz import check_permission
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, check_intentions, check_new_entry
+from raftstate.chain.entry_limits import too_costly_to_compile
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS, with_end
 
 _INDEXES = ("CreateIndex", "ModifyIndex")
@@ -28,7 +29,7 @@ def stored_entry(body: Mapping[str, Any]) -> tuple[str, str, dict[str, Any]]:
     entry = {key: value for key, value in body.items() if key.lower() not in ("kind", "name") and key not in _INDEXES}
     if kind == INTENTIONS:
         entry, permissions = check_intentions(name, entry)
-        for at, permission in permissions:
+        for at, permission in () if too_costly_to_compile(entry) else permissions:
             if problem := check_permission(permission):
                 raise BadEntry(kind, name, at, problem)
         return kind, name, entry

@@ -17,7 +17,7 @@ from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance
 from raftstate.model.certificates import CARoots, Revocation
 from raftstate.model.intention import Intention
 from raftstate.model.outside import GatewayLink
-from raftstate.model.plan import Plan
+from raftstate.model.plan import TABLES, Plan, without_tables
 
 Rows = dict[str, Any]
 SEPARATOR = "\x00"
@@ -69,6 +69,7 @@ VALUE_TYPES: dict[str, Any] = {
     "intentions.list": list[Intention],
     "connect.roots": CARoots,
     "discovery.chain": Plan,
+    "gateway.plan": Plan,
     "connect.revocations": list[Revocation],
     "gateway.services": list[GatewayLink],
 }
@@ -88,7 +89,18 @@ def rows_of(name: str, value: Any) -> Rows:
         return {key(row): row for row in value}
     if name == "catalog.services" and isinstance(value, Mapping):
         return dict(value)
+    if name == "gateway.plan":
+        return plan_rows(value)
     return {WHOLE: value}
+
+
+def plan_rows(plan: Plan) -> Rows:
+    """Split a plan into a row for each route, node, target and entrance, and one under :data:`WHOLE` for the rest."""
+    rows: Rows = {WHOLE: without_tables(plan)}
+    for table in TABLES:
+        prefix = table + SEPARATOR
+        rows.update({prefix + key: value for key, value in getattr(plan, table).items()})
+    return rows
 
 
 def put_changed(rows: Rows, changed: Mapping[tuple[str, str], Any]) -> tuple[Rows, tuple[str, ...]]:

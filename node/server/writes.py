@@ -16,6 +16,7 @@ from node.backend import APPLY_TIMEOUT_S, Applied, OnApplied
 from node.errors import BadRequest, NodeError
 from node.protocol import ApplyReply, ApplyRequest, decode, encode
 from node.reads.replies import as_applied
+from node.server.admission import Admission, needs_admission
 from node.server.leader_route import LeaderRoute
 from node.server.raft_errors import translate
 from node.tasks import Tasks
@@ -25,6 +26,7 @@ from raftstate.metrics import timing
 from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import CatalogRegister, KVSet
 from raftstate.state.envelope import Envelope, encode_envelope
+from raftstate.state.refusal import Refused
 
 if TYPE_CHECKING:
     from node.rpc.client import ClientConnection
@@ -90,6 +92,7 @@ class ServerWrites:
         """Greatest index of this server's own writes."""
         self.newest_grant_index = 0
         """The same of those that may have changed what a token permits."""
+        self._admission = Admission(lambda: replica.machine.store)
         self._tasks = Tasks("writes")
         self._loop = asyncio.get_running_loop()
         self._tick = (-1.0, "")
@@ -135,7 +138,7 @@ class ServerWrites:
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
         """See Backend.submit. What goes wrong with the first attempt goes the way of `apply`, under the same id."""
-        if self._lacking(command):
+        if self._lacking(command) or needs_admission(_name(command)):
             return False  # `apply` asks the leader to raise the level, or has the words for why it can't
         if not self._replica.is_leader:
             return self._submit_there(command, on_applied)
@@ -202,7 +205,7 @@ class ServerWrites:
         self, request: ApplyRequest, timeout_s: float, on_applied: Callable[[bytes | NodeError], None]
     ) -> bool:
         """As `submit`, for `apply_raw`: ``on_applied`` gets an encoded ApplyReply. False: nothing has begun."""
-        if self._lacking(request.command):
+        if self._lacking(request.command) or needs_admission(_name(request.command)):
             return False
         deadline = self._loop.time() + timeout_s
 
@@ -240,6 +243,19 @@ class ServerWrites:
         )
 
     async def _apply_here(self, request: ApplyRequest, left_s: float) -> ApplyReply:
+        if not needs_admission(_name(request.command)):
+            return await self._replicate(request, left_s)
+        deadline = self._loop.time() + left_s
+        async with self._admission.turn(request.command):
+            try:
+                admitted = await self._admission.admit(request.command)
+            except Refused as error:
+                refusal = error.refusal
+                return ApplyReply(0, None, (refusal.code, refusal.message, refusal.http_status))
+            request = msgspec.structs.replace(request, command=admitted)
+            return await self._replicate(request, deadline - self._loop.time())
+
+    async def _replicate(self, request: ApplyRequest, left_s: float) -> ApplyReply:
         envelope, began_s = encode(_RawEnvelope(request.request_id, self._now(), request.command)), self._loop.time()
         return self._reply(request.command, await self._replica.apply(envelope, left_s), began_s)
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from raftstate.chain.entry_limits import too_costly_to_compile
 from raftstate.chain.form import BadEntry, Problems, converted, shape_of
 from raftstate.chain.given import given_entry
 from raftstate.chain.kinds import KINDS
@@ -46,7 +47,8 @@ def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str,
         raise BadEntry(kind, name, "Name", advice)
     spelt = check_entry(kind, name, given_entry(entry, shape_of(KINDS[kind].form), kind, name))
     _refuse(kind, name, _mode(KINDS[kind], spelt))
-    _refuse(kind, name, unserved_in(read_entry(kind, name, spelt)))
+    if not too_costly_to_compile(spelt):  # else the limits reject it, unless it is stored already
+        _refuse(kind, name, unserved_in(read_entry(kind, name, spelt)))
     return spelt
 
 

@@ -30,7 +30,6 @@ from raftstate.chain.kinds.service_resolver import (
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER, Destination, RoutePart, RouterEntry
 from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER, SplitterEntry
 from raftstate.chain.listener_name import is_listener
-from raftstate.chain.listener_router import jwt_of, redirect_of
 from raftstate.model import plan as model
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.plan import Balancing, HashPolicy, HeaderChange, Match, Plan, Route, Split, Target, target_id
@@ -41,19 +40,64 @@ Lookup = Callable[[str, str], Mapping[str, Any] | Form | None]
 SPLITS_MAX = 1024
 """Of one splitter with those that it leads to."""
 NODES_MAX = 4096
+NESTING_MAX = 64
+"""Levels of splitters in a plan that is compiled with a budget."""
 DEFAULTS, GLOBAL = SERVICE_DEFAULTS.name, PROXY_DEFAULTS.name
 ROUTER, SPLITTER, RESOLVER = SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name
 
 
-def compile_plan(service: str, lookup: Lookup, datacenter: str) -> Plan:
-    """Return the plan of calls to ``service``. Raises :class:`BadEntry`, which names entry and field at fault."""
-    return _Compiler(service, lookup, datacenter).plan()
+class OverBudget(Exception):
+    """Compiling a plan takes more steps than its budget allows."""
+
+
+class Budget:
+    """Counts the steps of compilations: splits and redirects that are followed, and headers that are merged."""
+
+    def __init__(self, steps: int) -> None:
+        self.left = steps
+
+    def spend(self, steps: int) -> None:
+        """Raises :class:`OverBudget`."""
+        self.left -= steps
+        if self.left < 0:
+            raise OverBudget
+
+
+def compile_plan(
+    service: str, lookup: Lookup, datacenter: str, *, at_gateway: bool = False, budget: Budget | None = None
+) -> Plan:
+    """Return the plan of calls to ``service``. Raises :class:`BadEntry`, which names entry and field at fault.
+
+    ``at_gateway``: the plan is for a gateway, which serves several protocols on one port. With a ``budget`` it may
+    raise :class:`OverBudget`.
+    """
+    return _Compiler(service, lookup, datacenter, at_gateway or is_listener(service), budget).plan()
+
+
+def route_to(next_node: str, match: Match, to: Destination) -> Route:
+    """Return the route that treats the matching requests as a router's ``Destination`` specifies."""
+    retries = to.retry_on_connect_failure or to.retry_on or to.retry_on_status_codes
+    return Route(
+        match=match,
+        next_node=next_node,
+        prefix_rewrite=to.prefix_rewrite,
+        request_timeout_s=parse_duration_s(to.request_timeout),
+        idle_timeout_s=parse_duration_s(to.idle_timeout),
+        num_retries=to.num_retries or (1 if retries else 0),
+        retry_on_connect_failure=to.retry_on_connect_failure,
+        retry_on=to.retry_on,
+        retry_on_status_codes=to.retry_on_status_codes,
+        request_headers=to.request_headers or HeaderChange(),
+        response_headers=to.response_headers or HeaderChange(),
+    )
 
 
 class _Compiler:
-    def __init__(self, service: str, lookup: Lookup, datacenter: str) -> None:
+    def __init__(
+        self, service: str, lookup: Lookup, datacenter: str, at_gateway: bool, budget: Budget | None
+    ) -> None:
         self._service, self._lookup, self._datacenter = service, lookup, datacenter
-        self._at_gateway = is_listener(service)
+        self._at_gateway, self._budget = at_gateway, budget
         self._forms: dict[tuple[str, str], Any] = {}
         self._nodes: dict[str, model.Node] = {}
         self._targets: dict[str, Target] = {}
@@ -88,6 +132,10 @@ class _Compiler:
         said = settings_of(everyone.config).get("protocol", "") if everyone is not None else ""
         return said if isinstance(said, str) else ""
 
+    def _spend(self, steps: int) -> None:
+        if self._budget is not None:
+            self._budget.spend(steps)
+
     def _add(self, name: str, node: model.Node, kind: str, of: str) -> str:
         if len(self._nodes) >= NODES_MAX:
             raise BadEntry(kind, of, "", f"leads to more than {NODES_MAX} places")
@@ -107,37 +155,15 @@ class _Compiler:
                 f"{service!r} is {self._protocol or 'tcp'!r}: write its service-defaults with Protocol first",
             )
         last = self._entrance(service, "", ROUTER, service, "Routes")
-        routes = [self._one_route(part, f"Routes[{number}]", last) for number, part in enumerate(entry.routes)]
+        routes = [self._one_route(part, f"Routes[{number}]") for number, part in enumerate(entry.routes)]
         routes.append(Route(Match(path_prefix="/"), last))
         return self._add(f"router:{service}.default.default", model.RouterNode(tuple(routes)), ROUTER, service)
 
-    def _next_node(self, to: Destination, at: str, nowhere: str) -> str:
-        service = to.service or self._service
-        try:
-            return self._entrance(service, to.service_subset, ROUTER, self._service, f"{at}.Destination")
-        except BadEntry:
-            if not self._at_gateway:
-                raise
-            return nowhere  # the other routes of a gateway go on
-
-    def _one_route(self, part: RoutePart, at: str, nowhere: str) -> Route:
+    def _one_route(self, part: RoutePart, at: str) -> Route:
         to = part.destination or Destination()
-        return Route(
-            match=replace(part.http, methods=tuple(method.upper() for method in part.http.methods)),
-            next_node=self._next_node(to, at, nowhere),
-            prefix_rewrite=to.prefix_rewrite,
-            request_timeout_s=parse_duration_s(to.request_timeout),
-            idle_timeout_s=parse_duration_s(to.idle_timeout),
-            num_retries=to.num_retries
-            or (1 if to.retry_on_connect_failure or to.retry_on or to.retry_on_status_codes else 0),
-            retry_on_connect_failure=to.retry_on_connect_failure,
-            retry_on=to.retry_on,
-            retry_on_status_codes=to.retry_on_status_codes,
-            request_headers=to.request_headers or HeaderChange(),
-            response_headers=to.response_headers or HeaderChange(),
-            redirect=redirect_of(to),
-            jwt=jwt_of(to),
-        )
+        service = to.service or self._service
+        node = self._entrance(service, to.service_subset, ROUTER, self._service, f"{at}.Destination")
+        return route_to(node, replace(part.http, methods=tuple(method.upper() for method in part.http.methods)), to)
 
     # Splitter
 
@@ -166,13 +192,17 @@ class _Compiler:
     ) -> None:
         entry: SplitterEntry = self._entry(SPLITTER, service)
         above = (*above, service)
+        if self._budget is not None and len(above) > NESTING_MAX:
+            raise OverBudget
+        self._spend(len(entry.splits))
         for number, part in enumerate(entry.splits):
             at = f"Splits[{number}]"
             to = part.service or service
             if part.weight == 0:
                 continue
-            asked = _merged(request, part.request_headers)
-            answered = _merged(response, part.response_headers)
+            asked = merged(request, part.request_headers)
+            answered = merged(response, part.response_headers)
+            self._spend((_length(asked) + _length(answered)) // 8)
             nested = to != service and not part.service_subset and self._entry(SPLITTER, to) is not None
             if nested:
                 if to in above:
@@ -196,6 +226,7 @@ class _Compiler:
             return node
         resolver = model.ResolverNode(target.id)
         if entry is not None:
+            self._spend(len(entry.load_balancer.hash_policies or ()) if entry.load_balancer is not None else 0)
             resolver = model.ResolverNode(
                 target.id,
                 failover=self._failover(target, entry),
@@ -209,7 +240,8 @@ class _Compiler:
         self, service: str, subset: str, kind: str, name: str, at: str
     ) -> tuple[Target, ResolverEntry | None]:
         """Follow redirects and default subsets from a reference to the instances it means."""
-        way = [service]
+        way = {service: None}
+        self._spend(1)
         entry: ResolverEntry | None = self._entry(RESOLVER, service)
         while entry is not None and (redirect := entry.redirect) is not None:
             self._here(redirect.datacenter, service, "Redirect.Datacenter")
@@ -223,7 +255,8 @@ class _Compiler:
             if to in way:
                 text = f"redirects lead in a circle: {' -> '.join((*way, to))}"
                 raise BadEntry(RESOLVER, service, "Redirect.Service", text)
-            way.append(to)
+            way[to] = None
+            self._spend(1)
             service, entry = to, self._entry(RESOLVER, to)
         if entry is not None:
             subset = subset or entry.default_subset
@@ -265,20 +298,21 @@ class _Compiler:
         if one is None:
             return ()
         at = f"Failover[{subset!r}]"
+        self._spend(len(one.datacenters or ()) // 8)
         for datacenter in one.datacenters or ():
             self._here(datacenter, target.service, f"{at}.Datacenters")
         references = [(f"{at}.Targets[{n}]", part) for n, part in enumerate(one.targets or ())] or [
             (at, Redirect(service=one.service, service_subset=one.service_subset))
         ]
-        found: list[str] = []
+        found: dict[str, None] = {}
         for where, part in references:
             self._here(part.datacenter, target.service, f"{where}.Datacenter")
             service = part.service or target.service
             # Who names the service itself means the same subset of it, which is no other place.
             subset = part.service_subset or (target.subset if service == target.service else "")
             to, _ = self._target(service, subset, RESOLVER, target.service, where)
-            if to.id != target.id and to.id not in found:
-                found.append(to.id)
+            if to.id != target.id:
+                found[to.id] = None
         return tuple(found)
 
     def _here(self, datacenter: str, service: str, field: str) -> None:
@@ -314,13 +348,17 @@ def _balancing(one: LoadBalancer | None, locality: dict[str, Any] | None) -> Bal
     )
 
 
-def _merged(first: HeaderChange, then: HeaderChange | None) -> HeaderChange:
+def merged(first: HeaderChange, then: HeaderChange | None) -> HeaderChange:
     """Return one change that does what the two do, one after the other, where they name different headers."""
     if then is None:
         return first
     if not first:
         return then
     return HeaderChange({**first.add, **then.add}, {**first.set, **then.set}, (*first.remove, *then.remove))
+
+
+def _length(change: HeaderChange) -> int:
+    return len(change.add) + len(change.set) + len(change.remove)
 
 
 def _frozen(change: HeaderChange) -> tuple[Any, ...]:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
-from raftstate.chain.gateway_routes import ROUTES, hosts_of, listing_of, routes_at
+from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, hosts_of, listing_of
 from raftstate.chain.ingress import INGRESS, services_behind_ingress
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry, Parent
@@ -27,9 +27,14 @@ def status(kind: str, name: str, entries: Entries, troubles: Iterable[str] = ())
         return {"Conditions": conditions}
     if kind == TCP_ROUTE.name:
         tcp = msgspec.convert(entry, TcpRouteEntry)
-        return {"Conditions": [_bound(kind, parent, (), entries) for parent in tcp.parents]}
+        return _of_route(kind, tcp.parents, (), entries)
     http = msgspec.convert(entry, HttpRouteEntry)
-    return {"Conditions": [_bound(kind, parent, http.hostnames, entries) for parent in http.parents]}
+    return _of_route(kind, http.parents, http.hostnames, entries)
+
+
+def _of_route(kind: str, parents: Sequence[Parent], hosts: Sequence[str], entries: Entries) -> dict[str, Any]:
+    conditions = {parent: _bound(kind, parent, hosts, entries) for parent in set(parents)}
+    return {"Conditions": [conditions[parent] for parent in parents]}
 
 
 def _condition(type: str, problem: str, reason: str, message: str, resource: Mapping[str, str]) -> dict[str, Any]:
@@ -61,8 +66,11 @@ def _bound(kind: str, parent: Parent, hosts: Iterable[str], entries: Entries) ->
     entry = entries.get((API_GATEWAY.name, parent.name))
     if entry is None:
         return _condition("Bound", "GatewayNotFound", "", f"there is no api-gateway {parent.name!r}", where)
-    listeners = msgspec.convert(entry, GatewayEntry).listeners
-    named = [one for one in listeners if parent.section_name in ("", one.name)]
+    named = [
+        Listener(hostname=one.get("Hostname", ""), protocol=one.get("Protocol", "http"))
+        for one in entry.get("Listeners") or ()  # not converted: a listener may have thousands of certificates
+        if parent.section_name in ("", one.get("Name", ""))
+    ]
     if not named:
         text = f"api-gateway {parent.name!r} has no listener {parent.section_name!r}"
         return _condition("Bound", "ListenerNotFound", "", text, where)
@@ -70,7 +78,7 @@ def _bound(kind: str, parent: Parent, hosts: Iterable[str], entries: Entries) ->
     if not fitting:
         text = f"the listener speaks {named[0].protocol}: it takes a {ROUTES[named[0].protocol].name}"
         return _condition("Bound", "UnsupportedProtocol", "", text, where)
-    if kind == HTTP_ROUTE.name and not any(hosts_of(one.hostname, hosts) for one in fitting):
+    if kind == HTTP_ROUTE.name and not any(hosts_of(name, hosts) for name in {one.hostname for one in fitting}):
         text = f"the route's Hostnames and the listener's, {fitting[0].hostname}, have nothing in common"
         return _condition("Bound", "NoMatchingListenerHostname", "", text, where)
     return _condition("Bound", "", "Bound", "the route is bound", where)
@@ -83,9 +91,10 @@ def services_behind(
     that ``*`` stands for."""
     entry = entries.get((API_GATEWAY.name, gateway))
     if entry is None and (older := entries.get((INGRESS, gateway))) is not None:
-        yield from services_behind_ingress(older, lambda: all_of_them)
+        yield from services_behind_ingress(older, lambda *key: entries.get(key), lambda: all_of_them)
+    attached = AttachedRoutes(gateway, listing_of(entries))
     for listener in msgspec.convert(entry, GatewayEntry).listeners if entry is not None else ():
-        for _, route in routes_at(gateway, listener, listing_of(entries)):
+        for _, route in attached.at(listener):
             if isinstance(route, TcpRouteEntry):
                 yield from ((one.name, listener, []) for one in route.services)
             elif hosts := hosts_of(listener.hostname, route.hostnames):

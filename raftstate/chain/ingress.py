@@ -1,7 +1,6 @@
 """``ingress-gateway`` entries as the ``api-gateway`` and the routes that say the same. Pure.
 
-Nothing but this knows how such an entry is written: plans, gateways and their processes see the translation. Its
-listeners have their ports as names.
+Gateways and their processes see only the translation. The listeners have their ports as names.
 """
 
 from __future__ import annotations
@@ -24,12 +23,12 @@ from raftstate.chain.kinds.ingress_gateway import (
 from raftstate.chain.kinds.proxy_defaults import PROXY_DEFAULTS
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.chain.kinds.tcp_route import TCP_ROUTE
-from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import settings_of
 
 Entry = Mapping[str, Any]
 Services = Callable[[], Iterable[str]]
-"""Returns the services to which ``*`` leads."""
+"""Returns the services of the mesh."""
+Lookup = Callable[[str, str], Entry | None]
 
 CONSUL_DOMAIN = "consul"
 """The DNS domain that every mesh has, whatever else it is called."""
@@ -48,7 +47,7 @@ def listeners_of(gateway: str, entry: Entry) -> dict[str, Any]:
 
 
 def _listener(gateway: str, form: IngressEntry, one: IngressListener) -> dict[str, Any]:
-    made = {"Name": str(one.port), "Port": one.port, "Protocol": "tcp" if _is_plain(one) else "http"}
+    made = {"Name": str(one.port), "Port": one.port, "Protocol": "tcp" if is_plain(one) else "http"}
     if (tls := tls_of(form, one)) is None:
         return made
     shown = {
@@ -75,64 +74,61 @@ def ingress_names(domain: str, datacenter: str) -> tuple[str, str]:
     return f"*.ingress.{domain}", f"*.ingress.{datacenter}.{domain}"
 
 
-def _is_plain(one: IngressListener) -> bool:
+def is_plain(one: IngressListener) -> bool:
+    """Whether a listener forwards TCP connections."""
     return one.protocol.lower() in ("", "tcp")
 
 
-def translated(gateway: str, entry: Entry, services: Services) -> dict[tuple[str, str], Entry]:
+def translated(gateway: str, entry: Entry, lookup: Lookup, services: Services) -> dict[tuple[str, str], Entry]:
     """Return all entries that an ``ingress-gateway`` stands for, by kind and name."""
     made: dict[tuple[str, str], Entry] = {(API_GATEWAY.name, gateway): listeners_of(gateway, entry)}
     for listener in msgspec.convert(entry, IngressEntry).listeners:
         parents = [{"Kind": API_GATEWAY.name, "Name": gateway, "SectionName": str(listener.port)}]
-        if _is_plain(listener):
+        if is_plain(listener):
             to = [{"Name": one.name} for one in listener.services]
             made[TCP_ROUTE.name, f"{gateway}:{listener.port}"] = {"Parents": parents, "Services": to}
             continue
-        for service in _each(listener, services):
+        for service in exposed(listener, lookup, services):
             made[HTTP_ROUTE.name, f"{gateway}:{listener.port}:{service.name}"] = {
                 "Parents": parents,
                 "Hostnames": service.hosts or [host_of(service.name)],
-                "Rules": [{"Services": [_share(service)]}],
+                "Rules": [{"Services": [{"Name": service.name}]}],
             }
     return made
 
 
-def _each(listener: IngressListener, services: Services) -> Iterator[IngressService]:
-    """Yield the services behind a listener, with those that ``*`` stands for."""
+def exposed(listener: IngressListener, lookup: Lookup, services: Services) -> Iterator[IngressService]:
+    """Yield the services behind a listener. ``*`` stands for those that have the listener's own protocol.
+
+    Source: ``checkProtocolMatch`` in Consul's state store.
+    """
     named = {one.name for one in listener.services}
     for service in listener.services:
         if service.name != ALL:
             yield service
             continue
-        for name in services():
+        for name in _speaking(listener.protocol.lower(), services(), lookup):
             if name not in named:
                 yield msgspec.structs.replace(service, name=name)
 
 
-def _share(service: IngressService) -> dict[str, Any]:
-    asked, answered = service.request_headers, service.response_headers
-    return {
-        "Name": service.name,
-        "Filters": {"Headers": [msgspec.to_builtins(asked)] if asked else []},
-        "ResponseFilters": {"Headers": [msgspec.to_builtins(answered)] if answered else []},
-    }
-
-
-def speaking_http(names: Iterable[str], lookup: Callable[[str, str], Entry | None]) -> list[str]:
-    """Return those of the services, sorted, that speak HTTP as the defaults say."""
+def _speaking(protocol: str, names: Iterable[str], lookup: Lookup) -> list[str]:
+    """Return those of the services, sorted, to which the defaults give this protocol."""
     everyone = settings_of((lookup(PROXY_DEFAULTS.name, "global") or {}).get("Config")).get("protocol")
     return [
         name
         for name in sorted(names)
-        if ((lookup(SERVICE_DEFAULTS.name, name) or {}).get("Protocol") or everyone) in HTTP_PROTOCOLS
+        if ((lookup(SERVICE_DEFAULTS.name, name) or {}).get("Protocol") or everyone) == protocol
     ]
 
 
-def services_behind_ingress(entry: Entry, services: Services) -> Iterator[tuple[str, Listener, list[str]]]:
+def services_behind_ingress(
+    entry: Entry, lookup: Lookup, services: Services
+) -> Iterator[tuple[str, Listener, list[str]]]:
     """Yield the services behind an ``ingress-gateway``, each with the listener and the hosts that the entry names."""
     for listener in msgspec.convert(entry, IngressEntry).listeners:
         shown = Listener(str(listener.port), listener.port, protocol=listener.protocol.lower() or "tcp")
-        for service in _each(listener, services):
+        for service in exposed(listener, lookup, services):
             yield service.name, shown, list(service.hosts)
 
 

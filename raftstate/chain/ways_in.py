@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
 import msgspec
 
-from raftstate.chain.gateway_routes import ROUTES, hosts_of, listing_of, routes_at
+from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, hosts_of, listing_of
 from raftstate.chain.gateway_status import Entries
-from raftstate.chain.ingress import INGRESS, speaking_http, translated
+from raftstate.chain.ingress import INGRESS, translated
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
-from raftstate.chain.kinds.http_route import HttpRouteEntry, RouteMatch
+from raftstate.chain.kinds.http_route import HttpRouteEntry, RouteMatch, Rule
 from raftstate.chain.kinds.tcp_route import TcpRouteEntry
 from raftstate.model.wire import Wire
+
+WAYS_MAX = 1000
+"""Combinations that are listed for one route or rule."""
 
 
 class WayIn(Wire, frozen=True):
@@ -42,43 +45,73 @@ def gateways(entries: Entries) -> list[str]:
     return sorted({name for kind, name in entries if kind in (API_GATEWAY.name, INGRESS)})
 
 
-def ways_in(entries: Entries, services: Callable[[], Iterable[str]]) -> Iterator[WayIn]:
-    """Yield the ways in by all gateways. ``services``: those of the mesh, for gateways that lead to all of them."""
+def ways_in(
+    entries: Entries, services: Callable[[], Iterable[str]], to: Container[str] | None = None
+) -> Iterator[WayIn]:
+    """Yield the ways in by all gateways. ``services``: those of the mesh, for gateways that lead to all of them.
+    ``to``: only the ways to these services."""
     for gateway in gateways(entries):
         own, of = entries, ""
         if (API_GATEWAY.name, gateway) not in entries:
             older = entries[INGRESS, gateway]
-            own = translated(gateway, older, lambda: speaking_http(services(), lambda *key: entries.get(key)))
+            own = translated(gateway, older, lambda *key: entries.get(key), services)
             own[INGRESS, gateway] = older  # the certificate of its listeners
             of = f"{INGRESS} {gateway}"
+        attached = AttachedRoutes(gateway, listing_of(own))
         for listener in msgspec.convert(own[API_GATEWAY.name, gateway], GatewayEntry).listeners:
-            for way in _of_listener(gateway, listener, own):
+            for way in _of_listener(gateway, listener, own, attached, to):
                 yield msgspec.structs.replace(way, route=of or way.route)
 
 
-def _of_listener(gateway: str, listener: Listener, entries: Entries) -> Iterator[WayIn]:
+def _of_listener(
+    gateway: str, listener: Listener, entries: Entries, attached: AttachedRoutes, to: Container[str] | None
+) -> Iterator[WayIn]:
     named = listener.tls.certificates if listener.tls is not None else ()
     missing = tuple(f"{one.kind} {one.name}" for one in named if (one.kind, one.name) not in entries)
     plain = listener.protocol
     protocol = plain if not named else "https" if plain == "http" else "tls"
-    for name, route in routes_at(gateway, listener, listing_of(entries)):
+    for name, route in attached.at(listener):
         called = f"{ROUTES[plain].name} {name}"
         way = WayIn(gateway, listener.name, listener.port, protocol, "", called, missing=missing)
         if isinstance(route, TcpRouteEntry):
-            yield from (msgspec.structs.replace(way, service=one.name) for one in route.services)
+            yield from (
+                msgspec.structs.replace(way, service=one.name)
+                for one in route.services
+                if to is None or one.name in to
+            )
         else:
-            yield from _of_http(way, route, hosts_of(listener.hostname, route.hostnames))
+            yield from _of_http(way, route, hosts_of(listener.hostname, route.hostnames), to)
 
 
-def _of_http(way: WayIn, route: HttpRouteEntry, hosts: Iterable[str]) -> Iterator[WayIn]:
-    for host in hosts:
-        for rule in route.rules:
-            weighted = any(one.weight for one in rule.services)
-            for match in rule.matches or (RouteMatch(),):
-                for service in dict.fromkeys(one.name for one in rule.services if one.weight or not weighted):
-                    yield msgspec.structs.replace(
-                        way, service=service, host="" if host == "*" else host, path=_path(match), only=_only(match)
-                    )
+def _of_http(way: WayIn, route: HttpRouteEntry, hosts: Sequence[str], to: Container[str] | None) -> Iterator[WayIn]:
+    """Yield a way for each host, match and service. Where these are too many, the first host or match stands for the
+    others."""
+    ways = [one for rule in route.rules for one in _of_rule(way, rule, to)]
+    listed = hosts if len(ways) <= 1 or len(hosts) * len(ways) <= WAYS_MAX else hosts[:1]
+    others = _others(len(hosts) - len(listed), "hosts")
+    for host in listed:
+        for one in ways:
+            yield msgspec.structs.replace(one, host="" if host == "*" else host, only=_joined(one.only, others))
+
+
+def _of_rule(way: WayIn, rule: Rule, to: Container[str] | None) -> Iterator[WayIn]:
+    weighted = any(one.weight for one in rule.services)
+    named = dict.fromkeys(one.name for one in rule.services if one.weight or not weighted)
+    services = [name for name in named if to is None or name in to]
+    matches = rule.matches or (RouteMatch(),)
+    listed = matches if len(services) <= 1 or len(matches) * len(services) <= WAYS_MAX else matches[:1]
+    others = _others(len(matches) - len(listed), "matches")
+    for match in listed:
+        for service in services:
+            yield msgspec.structs.replace(way, service=service, path=_path(match), only=_joined(_only(match), others))
+
+
+def _others(count: int, what: str) -> str:
+    return f"also for {count} more {what}" if count else ""
+
+
+def _joined(*texts: str) -> str:
+    return ", ".join(filter(None, texts))
 
 
 def _path(match: RouteMatch) -> str:
@@ -88,6 +121,4 @@ def _path(match: RouteMatch) -> str:
 
 def _only(match: RouteMatch) -> str:
     headers = [f"header {one.name}" for one in match.headers]
-    return ", ".join(
-        filter(None, (match.method.upper(), *headers, *(f"parameter {one.name}" for one in match.query)))
-    )
+    return _joined(match.method.upper(), *headers, *(f"parameter {one.name}" for one in match.query))

@@ -89,8 +89,22 @@ class Comparison(NamedTuple):
 def comparisons(expression: str) -> list[Comparison]:
     """Return all comparisons of an expression. Raises :class:`BadFilter`."""
     compile_filter(expression)
+    return _comparisons(_parser().parse(expression))
+
+
+def patterns_in(expression: str) -> list[str]:
+    """Return the regular expressions in an expression without compiling them; none if it is malformed."""
+    from lark import LarkError
+
+    try:
+        return [one.text for one in _comparisons(_parser().parse(expression)) if one.operator == "matches"]
+    except (LarkError, BadFilter, RecursionError):
+        return []
+
+
+def _comparisons(parsed: Any) -> list[Comparison]:
     found = []
-    for tree in _parser().parse(expression).iter_subtrees():
+    for tree in parsed.iter_subtrees():
         operator = str(tree.data).removeprefix("not_")
         if operator == "empty":
             found.append(Comparison(_path(tree.children[0]), operator))

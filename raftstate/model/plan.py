@@ -9,6 +9,9 @@ Times are seconds; 0 means that the entry says nothing. Source of the model: Con
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 import msgspec
 
 from raftstate.model.intention import HeaderMatch
@@ -183,6 +186,47 @@ class Target(Wire, frozen=True):
         return f"subset {self.subset} of {self.service}" if self.subset else self.service
 
 
+class Backend(Wire, frozen=True, omit_defaults=True):
+    """One of the services that share the requests of a gateway's rule."""
+
+    service: str
+    weight: float = 100.0
+    """Percent."""
+    request_headers: HeaderChange = HeaderChange()
+    response_headers: HeaderChange = HeaderChange()
+
+
+class GatewayRule(Wire, frozen=True, omit_defaults=True):
+    """What a gateway does with the requests that meet one of ``matches``."""
+
+    matches: tuple[Match, ...]
+    action: Route
+    """The rule's filters. Its ``match`` and ``next_node`` are empty."""
+    backends: tuple[Backend, ...] = ()
+    """Empty: the request is redirected, or there is no route for it."""
+    listener_jwt: bool = False
+    """Whether :attr:`Plan.jwt` applies in place of the action's own requirement."""
+
+
+class GatewayRoute(Wire, frozen=True):
+    """An ``http-route`` at one listener. Every rule applies to every host.
+
+    The most specific host wins, then the most specific match (:func:`precedence`), then the route whose name sorts
+    first, then the earlier rule.
+    """
+
+    hosts: tuple[str, ...]
+    """In lower case: names, ``*.example.com``, ``web.ingress.*``, or ``*`` for all."""
+    rules: tuple[GatewayRule, ...]
+
+
+def precedence(match: Match) -> tuple[int, int, bool, int, int]:
+    """Return the sort key of a match at a gateway: the most specific one is the smallest."""
+    kind = 0 if match.path_exact else 2 if match.path_prefix else 1
+    path = match.path_exact or match.path_prefix or match.path_regex
+    return kind, -len(path), not match.methods, -len(match.header), -len(match.query_param)
+
+
 class Plan(Wire, frozen=True):
     """The way of a call to ``service``."""
 
@@ -197,6 +241,21 @@ class Plan(Wire, frozen=True):
     """No router, splitter or resolver bears on the service: calls go to its instances, chosen by the defaults."""
     error: str = ""
     """Why there is no plan; no call can be made then."""
+    http_routes: dict[str, GatewayRoute] = {}
+    """Of a gateway's HTTP listener, by name. ``start`` then takes the requests that none of them matches."""
+    entrances: dict[str, str] = {}
+    """The node at which the requests for each backend of ``http_routes`` start; a service without a plan has none."""
+    jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
+    """The listener's own requirement; see :attr:`GatewayRule.listener_jwt`."""
+
+
+TABLES: Mapping[str, Any] = {"nodes": Node, "targets": Target, "http_routes": GatewayRoute, "entrances": str}
+"""The fields of a plan that grow with the configuration, with the types of their values. Changes are sent by key."""
+
+
+def without_tables(plan: Plan) -> Plan:
+    """Return the part of a plan whose size is constant."""
+    return msgspec.structs.replace(plan, **{table: {} for table in TABLES})
 
 
 def target_id(service: str, datacenter: str, subset: str = "") -> str:

@@ -10,7 +10,7 @@ from typing import Any
 
 from raftstate.chain import KINDS, BadEntry, check_entry, compile_plan, problem_together
 from raftstate.chain.affected import Changes, Entries
-from raftstate.chain.gateway_routes import with_gateways
+from raftstate.chain.flat_plan import flat_plan
 from raftstate.chain.kinds import kinds_at
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import KIND_TYPICAL
@@ -41,7 +41,7 @@ def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> b
     old = step.store.config_entries.rows.get(key)
     if not as_expected(command.cas_index, old):
         return False
-    entry = {field: value for field, value in command.entry.items() if field not in _OWN}
+    entry = own_fields(command.entry)
     try:
         entry = check_entry(command.kind, command.name, entry)
     except BadEntry as error:
@@ -51,6 +51,11 @@ def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> b
     row = ConfigEntry(command.kind, command.name, entry)
     step.put(step.store.config_entries, row, ("config", *key), ("config-kind", command.kind), ("config-all",))
     return True
+
+
+def own_fields(entry: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an entry without its kind, name and indexes, which its row holds."""
+    return {field: value for field, value in entry.items() if field not in _OWN}
 
 
 def require_named(kind: str, name: str, level: int = LEVEL) -> None:
@@ -91,42 +96,63 @@ def all_entries(store: Store) -> dict[tuple[str, str], dict[str, Any]]:
 
 def require_together(step: Step, changes: Changes, entries: Entries) -> None:
     """Refuse changes after which a service that has a plan by these entries would have none."""
-    if problem := problem_together(changes, entries, _datacenter(step.store)):
+    if problem := problem_together(changes, entries, datacenter_of(step.store)):
         raise Refused(INVALID, problem)
 
 
-def _datacenter(store: Store) -> str:
+def datacenter_of(store: Store) -> str:
     """Return the one datacenter's name, as the catalog's nodes say it."""
     return min((node.datacenter for node in store.nodes.rows.values() if node.datacenter), default="dc1")
 
 
-def chain(store: Store, service: str, datacenter: str = "") -> Answer:
-    """The plan of calls to a service; it depends on exactly the entries that it was made of."""
-    rows = store.config_entries.rows
-    watch: dict[WatchKey, None] = {}
+class StoredEntries:
+    """The entries and services of a store as compilers read them. It records the watch keys of what they read."""
 
-    def lookup(kind: str, name: str) -> Mapping[str, Any] | None:
-        watch["config", kind, name] = None
-        row = rows.get((kind, name))
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self.watch: dict[WatchKey, None] = {}
+
+    def lookup(self, kind: str, name: str) -> Mapping[str, Any] | None:
+        """Return an entry, or None."""
+        self.watch["config", kind, name] = None
+        row = self._store.config_entries.rows.get((kind, name))
         return None if row is None else row.entry
 
-    def listing(kind: str) -> Iterator[tuple[str, Mapping[str, Any]]]:
-        watch["config-kind", kind] = None
-        yield from ((name, row.entry) for (_, name), row in store.config_entries.by_kind.get(kind, {}).items())
+    def listing(self, kind: str) -> list[tuple[str, Mapping[str, Any]]]:
+        """Return the entries of a kind with their names."""
+        self.watch["config-kind", kind] = None
+        return [(row.name, row.entry) for row in self._store.config_entries.by_kind.get(kind, {}).values()]
 
-    def services() -> Iterator[str]:
-        watch["services",] = None
-        found = store.services
+    def services(self) -> Iterator[str]:
+        """Yield the services of the mesh."""
+        self.watch["services",] = None
+        found = self._store.services
         for name in found.by_destination:
             if any(row.kind == KIND_TYPICAL for row in found.by_name.get(name, {}).values()):
                 yield name
 
-    found = with_gateways(lookup, listing, services) if is_listener(service) else lookup
+
+def chain(store: Store, service: str, datacenter: str = "") -> Answer:
+    """The plan of calls to a service; it depends on exactly the entries that it was made of.
+
+    A listener's plan is in the form that release 0.3.0 reads; `gateway_plan` has the compact one.
+    """
+    if is_listener(service):
+        answer = gateway_plan(store, service, datacenter)
+        return Answer(answer.index, flat_plan(answer.value), answer.watch)
+    source = StoredEntries(store)
     try:
-        plan = compile_plan(service, found, datacenter or _datacenter(store))
+        plan = compile_plan(service, source.lookup, datacenter or datacenter_of(store))
     except BadEntry as error:
         plan = Plan(service, default=False, error=str(error))
-    return store.answer(plan, *watch)
+    return store.answer(plan, *source.watch)
+
+
+def gateway_plan(store: Store, service: str, datacenter: str = "") -> Answer:
+    """The plan of a gateway's listener. Routes and nodes that have not changed are the same objects as before."""
+    source = StoredEntries(store)
+    plan = store.config_entries.listeners.plan(service, source, datacenter or datacenter_of(store))
+    return store.answer(plan, *source.watch)
 
 
 def _shown(row: ConfigEntry) -> dict[str, Any]:

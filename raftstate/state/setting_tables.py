@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from raftstate.chain.listener_plan import ListenerCompiler
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.certificates import CAConfig, CARoot, Revocation
 from raftstate.model.wire import Row
@@ -64,6 +65,8 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
     def __init__(self, journal: Journal) -> None:
         super().__init__(journal)
         self.by_kind: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
+        self.listeners = ListenerCompiler()
+        """Caches the parts of gateways' plans. It is no part of the state: only queries use it."""
 
     def groups(self, row: ConfigEntry) -> Iterable[Group[tuple[str, str], ConfigEntry]]:
         yield self.by_kind, row.kind

@@ -6,7 +6,7 @@ import asyncio
 import datetime
 import ipaddress
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -18,8 +18,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import NameOID
 
 from raftstate.chain import check_entry
-from raftstate.chain.compiler import compile_plan
-from raftstate.chain.gateway_routes import with_gateways
+from raftstate.chain.flat_plan import flat_plan
+from raftstate.chain.listener_plan import ListenerCompiler
+from raftstate.model.plan import Plan
 from raftstate.model.sidecar import Endpoint, GatewayListener, ListenerCertificate, ListenerTls, SidecarUpstream
 from tests.support.apps import QuietHandler
 from tests.support.ports import free_ports
@@ -82,6 +83,28 @@ class Mirror(QuietHandler):
     do_GET = do_POST = do_PUT = do_DELETE = _answer
 
 
+class EntrySource:
+    """Entries and the names of services, as `ListenerCompiler` reads them."""
+
+    def __init__(self, entries: Entries, services: Iterable[str] = ()) -> None:
+        self.entries = {key: check_entry(*key, entry) for key, entry in entries.items()}
+        self._services = services
+
+    def lookup(self, kind: str, name: str) -> dict[str, Any] | None:
+        return self.entries.get((kind, name))
+
+    def listing(self, kind: str) -> list[tuple[str, Any]]:
+        return [(name, entry) for (of, name), entry in self.entries.items() if of == kind]
+
+    def services(self) -> Iterable[str]:
+        return self._services
+
+
+def listener_plan(entries: Entries, listener: str = "web", services: Iterable[str] = ()) -> Plan:
+    """Return the plan of a listener of the gateway ``edge``."""
+    return ListenerCompiler().plan(f"/edge/{listener}", EntrySource(entries, services), "dc1")
+
+
 def listener_upstream(
     port: int,
     entries: Entries,
@@ -92,13 +115,7 @@ def listener_upstream(
     """Return the listener ``web`` of the gateway ``edge``, with these routes to these services."""
     listed = {"Name": "web", "Port": port, "Protocol": protocol}
     all_of_them = {("api-gateway", "edge"): {"Listeners": [listed]}, **entries}
-    stored = {key: check_entry(*key, entry) for key, entry in all_of_them.items()}
-
-    def listing(kind: str) -> list[tuple[str, Any]]:
-        return [(name, entry) for (of, name), entry in stored.items() if of == kind]
-
-    lookup = with_gateways(lambda kind, name: stored.get((kind, name)), listing)
-    plan = compile_plan("/edge/web", lookup, "dc1")
+    plan = flat_plan(listener_plan(all_of_them))
     targets = {
         id: (services[target.service],) if target.service in services else () for id, target in plan.targets.items()
     }

@@ -14,6 +14,7 @@ from node.http.endpoints.acl.shapes import PolicyBody, RoleBody, made_policy, ma
 from node.http.endpoints.config import checked_entry
 from node.http.endpoints.intentions import IntentionBody, prepared
 from node.http.endpoints.kv import check_writable, decoded_value
+from node.http.entry_limits import require_within_limits
 from node.http.errors import BadRequest, HttpError
 from node.http.ids import new_id, uuid_of
 from node.http.protocols import require_http
@@ -23,6 +24,7 @@ from node.http.writing import body_as, request_id
 from node.server.batch_writes import write_batch
 from node.tokens import caller_token
 from raftstate.chain import INTENTIONS, problem_together
+from raftstate.chain.plan_limits import size_problem
 from raftstate.model.acl import Role
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
@@ -82,7 +84,8 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     if changed:
         rows = (await ctx.whole.query("config.list", {})).value
         entries = {(row.pop("Kind"), row.pop("Name")): row for row in rows}
-        if problem := problem_together(changed, entries, ctx.agent.options.datacenter):
+        datacenter = ctx.agent.options.datacenter
+        if problem := size_problem(changed, entries, datacenter) or problem_together(changed, entries, datacenter):
             raise BadRequest(problem)
     return json_response(True)
 
@@ -97,6 +100,7 @@ async def _permitted(ctx: Context, request: web.Request) -> c.Batch:
     command = c.Batch(tuple(made.change(number, one) for number, one in enumerate(body)))
     if ctx.access is not None:
         await permit_command(ctx, request, command)
+    await require_within_limits(ctx, *(one.command for one in command.changes))
     await require_http(ctx, *(one.command for one in command.changes))
     return command
 

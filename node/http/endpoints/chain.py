@@ -35,6 +35,7 @@ _HASHING = ("maglev", "ring_hash")
 def shown_chain(plan: Plan, datacenter: str, trust_domain: str) -> Chain:
     """Return a plan as ``Chain`` of Consul's answer; one that cannot be followed has ``Error`` besides."""
     domain = f"default.{datacenter}.internal.{trust_domain}"
+    resolvers = {node.target: node for node in plan.nodes.values() if isinstance(node, ResolverNode)}
     shown: Chain = {
         "ServiceName": plan.service,
         "Namespace": "default",
@@ -44,7 +45,9 @@ def shown_chain(plan: Plan, datacenter: str, trust_domain: str) -> Chain:
         "Default": plan.default,
         "StartNode": plan.start,
         "Nodes": {name: _node(plan, name, node) for name, node in plan.nodes.items()},
-        "Targets": {id: _target(plan, target, datacenter, domain) for id, target in plan.targets.items()},
+        "Targets": {
+            id: _target(target, resolvers.get(id), datacenter, domain) for id, target in plan.targets.items()
+        },
     }
     if plan.error:
         shown["Error"] = plan.error
@@ -153,14 +156,9 @@ def _changes(request: HeaderChange, response: HeaderChange) -> dict[str, Any]:
     return {name: plain(change) for name, change in pairs if change}
 
 
-def _target(plan: Plan, target: Target, datacenter: str, domain: str) -> ChainTarget:
+def _target(target: Target, resolver: ResolverNode | None, datacenter: str, domain: str) -> ChainTarget:
     subset = {"Filter": target.filter, "OnlyPassing": target.only_passing} if target.subset else {}
     sni = f"{target.service}.{domain}"
-    timeouts = [
-        node.connect_timeout_s
-        for node in plan.nodes.values()
-        if isinstance(node, ResolverNode) and node.target == target.id
-    ]
     return {
         "ID": target.id,
         "Service": target.service,
@@ -170,7 +168,7 @@ def _target(plan: Plan, target: Target, datacenter: str, domain: str) -> ChainTa
         "Datacenter": datacenter,
         "MeshGateway": {},
         "Subset": {name: value for name, value in subset.items() if value},
-        "ConnectTimeout": format_duration(timeouts[0]) if timeouts else "5s",
+        "ConnectTimeout": format_duration(resolver.connect_timeout_s) if resolver is not None else "5s",
         "SNI": f"{target.subset}.{sni}" if target.subset else sni,
         "Name": f"{target.subset}.{sni}" if target.subset else sni,
     }

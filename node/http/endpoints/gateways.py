@@ -20,7 +20,7 @@ from raftstate.chain.ingress import INGRESS
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
-from raftstate.chain.ways_in import WayIn, ways_in
+from raftstate.chain.ways_in import WayIn, gateways, ways_in
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.outside import GatewayLink
 from raftstate.model.plan import Plan
@@ -93,14 +93,14 @@ async def _troubles(ctx: Context) -> dict[str, list[str]]:
 async def ways_to(ctx: Context, service: str, entries: Entries) -> list[WayIn]:
     """Return the ways by which clients outside reach a service, also where entries of other services lead to it."""
     names = sorted((await ctx.whole.query("catalog.services", {}, mode="stale")).value)
-    ways = list(ways_in(entries, lambda: names))
+    behind = {one for gateway in gateways(entries) for one, _, _ in services_behind(gateway, entries, names)}
     leading = {service}
-    for name in {way.service for way in ways} - leading:
+    for name in behind - leading:
         params = {"service": name, "datacenter": ctx.agent.options.datacenter}
         plan = (await ctx.whole.query("discovery.chain", params)).decode(Plan)
         if any(target.service == service for target in plan.targets.values()):
             leading.add(name)
-    return [way for way in ways if way.service in leading]
+    return list(ways_in(entries, lambda: names, leading))
 
 
 @routes.add(
@@ -125,7 +125,7 @@ async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResp
             "GatewayKind": kind,
             "Port": listener.port,
             "Protocol": listener.protocol,
-            "Hosts": [host for host in hosts if host != "*" or kind == INGRESS],
+            "Hosts": hosts if kind == INGRESS or "*" not in hosts else [host for host in hosts if host != "*"],
         }
         for service, listener, hosts in services_behind(name, entries, led_to)
         if ctx.may_read("service", service)
@@ -149,8 +149,8 @@ async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     service = request.match_info["service"]
     entries = await entries_of(ctx.whole) if ctx.may_read("service", service) else {}
     reading = await read(ctx, request, "health.connect", {"service": service})
-    gateways = await gateways_to(ctx.whole, ctx.agent.options.datacenter, service, entries)
-    found = [await ctx.backend.query("health.service", {"service": name}) for name in gateways]
+    found_in = await gateways_to(ctx.whole, ctx.agent.options.datacenter, service, entries)
+    found = [await ctx.backend.query("health.service", {"service": name}) for name in found_in]
 
     def rows() -> list[InstanceHealth]:
         return [row for one in found for row in one.decode(list[InstanceHealth])]

@@ -21,6 +21,7 @@ from node.http.writing import body_as, write
 from proxy.authz import check_permission, compile_policy
 from raftstate.acl import READ
 from raftstate.acl.rules import INTENTION
+from raftstate.chain.entry_limits import intention_entry, too_costly_to_compile
 from raftstate.chain.http_parts import repeated_method
 from raftstate.chain.jwt import denial_problems
 from raftstate.chain.parts import unserved_in
@@ -79,7 +80,8 @@ def prepared(body: Intention, **changes: Any) -> Intention:
     body = msgspec.structs.replace(body, **changes)
     if body.permissions and body.action:
         raise BadRequest("Action must be omitted if Permissions are specified")
-    for number, permission in enumerate(body.permissions):
+    too_large = bool(body.permissions) and too_costly_to_compile(intention_entry(body))  # the leader rejects it
+    for number, permission in enumerate(() if too_large else body.permissions):
         problems = (*unserved_in(permission.jwt, "JWT"), *denial_problems(permission.jwt, permission.action))
         for at, text in problems:
             raise BadRequest(f"Permissions[{number}].{at}: {text}")

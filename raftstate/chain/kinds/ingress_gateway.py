@@ -11,7 +11,7 @@ from raftstate.model.plan import HTTP_PROTOCOLS, HeaderChange
 from raftstate.model.tls_suites import openssl_names
 
 ALL = "*"
-"""As a service's name: each service that speaks HTTP."""
+"""As a service's name: each service that has the listener's protocol."""
 _PROTOCOLS = ("tcp", *HTTP_PROTOCOLS)
 _NO_LIMITS = "is not read here: limit a service's connections by MaxInboundConnections in its service-defaults"
 _NO_TLS = "for certificates of your own write the listeners as an api-gateway: docs/tasks/ingress.md"
@@ -149,7 +149,7 @@ INGRESS_GATEWAY = Kind(
         what="Consul's older form of an API gateway: listeners and the services behind them.",
         fields={
             "Listeners": "Port, Protocol (tcp, http, http2 or grpc), Services",
-            "Services": "Name (* for all that speak HTTP) and Hosts; without Hosts NAME.ingress.*",
+            "Services": "Name (* for all with the listener's protocol) and Hosts; without Hosts NAME.ingress.*",
             "TLS.Enabled": "HTTPS with a certificate of the mesh's own authority",
         },
         fresh={"Listeners": [{"Port": 8080, "Protocol": "http", "Services": [{"Name": "web", "Hosts": ["*"]}]}]},

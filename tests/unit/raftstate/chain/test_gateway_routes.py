@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from raftstate.chain import BadEntry, check_entry, check_new_entry
-from raftstate.chain.compiler import compile_plan
-from raftstate.chain.gateway_routes import covers, hosts_of, with_gateways
+from raftstate.chain.flat_plan import flat_plan
+from raftstate.chain.gateway_routes import covers, hosts_of
 from raftstate.model.plan import Plan, ResolverNode, RouterNode, SplitterNode
+from tests.support.gateways import listener_plan
 
 GATEWAY = {
     "Listeners": [{"Name": "web", "Port": 8443, "Protocol": "http"}, {"Name": "db", "Port": 5432, "Protocol": "tcp"}]
@@ -18,13 +19,7 @@ PARENTS = [{"Kind": "api-gateway", "Name": "edge", "SectionName": "web"}]
 
 
 def plan_of(listener: str, entries: dict[tuple[str, str], dict[str, Any]]) -> Plan:
-    stored = {key: check_entry(*key, entry) for key, entry in {("api-gateway", "edge"): GATEWAY, **entries}.items()}
-
-    def listing(kind: str) -> list[tuple[str, Any]]:
-        return [(name, entry) for (of, name), entry in stored.items() if of == kind]
-
-    look_up = with_gateways(lambda kind, name: stored.get((kind, name)), listing)
-    return compile_plan(f"/edge/{listener}", look_up, "dc1")
+    return flat_plan(listener_plan({("api-gateway", "edge"): GATEWAY, **entries}, listener))
 
 
 def services(plan: Plan, node: str) -> dict[str, float]:
@@ -53,7 +48,7 @@ def test_the_most_specific_match_comes_first_whatever_the_order_of_the_entries()
     assert isinstance(router, RouterNode)
     led = [",".join(services(plan, route.next_node)) for route in router.routes]
     assert led == ["x", "shop", "new", "old", "site", "/edge/web"]
-    assert router.routes[0].match.header[0].regex == r"(?i)shop\.example(:[0-9]+)?"
+    assert router.routes[0].match.header[0].regex == r"(?i)(?:shop\.example)\.*(?::.*)?"
 
 
 def test_weights_are_shares_and_filters_go_along() -> None:

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from raftstate.chain import BadEntry, check_entry, check_new_entry
-from raftstate.chain.compiler import compile_plan
-from raftstate.chain.gateway_routes import with_gateways
+from raftstate.chain import BadEntry, check_new_entry
+from raftstate.chain.gateway_status import services_behind
 from raftstate.chain.ingress import certified_hosts, listeners_of
 from raftstate.chain.ways_in import ways_in
-from raftstate.model.plan import Plan, RouterNode
+from raftstate.model.plan import Plan
+from tests.support.gateways import listener_plan
 from tests.unit.raftstate.chain.test_gateway_routes import services
 
 KIND = "ingress-gateway"
@@ -22,39 +22,30 @@ def plan_of(port: int, listener: dict[str, Any], **defaults: str) -> Plan:
     """Return the plan of the gateway's listener; ``defaults``: the protocols of services."""
     entries = {(KIND, "edge"): {"Listeners": [{"Port": port, **listener}]}}
     entries |= {("service-defaults", name): {"Protocol": protocol} for name, protocol in defaults.items()}
-    stored = {key: check_entry(*key, entry) for key, entry in entries.items()}
-    look_up = with_gateways(
-        lambda kind, name: stored.get((kind, name)),
-        lambda kind: [(name, entry) for (of, name), entry in stored.items() if of == kind],
-        lambda: defaults,
-    )
-    return compile_plan(f"/edge/{port}", look_up, "dc1")
+    return listener_plan(entries, str(port), defaults)
 
 
-def led(plan: Plan) -> list[tuple[str, str]]:
-    """Return the host pattern of each route with the service to which it leads."""
-    router = plan.nodes[plan.start]
-    assert isinstance(router, RouterNode)
-    return [
-        ("".join(one.regex for one in route.match.header), ",".join(services(plan, route.next_node)))
-        for route in router.routes[:-1]
-    ]
+def led(plan: Plan) -> dict[str, tuple[str, ...]]:
+    """Return the hosts of each service."""
+    return {route.rules[0].backends[0].service: route.hosts for route in plan.http_routes.values()}
 
 
 def test_hosts_lead_to_their_service_and_without_any_its_name() -> None:
     named = {"Name": "site", "Hosts": ["shop.example", "*.shop.example"], "RequestHeaders": {"Set": {"x-a": "1"}}}
     plan = plan_of(8080, {"Protocol": "http", "Services": [{"Name": "api"}, named]})
-    assert led(plan) == [
-        (r"(?i)shop\.example(:[0-9]+)?", "site"),
-        (r"(?i)[^:]+\.shop\.example(:[0-9]+)?", "site"),
-        (r"(?i)api\.ingress\.[^:]+(:[0-9]+)?", "api"),
-    ]
+    assert led(plan) == {"api": ("api.ingress.*",), "site": ("*.shop.example", "shop.example")}
+    assert plan.http_routes["site"].rules[0].backends[0].request_headers.set == {"x-a": "1"}
 
 
-def test_a_star_stands_for_all_other_services_of_http() -> None:
-    all_of_them = {"Protocol": "http", "Services": [{"Name": "*"}, {"Name": "api", "Hosts": ["api.example"]}]}
-    plan = plan_of(8080, all_of_them, api="http", db="tcp", site="http", users="grpc")
-    assert [service for _, service in led(plan)] == ["api", "users", "site"]
+@pytest.mark.parametrize(("protocol", "exposed"), [("http", "site"), ("HTTP2", "feed"), ("grpc", "users")])
+def test_a_wildcard_exposes_only_services_of_the_listeners_protocol(protocol: str, exposed: str) -> None:
+    listener = {"Protocol": protocol, "Services": [{"Name": "*"}, {"Name": "api", "Hosts": ["api.example"]}]}
+    mesh = {"api": "http", "db": "tcp", "site": "http", "users": "grpc", "feed": "http2"}
+    assert led(plan_of(8080, listener, **mesh)) == {exposed: (f"{exposed}.ingress.*",), "api": ("api.example",)}
+    entries: dict[tuple[str, str], Any] = {("service-defaults", name): {"Protocol": mesh[name]} for name in mesh}
+    entries[KIND, "edge"] = {"Listeners": [{"Port": 8080, **listener}]}
+    assert {name for name, _, _ in services_behind("edge", entries, mesh)} == {exposed, "api"}
+    assert {way.service for way in ways_in(entries, lambda: mesh)} == {exposed, "api"}
 
 
 def test_a_listener_of_tcp_leads_to_its_service() -> None:

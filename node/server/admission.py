@@ -1,0 +1,101 @@
+"""Admission of configuration entries and intentions: what the leader checks before it appends a write to the log.
+
+The state machine must apply everything that an older release has accepted, so newer limits cannot be enforced there.
+Every write passes through here, whichever agent or server received it; log replay and restores do not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from typing import Any
+
+import msgspec
+
+from node.protocol import command_name
+from raftstate.chain import INTENTIONS, KINDS, BadEntry, check_entry
+from raftstate.chain.entry_limits import intention_entry, limit_problem
+from raftstate.chain.plan_limits import size_problem
+from raftstate.state import commands as c
+from raftstate.state import config_entries, intentions
+from raftstate.state.refusal import INVALID, Refused
+from raftstate.state.store import Store
+
+Admitted = c.SetConfigEntry | c.DeleteConfigEntry | c.UpsertIntention | c.Batch
+_ENTRY_WRITES = frozenset(one.tag() for one in (c.SetConfigEntry, c.DeleteConfigEntry, c.Batch))
+_NAMES = _ENTRY_WRITES | {c.UpsertIntention.tag()}
+_decoder = msgspec.msgpack.Decoder(Admitted)
+
+
+def needs_admission(name: str) -> bool:
+    """Whether commands of this name must pass :meth:`Admission.admit`."""
+    return name in _NAMES
+
+
+class Admission:
+    """The leader's checks of one write at a time."""
+
+    def __init__(self, store: Callable[[], Store]) -> None:
+        self._store = store
+        self._entry_write = asyncio.Lock()
+
+    def turn(self, command: msgspec.Raw) -> AbstractAsyncContextManager[Any]:
+        """Return what to hold from a command's admission until it is applied. Entries are checked against the stored
+        ones, so each write must see the one before it."""
+        return self._entry_write if command_name(command) in _ENTRY_WRITES else nullcontext()
+
+    async def admit(self, encoded: msgspec.Raw) -> msgspec.Raw:
+        """Return the command to append to the log. Raises the state machine's ``Refused``."""
+        try:
+            command: Admitted = _decoder.decode(encoded)
+        except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
+            return encoded  # the state machine reports what is malformed
+        require_within_limits(self._store(), command)
+        return encoded
+
+
+def require_within_limits(store: Store, command: Admitted) -> None:
+    """Reject a write of entries that are too large, alone or together with the stored ones. Raises ``Refused``."""
+    changes = [one.command for one in command.changes] if isinstance(command, c.Batch) else [command]
+    for problem in _problems(store, changes):
+        if problem:
+            raise Refused(INVALID, problem)
+
+
+def _problems(store: Store, changes: list[Any]) -> Iterator[str]:
+    for one in changes:
+        if isinstance(one, c.SetConfigEntry):
+            yield limit_problem(one.kind, one.name, one.entry, config_entries.get(store, one.kind, one.name).value)
+        elif isinstance(one, c.UpsertIntention) and (one.intention.permissions or one.intention.jwt):
+            yield _intention_problem(store, one)
+    try:
+        entries = dict(_entry_changes(changes))
+    except BadEntry:
+        return  # the state machine rejects the write
+    if any(entry is not None for entry in entries.values()):
+        yield size_problem(
+            entries,
+            config_entries.all_entries(store),
+            config_entries.datacenter_of(store),
+            config_entries.StoredEntries(store).services,
+            store.config_entries.listeners,
+        )
+
+
+def _intention_problem(store: Store, command: c.UpsertIntention) -> str:
+    held = None
+    with suppress(Refused):  # the state machine reports a name that it cannot resolve
+        held = intentions.held_by_pair(store, command)
+    name = command.intention.destination_name
+    stored = intention_entry(held) if held is not None else None
+    return limit_problem(INTENTIONS, name, intention_entry(command.intention), stored)
+
+
+def _entry_changes(changes: list[Any]) -> Iterator[tuple[tuple[str, str], dict[str, Any] | None]]:
+    """Yield the entries as they would be stored, None for a deleted one. Raises BadEntry."""
+    for one in changes:
+        if isinstance(one, c.DeleteConfigEntry):
+            yield (one.kind, one.name), None
+        elif isinstance(one, c.SetConfigEntry) and one.kind in KINDS and KINDS[one.kind].stored:
+            yield (one.kind, one.name), check_entry(one.kind, one.name, config_entries.own_fields(one.entry))

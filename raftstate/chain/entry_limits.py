@@ -1,0 +1,206 @@
+"""Limits on the size of one configuration entry. Pure.
+
+They apply where a write is admitted, never in the state machine: the log and backups may hold larger entries. An
+entry that is above a limit already may be written again as long as it does not grow.
+
+A limit on a product is for a format that Lictor does not control, or a copy that cannot be shared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from raftstate.chain.kinds import KINDS
+from raftstate.model.filter import patterns_in
+from raftstate.model.intention import Intention
+from raftstate.model.regex import compiled
+from raftstate.model.wire import to_msgpack
+
+Entry = Mapping[str, Any]
+KIB = 1024
+REGEX_INSTRUCTIONS_MAX = 1_000_000
+REGEX_OVERHEAD = 50
+"""What a compiled expression needs besides its program, in instructions."""
+FILTER_CHARS_MAX = 64 * KIB
+SPLIT = "split it into several entries"
+
+
+class Limit(NamedTuple):
+    """One limit: ``measure`` of an entry must be ``most`` or less."""
+
+    what: str
+    most: int
+    measure: Callable[[Entry], int]
+    advice: str = "make it smaller"
+
+
+def limit_problem(kind: str, name: str, entry: Entry, stored: Entry | None = None) -> str:
+    """Return which limit an entry exceeds; empty if none. ``stored``: the entry that it replaces.
+
+    The entry need not be valid.
+    """
+    for limit in limits_of(kind):
+        amount = limit.measure(entry)
+        if amount > limit.most and (stored is None or amount > limit.measure(stored)):
+            found = f"{limit.what}: {amount:,}, but the limit is {limit.most:,}"
+            return f"{kind} {name!r} is too large: {found}; {limit.advice}"
+    return ""
+
+
+def limits_of(kind: str) -> tuple[Limit, ...]:
+    """Return the limits of a kind, the cheapest to measure first."""
+    if kind not in KINDS:
+        return ()
+    names = Limit("characters in a service name", 512, lambda entry: _longest(KINDS[kind].references(entry)))
+    return (*_OF_ALL, names, *_BY_KIND.get(kind, ()), _REGEXES)
+
+
+def intention_entry(intention: Intention) -> Entry:
+    """Return a single intention as a ``service-intentions`` entry, whose limits apply to it."""
+    return {"Sources": [msgspec.to_builtins({"Permissions": intention.permissions, "JWT": intention.jwt})]}
+
+
+def too_costly_to_compile(entry: Entry) -> bool:
+    """Whether an entry's expressions are above the limits, so that validation must not compile them."""
+    return _filter_chars(entry) > FILTER_CHARS_MAX or _regex_instructions(entry) > REGEX_INSTRUCTIONS_MAX
+
+
+def _at(value: Any, *path: str) -> list[Any]:
+    """Return the values at a path; a list stands for its items, ``*`` for every key."""
+    found = [value]
+    for key in path:
+        maps = [one for one in found if isinstance(one, Mapping)]
+        found = []
+        for each in (each for one in maps for each in (one.values() if key == "*" else (one.get(key),))):
+            found += each if isinstance(each, list | tuple) else () if each is None else (each,)
+    return found
+
+
+def _count(*path: str) -> Callable[[Entry], int]:
+    return lambda entry: len(_at(entry, *path))
+
+
+def _bytes(value: Any) -> int:
+    return len(to_msgpack(value)) if value else 0
+
+
+def _longest(names: Iterator[str]) -> int:
+    return max(map(len, names), default=0)
+
+
+def _blocks(entry: Entry) -> list[Mapping[str, Any]]:
+    """Return all objects in an entry."""
+    found: list[Mapping[str, Any]] = []
+    waiting: list[Any] = [entry]
+    while waiting:
+        value = waiting.pop()
+        if isinstance(value, dict):
+            found.append(value)
+            value = value.values()
+        waiting += [one for one in value if isinstance(one, dict | list | tuple)]
+    return found
+
+
+def _filters(entry: Entry) -> list[str]:
+    return [one for one in _at(entry, "Subsets", "*", "Filter") if isinstance(one, str)]
+
+
+def _filter_chars(entry: Entry) -> int:
+    return sum(map(len, _filters(entry)))
+
+
+def _patterns(entry: Entry) -> Iterator[str]:
+    """Yield the regular expressions in an entry."""
+    for block in _blocks({key: value for key, value in entry.items() if key not in ("Meta", "Config")}):
+        for key, value in block.items():
+            is_regex = str(key).lower().endswith("regex") or (key == "Value" and block.get("Match") == "regex")
+            if is_regex and value and isinstance(value, str):
+                yield value
+    if _filter_chars(entry) <= FILTER_CHARS_MAX:
+        for expression in (one for one in _filters(entry) if "matches" in one):
+            yield from patterns_in(expression)
+
+
+def _regex_instructions(entry: Entry) -> int:
+    """Return the size of all compiled expressions. Once it is above the limit, the rest counts by its length."""
+    total = 0
+    for pattern in _patterns(entry):
+        try:
+            size = compiled(pattern).programsize if total <= REGEX_INSTRUCTIONS_MAX else len(pattern)
+        except ValueError as error:  # validation reports it; finding out may have been as costly as the largest
+            size = REGEX_INSTRUCTIONS_MAX // 10 if "too large" in str(error) else len(pattern)
+        total += size + REGEX_OVERHEAD
+    return total
+
+
+def _route_copies(entry: Entry) -> int:
+    return len(_at(entry, "Parents")) * (len(_at(entry, "Hostnames")) + len(_blocks({"": entry.get("Rules")})))
+
+
+def _hosts_by_services(entry: Entry) -> int:
+    return len(_at(entry, "Hostnames")) * len(set(KINDS["http-route"].references(entry)))
+
+
+def _wildcard_bytes(*path: str) -> Callable[[Entry], int]:
+    """Return the measure of the settings of ``*``, which each service that it stands for gets a copy of."""
+    return lambda entry: sum(
+        _bytes(one) for one in _at(entry, *path) if isinstance(one, Mapping) and one.get("Name") == "*"
+    )
+
+
+def _most_permissions(entry: Entry) -> int:
+    return max((len(_at(one, "Permissions")) for one in _at(entry, "Sources")), default=0)
+
+
+def _repeated_in_intentions(entry: Entry) -> int:
+    """Each source is stored with the entry's Meta and JWT, and Envoy needs the JWT again in each permission."""
+    meta, jwt = _bytes(entry.get("Meta")), _bytes(entry.get("JWT"))
+    return sum(
+        meta + (sum(map(_bytes, _at(one, "JWT"))) or jwt) * max(1, len(_at(one, "Permissions")))
+        for one in _at(entry, "Sources")
+    )
+
+
+_OF_ALL = (
+    Limit("bytes", 1024 * KIB, _bytes),
+    Limit("nested objects", 20_000, lambda entry: len(_blocks(entry))),
+)
+_REGEXES = Limit(
+    "RE2 instructions in its regular expressions",
+    REGEX_INSTRUCTIONS_MAX,
+    _regex_instructions,
+    "use fewer or simpler expressions; counted repetitions such as {1000} are the largest",
+)
+_PARENTS = Limit("Parents", 512, _count("Parents"), SPLIT)
+_BY_KIND: Mapping[str, tuple[Limit, ...]] = {
+    "http-route": (
+        _PARENTS,
+        Limit("Hostnames", 10_000, _count("Hostnames"), "use wildcards, or " + SPLIT),
+        Limit("Parents times the Hostnames and the objects in Rules", 200_000, _route_copies, SPLIT),
+        Limit("Hostnames times services", 1_000_000, _hosts_by_services, SPLIT),
+    ),
+    "tcp-route": (_PARENTS,),
+    "api-gateway": (Limit("certificates", 10_000, _count("Listeners", "TLS", "Certificates"), "use more gateways"),),
+    "ingress-gateway": (
+        Limit("Hosts", 10_000, _count("Listeners", "Services", "Hosts"), "use wildcards, or more gateways"),
+        Limit("bytes in the settings of the service '*'", 16 * KIB, _wildcard_bytes("Listeners", "Services")),
+    ),
+    "terminating-gateway": (
+        Limit("bytes in the settings of the service '*'", 16 * KIB, _wildcard_bytes("Services")),
+    ),
+    "inline-certificate": (Limit("bytes", 256 * KIB, _bytes, "include only the certificate's own chain"),),
+    "proxy-defaults": (Limit("bytes in Config", 128 * KIB, lambda entry: _bytes(entry.get("Config"))),),
+    "service-resolver": (Limit("characters in the filters of Subsets", FILTER_CHARS_MAX, _filter_chars),),
+    "service-intentions": (
+        Limit("Permissions of one source", 1024, _most_permissions, "cover more paths by one prefix or expression"),
+        Limit(
+            "bytes of Meta and JWT, counted for each source and permission",
+            2048 * KIB,
+            _repeated_in_intentions,
+            "shorten Meta or JWT",
+        ),
+    ),
+}

@@ -1,0 +1,99 @@
+"""The rules of ``http-route`` and ``ingress-gateway`` entries, compiled for a gateway. Pure.
+
+A compiled rule names its services and knows nothing of their own entries, so it changes only with its entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from raftstate.chain.compiler import route_to
+from raftstate.chain.ingress import host_of
+from raftstate.chain.kinds.http_route import Filters, Matcher, ResponseFilters, RouteMatch, Rule
+from raftstate.chain.kinds.ingress_gateway import IngressService
+from raftstate.chain.kinds.service_router import Destination
+from raftstate.model.intention import HeaderMatch
+from raftstate.model.plan import Backend, GatewayRoute, GatewayRule, HeaderChange, Match, QueryCondition, Route
+
+_ALL_REQUESTS = (Match(path_prefix="/"),)
+_NO_FILTERS = Route(Match(), "")
+
+
+def compiled_rule(rule: Rule) -> GatewayRule:
+    """Return a rule as it is at a listener that has no JWT requirement of its own."""
+    return GatewayRule(tuple(map(_match, rule.matches)) or _ALL_REQUESTS, _action(rule), _backends(rule))
+
+
+def with_listener_jwt(rule: GatewayRule, *, overrides: bool) -> GatewayRule:
+    """Return a rule as it is at a listener with a JWT requirement: its ``Override``, or else its ``Default``."""
+    if rule.action.redirect is not None:
+        return rule  # browsers follow it before they log in
+    if rule.action.jwt is not None and not overrides:
+        return rule
+    return replace(rule, action=replace(rule.action, jwt=None), listener_jwt=True)
+
+
+def ingress_route(service: IngressService) -> GatewayRoute:
+    """Return the route to one service of an ``ingress-gateway``."""
+    hosts = tuple(sorted({host.lower() for host in service.hosts or (host_of(service.name),)}))
+    request, response = service.request_headers or HeaderChange(), service.response_headers or HeaderChange()
+    backend = Backend(service.name, 100.0, request, response)
+    return GatewayRoute(hosts, (GatewayRule(_ALL_REQUESTS, _NO_FILTERS, (backend,)),))
+
+
+def _match(match: RouteMatch) -> Match:
+    path = match.paths
+    return Match(
+        path_exact=path.value if path.match == "exact" else "",
+        path_prefix=path.value if path.match == "prefix" else "",
+        path_regex=path.value if path.match == "regex" else "",
+        header=tuple(HeaderMatch(**_condition(one)) for one in match.headers),
+        query_param=tuple(QueryCondition(**_condition(one)) for one in match.query),
+        methods=(match.method.upper(),) if match.method else (),
+    )
+
+
+def _condition(one: Matcher) -> dict[str, Any]:
+    return {"name": one.name, one.match: True if one.match == "present" else one.value}
+
+
+def _action(rule: Rule) -> Route:
+    filters = rule.filters or Filters()
+    to = Destination(request_headers=_joined(filters), response_headers=_joined(rule.response_filters))
+    own = rule.services[0].filters if len(rule.services) == 1 else None
+    if (rewrite := (own.url_rewrite if own is not None else None) or filters.url_rewrite) is not None:
+        to = replace(to, prefix_rewrite=rewrite.path)
+    if (limits := filters.timeout_filter) is not None:
+        to = replace(to, request_timeout=limits.request_timeout, idle_timeout=limits.idle_timeout)
+    if (retry := filters.retry_filter) is not None:
+        to = replace(
+            to,
+            num_retries=retry.num_retries,
+            retry_on=retry.retry_on,
+            retry_on_status_codes=retry.retry_on_status_codes,
+            retry_on_connect_failure=retry.retry_on_connect_failure or retry.retry_on_connection_failure,
+        )
+    return replace(route_to("", Match(), to), redirect=filters.request_redirect, jwt=filters.jwt)
+
+
+def _backends(rule: Rule) -> tuple[Backend, ...]:
+    """Return the services that get requests. If all weights are 0, they get equal shares."""
+    weighted = [(one, one.weight) for one in rule.services if one.weight] or [(one, 1) for one in rule.services]
+    total = sum(weight for _, weight in weighted)
+    return tuple(
+        Backend(one.name, 100 * weight / total, _joined(one.filters), _joined(one.response_filters))
+        for one, weight in weighted
+    )
+
+
+def _joined(filters: Filters | ResponseFilters | None) -> HeaderChange:
+    """Return the header changes of filters as one."""
+    changes: Iterable[HeaderChange] = filters.headers if filters is not None else ()
+    return HeaderChange(
+        {name: value for change in changes for name, value in change.add.items()},
+        {name: value for change in changes for name, value in change.set.items()},
+        tuple(name for change in changes for name in change.remove),
+    )

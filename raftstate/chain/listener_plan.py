@@ -1,0 +1,199 @@
+"""The plan of a gateway's listener: its routes, and the plans of the services to which they lead. Pure.
+
+The listener ``web`` of the gateway ``edge`` is the service ``/edge/web``. Its plan holds each hostname, each rule and
+each service's plan once, so its size is the sum of its entries' sizes. Routes and services are compiled separately
+and cached, so a change compiles only the entry that changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, NamedTuple, Protocol
+
+import msgspec
+
+from raftstate.chain.compiler import DEFAULTS, RESOLVER, ROUTER, compile_plan
+from raftstate.chain.form import BadEntry
+from raftstate.chain.gateway_routes import AttachedRoutes, Entry, hosts_of
+from raftstate.chain.gateway_rules import compiled_rule, ingress_route, with_listener_jwt
+from raftstate.chain.ingress import INGRESS, exposed, is_plain
+from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
+from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
+from raftstate.chain.kinds.ingress_gateway import IngressListener
+from raftstate.chain.listener_name import FOR_AUTHORITIES, is_listener
+from raftstate.model.jwt import JwtRequirement
+from raftstate.model.plan import GatewayRoute, Plan
+
+_NO_JWT, _DEFAULT_JWT, _OVERRIDE_JWT = range(3)
+
+
+class Source(Protocol):
+    """What a listener's plan is compiled from. An entry that has not changed is the same object as before."""
+
+    def lookup(self, kind: str, name: str) -> Entry | None:
+        """Return an entry, or None."""
+
+    def listing(self, kind: str) -> Iterable[tuple[str, Entry]]:
+        """Return the entries of a kind with their names."""
+
+    def services(self) -> Iterable[str]:
+        """Return the services of the mesh, for wildcard listeners."""
+
+
+class _Route:
+    """An ``http-route`` entry, compiled."""
+
+    def __init__(self, entry: Entry) -> None:
+        form = msgspec.convert(entry, HttpRouteEntry)
+        self.entry = entry
+        self.parents = frozenset((one.name, one.section_name) for one in form.parents)
+        self._hostnames = tuple(name.lower() for name in form.hostnames)
+        self._rules = {_NO_JWT: tuple(map(compiled_rule, form.rules))}
+        self._at: dict[tuple[str, int], GatewayRoute] = {}
+        self.services = tuple({one.service: None for rule in self._rules[_NO_JWT] for one in rule.backends})
+
+    def at(self, hostname: str, jwt: int) -> GatewayRoute:
+        """Return the route at a listener with this hostname and kind of JWT requirement."""
+        found = self._at.get((hostname, jwt))
+        if found is None:
+            if jwt not in self._rules:
+                overrides = jwt == _OVERRIDE_JWT
+                self._rules[jwt] = tuple(with_listener_jwt(one, overrides=overrides) for one in self._rules[_NO_JWT])
+            hosts = tuple(hosts_of(hostname, self._hostnames))
+            found = self._at[hostname, jwt] = GatewayRoute(hosts, self._rules[jwt])
+        return found
+
+
+class _Service(NamedTuple):
+    """A service's plan, with the entries (or their absence) that it was compiled from."""
+
+    plan: Plan
+    datacenter: str
+    read: list[tuple[str, str, Entry | None]]
+
+
+class ListenerCompiler:
+    """Compiles the plans of listeners. Its cache never changes a result."""
+
+    def __init__(self) -> None:
+        self._routes: dict[str, _Route] = {}
+        self._services: dict[str, _Service] = {}
+        self._prune_at = 0
+        """The number of cached services at which those that no route names are dropped."""
+
+    def plan(self, service: str, source: Source, datacenter: str) -> Plan:
+        """Return the plan of the listener that ``service`` stands for; one with ``error`` if there can be none."""
+        gateway, _, name = service[1:].partition("/")
+        try:
+            if (entry := source.lookup(API_GATEWAY.name, gateway)) is not None:
+                if (found := _listener(entry, "Name", name)) is not None:
+                    listener = msgspec.convert({**found, "TLS": None}, Listener)
+                    return self._of_api_gateway(service, gateway, listener, source, datacenter)
+            elif (found := _listener(source.lookup(INGRESS, gateway), "Port", name)) is not None:
+                return self._of_ingress(service, msgspec.convert(found, IngressListener), source, datacenter)
+            made = _NO_ROUTES if name == FOR_AUTHORITIES else {}
+            return _synthetic(service, made, source, datacenter)
+        except BadEntry as error:
+            return Plan(service, default=False, error=str(error))
+
+    def service_plan(self, service: str, source: Source, datacenter: str) -> Plan:
+        """Return the plan of a service behind a gateway; one with ``error`` if there can be none."""
+        held = self._services.get(service)
+        if held is not None and held.datacenter == datacenter:
+            for kind, name, entry in held.read:
+                if source.lookup(kind, name) is not entry:
+                    break
+            else:
+                return held.plan
+        read: list[tuple[str, str, Entry | None]] = []
+
+        def lookup(kind: str, name: str) -> Entry | None:
+            read.append((kind, name, source.lookup(kind, name)))
+            return read[-1][2]
+
+        try:
+            plan = compile_plan(service, lookup, datacenter, at_gateway=True)
+        except BadEntry as error:
+            plan = Plan(service, default=False, error=str(error))
+        self._services[service] = _Service(plan, datacenter, read)
+        return plan
+
+    def _of_api_gateway(self, service: str, gateway: str, listener: Listener, source: Source, dc: str) -> Plan:
+        if listener.protocol == "tcp":
+            routes = AttachedRoutes(gateway, source.listing).at(listener)
+            return _of_tcp(service, (one.name for _, route in routes for one in route.services), source, dc)
+        kind, jwt = _jwt_of(listener)
+        hostname, parents = listener.hostname.lower(), ((gateway, ""), (gateway, listener.name))
+        found: dict[str, GatewayRoute] = {}
+        services: list[str] = []
+        for name, route in self._current_routes(source).items():
+            if not route.parents.isdisjoint(parents) and (here := route.at(hostname, kind)).hosts:
+                found[name] = here
+                services += route.services
+        return msgspec.structs.replace(self._of_http(service, found, services, source, dc), jwt=jwt)
+
+    def _of_ingress(self, service: str, listener: IngressListener, source: Source, datacenter: str) -> Plan:
+        if is_plain(listener):
+            return _of_tcp(service, (one.name for one in listener.services), source, datacenter)
+        routes = {one.name: ingress_route(one) for one in exposed(listener, source.lookup, source.services)}
+        return self._of_http(service, routes, routes, source, datacenter)
+
+    def _of_http(
+        self, service: str, routes: dict[str, GatewayRoute], services: Iterable[str], source: Source, datacenter: str
+    ) -> Plan:
+        own = _synthetic(service, _NO_ROUTES, source, datacenter)
+        nodes, targets, entrances = own.nodes, own.targets, {}
+        for name in dict.fromkeys(services):
+            plan = self.service_plan(name, source, datacenter)
+            if not plan.error:  # a service without a plan does not affect the other routes
+                nodes.update(plan.nodes)
+                targets.update(plan.targets)
+                entrances[name] = plan.start
+        if len(self._services) > self._prune_at:
+            used = {name for route in self._routes.values() for name in route.services}.union(entrances)
+            self._services = {name: held for name, held in self._services.items() if name in used}
+            self._prune_at = 2 * len(self._services)
+        return msgspec.structs.replace(own, http_routes=routes, entrances=entrances)
+
+    def _current_routes(self, source: Source) -> dict[str, _Route]:
+        before = self._routes
+        self._routes = {
+            name: held if (held := before.get(name)) is not None and held.entry is entry else _Route(entry)
+            for name, entry in source.listing(HTTP_ROUTE.name)
+        }
+        return self._routes
+
+
+_NO_ROUTES: Mapping[str, Entry] = {DEFAULTS: {"Protocol": "http"}, ROUTER: {}}
+"""The entries of a listener's own service: requests that no route matches go to that, and it has no instances."""
+
+
+def _listener(entry: Entry | None, field: str, name: str) -> Entry | None:
+    listeners: Iterable[Entry] = (entry or {}).get("Listeners") or ()
+    return next((one for one in listeners if str(one.get(field, "")) == name), None)
+
+
+def _jwt_of(listener: Listener) -> tuple[int, JwtRequirement | None]:
+    for kind, policy in ((_OVERRIDE_JWT, listener.override), (_DEFAULT_JWT, listener.default)):
+        if policy is not None and policy.jwt is not None:
+            return kind, policy.jwt
+    return _NO_JWT, None
+
+
+def _of_tcp(service: str, services: Iterator[str], source: Source, datacenter: str) -> Plan:
+    """Return the plan of a TCP listener, which forwards to the first of the services."""
+    made: dict[str, Any] = {DEFAULTS: {"Protocol": "tcp"}}
+    if to := next(services, ""):
+        made[RESOLVER] = {"Redirect": {"Service": to}}
+    return _synthetic(service, made, source, datacenter)
+
+
+def _synthetic(service: str, made: Mapping[str, Entry], source: Source, datacenter: str) -> Plan:
+    """Return the plan of a listener's own service, whose entries are ``made``, by kind."""
+
+    def lookup(kind: str, name: str) -> Entry | None:
+        if is_listener(name):
+            return made.get(kind) if name == service else None
+        return source.lookup(kind, name)
+
+    return compile_plan(service, lookup, datacenter)

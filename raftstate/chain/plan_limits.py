@@ -1,0 +1,201 @@
+"""Limits on what configuration entries compile to together. Pure.
+
+Small entries can multiply: splitters nest, each subset has each failover target, each route of a router repeats its
+splitter for Envoy, and each listener of a gateway has its own copy of its routes. Sizes are counted in parts: a
+route, a match, a split, a target, a hostname, or :data:`PART_BYTES` of their text.
+
+Like `raftstate.chain.entry_limits`, these apply where a write is admitted, and not to what was too large before it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from raftstate.chain.affected import Changes, Entries, affected_by, changed_by
+from raftstate.chain.compiler import NESTING_MAX, Budget, OverBudget, compile_plan
+from raftstate.chain.form import BadEntry
+from raftstate.chain.gateway_routes import Entry, listing_of
+from raftstate.chain.ingress import INGRESS
+from raftstate.chain.kinds.api_gateway import API_GATEWAY
+from raftstate.chain.listener_name import listener_service
+from raftstate.chain.listener_plan import ListenerCompiler
+from raftstate.model.plan import GatewayRoute, HeaderChange, Node, Plan, ResolverNode, RouterNode, SplitterNode
+from raftstate.model.wire import to_msgpack
+
+PART_BYTES = 256
+PLAN_PARTS_MAX = 50_000
+"""Of one service's plan; also the steps that compiling it may take."""
+WRITE_STEPS, SERVICE_STEPS = 100_000, 100
+"""Steps for compiling all plans that one write affects: so many, and so many more for each plan."""
+GATEWAY_PARTS_MAX = 100_000
+"""Of all listeners of a gateway together, if it has more than :data:`FEW_LISTENERS`."""
+FEW_LISTENERS = 4
+"""Up to this many listeners, a gateway's size follows that of its entries."""
+
+
+@dataclass(frozen=True)
+class _Source:
+    """Entries and services, for `ListenerCompiler`."""
+
+    entries: Entries
+    services: Callable[[], Iterable[str]]
+
+    def lookup(self, kind: str, name: str) -> Entry | None:
+        return self.entries.get((kind, name))
+
+    def listing(self, kind: str) -> Iterable[tuple[str, Entry]]:
+        return listing_of(self.entries)(kind)
+
+
+def size_problem(
+    changes: Changes,
+    entries: Entries,
+    datacenter: str,
+    services: Callable[[], Iterable[str]] = tuple,
+    compiler: ListenerCompiler | None = None,
+) -> str:
+    """Return what would be too large after the changes, and is not now; empty if nothing.
+
+    ``changes``: valid entries, and None for those that are deleted. ``services``: those of the mesh. ``compiler``:
+    one that has compiled ``entries`` before, which saves time.
+    """
+    before, after = _Source(entries, services), _Source(changed_by(changes, entries), services)
+    affected = affected_by(changes, entries)
+    if problem := _plans_problem(affected, before, after, datacenter):
+        return problem
+    compiler = compiler or ListenerCompiler()
+    for gateway in _gateways(changes, after.entries, all_of_them=bool(affected)):
+        if not _gateway_fits(gateway, after, datacenter, compiler) and _gateway_fits(
+            gateway, before, datacenter, compiler
+        ):
+            return (
+                f"gateway {gateway!r} would be too large: its listeners together would have more than "
+                f"{GATEWAY_PARTS_MAX:,} hostnames, matches, targets and certificates; attach each route only to the "
+                "listeners that need it (SectionName), or use more gateways"
+            )
+    return ""
+
+
+# Plans of services
+
+
+def _plans_problem(services: list[str], before: _Source, after: _Source, datacenter: str) -> str:
+    steps = WRITE_STEPS + SERVICE_STEPS * len(services)
+    try:
+        for service in _too_large(services, after, datacenter, Budget(steps)):
+            if not any(_too_large([service], before, datacenter, Budget(steps))):
+                return (
+                    f"the routing of service {service!r} would be too large: its router, splitters and resolvers "
+                    f"would expand to more than {PLAN_PARTS_MAX:,} routes, splits and targets, or more than "
+                    f"{NESTING_MAX} levels of splitters; use fewer nested splitters, failover targets or header "
+                    "changes"
+                )
+    except OverBudget:
+        try:
+            list(_too_large(services, before, datacenter, Budget(steps)))
+        except OverBudget:
+            return ""
+        return (
+            f"the change is too large: the routing of the {len(services):,} services that it affects would expand "
+            f"to more than {steps:,} splits and targets; use smaller splitters and resolvers where many services "
+            "share them"
+        )
+    return ""
+
+
+def _too_large(services: list[str], source: _Source, datacenter: str, total: Budget) -> Iterator[str]:
+    """Yield the services whose plans are above the limit. Raises OverBudget when ``total`` is spent."""
+    for service in services:
+        budget = Budget(PLAN_PARTS_MAX)
+        try:
+            # At a gateway nothing stops at another protocol, so that plan is the largest.
+            plan = compile_plan(service, source.lookup, datacenter, at_gateway=True, budget=budget)
+            if plan_parts(plan) > PLAN_PARTS_MAX:
+                yield service
+        except BadEntry:
+            pass  # the state machine decides about that
+        except OverBudget:
+            yield service
+        total.spend(PLAN_PARTS_MAX - max(budget.left, 0))
+
+
+def plan_parts(plan: Plan) -> int:
+    """Return the size of a service's plan, where it is largest: as Envoy's configuration."""
+    own = {name: _node_parts(node) for name, node in plan.nodes.items()}
+    total = sum(own.values()) + len(plan.targets)
+    start = plan.nodes.get(plan.start)
+    for route in start.routes if isinstance(start, RouterNode) else ():
+        node = plan.nodes[route.next_node]
+        if isinstance(node, SplitterNode) and node.splits:
+            total += own[route.next_node]
+            node = plan.nodes[node.splits[0].next_node]
+        total += len(node.balancing.hash_policies) if isinstance(node, ResolverNode) else 0
+    return total
+
+
+def _node_parts(node: Node) -> int:
+    if isinstance(node, RouterNode):
+        return len(node.routes)
+    if isinstance(node, SplitterNode):
+        return sum(
+            1 + _change_parts(one.request_headers) + _change_parts(one.response_headers) for one in node.splits
+        )
+    balancing = node.balancing
+    text = sum(len(one.field_value) + len(one.cookie_path) for one in balancing.hash_policies) // PART_BYTES
+    # A sidecar builds a ring of at most 65,536 points; Envoy builds a larger one, with smaller points.
+    points = balancing.ring_size_min if balancing.policy == "ring_hash" else 0
+    ring = min(points, 65_536) // 32 + points // 512
+    return 1 + len(node.failover) + len(balancing.hash_policies) + text + ring
+
+
+def _change_parts(change: HeaderChange) -> int:
+    if not change:
+        return 0
+    texts = (*change.add, *change.add.values(), *change.set, *change.set.values(), *change.remove)
+    return len(change.add) + len(change.set) + len(change.remove) + sum(map(len, texts)) // PART_BYTES
+
+
+# Gateways
+
+
+def _gateways(changes: Changes, entries: Entries, *, all_of_them: bool) -> list[str]:
+    """Return the gateways with many listeners that the changes may enlarge."""
+    named = {name for _, name in changes}
+    named.update(one.get("Name", "") for entry in changes.values() for one in (entry or {}).get("Parents") or ())
+    return sorted(
+        name
+        for (kind, name), entry in entries.items()
+        if kind in (API_GATEWAY.name, INGRESS)
+        and (all_of_them or name in named)
+        and len(entry.get("Listeners") or ()) > FEW_LISTENERS
+    )
+
+
+def _gateway_fits(gateway: str, source: _Source, datacenter: str, compiler: ListenerCompiler) -> bool:
+    entry, field = source.lookup(API_GATEWAY.name, gateway), "Name"
+    if entry is None:
+        entry, field = source.lookup(INGRESS, gateway), "Port"
+    listeners = (entry or {}).get("Listeners") or ()
+    if len(listeners) <= FEW_LISTENERS:
+        return True
+    total = 0
+    for listener in listeners:
+        plan = compiler.plan(listener_service(gateway, str(listener.get(field, ""))), source, datacenter)
+        total += sum(map(_node_parts, plan.nodes.values())) + len(plan.targets)
+        total += sum(map(_route_parts, plan.http_routes.values())) + _certificate_parts(listener, source)
+        if total > GATEWAY_PARTS_MAX:
+            return False
+    return True
+
+
+def _route_parts(route: GatewayRoute) -> int:
+    rules = sum(len(rule.matches) + len(rule.backends) for rule in route.rules)
+    return len(route.hosts) + max(rules, len(to_msgpack(route.rules)) // (4 * PART_BYTES))
+
+
+def _certificate_parts(listener: Mapping[str, Any], source: _Source) -> int:
+    named = (listener.get("TLS") or {}).get("Certificates") or ()
+    found = (source.lookup(one.get("Kind", ""), one.get("Name", "")) or {} for one in named)
+    return sum(1 + len(one.get("Certificate", "")) // (4 * PART_BYTES) for one in found)
