@@ -51,6 +51,7 @@ COMPILED = [
     "proxy/mux/trials.py",
     "proxy/roles/upstreams.py",
     "proxy/listeners/local.py",
+    "proxy/listeners/port.py",
     "proxy/listeners/upstream.py",
     "proxy/mux/peer_channel.py",
     "proxy/http/caller.py",

@@ -23,7 +23,7 @@ import msgspec
 
 from proxy.net.event_loop import SidecarLoop
 from proxy.roles.options import SidecarOptions
-from proxy.roles.sidecar import Sidecar
+from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.intention import HTTPMatch, Intention, Permission
 from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpdate, SidecarUpstream
@@ -120,7 +120,7 @@ def new_loop(name: str) -> asyncio.AbstractEventLoop:
 async def run_sidecar(spec: Spec) -> None:
     """Run one sidecar until it is killed."""
     options = SidecarOptions(public_port=spec.public_port, upstreams=spec.upstreams, access_log=spec.access_log)
-    sidecar = Sidecar(options) if spec.workers == 1 else WorkerGroup(options, spec.workers)
+    sidecar = Proxy(options) if spec.workers == 1 else WorkerGroup(options, spec.workers)
     await sidecar.bind()
 
     async def updates() -> AsyncIterator[SidecarUpdate]:

@@ -23,7 +23,7 @@ from node.agent.agent import LocalAgent
 from node.agent.sidecars import SidecarFeed
 from node.backend import ViewEvent
 from proxy.roles.options import SidecarOptions
-from proxy.roles.sidecar import Sidecar
+from proxy.runtime.proxy import Proxy
 from raftstate.model.catalog import Check, Node, ServiceInstance, ServiceProxy, Upstream
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
@@ -70,7 +70,7 @@ class Follower:
     """A sidecar that is fed with the lines of its stream."""
 
     def __init__(self) -> None:
-        self.sidecar = Sidecar(SidecarOptions(public_port=0))
+        self.sidecar = Proxy(SidecarOptions(public_port=0))
         self.stream = UpdateStream(Api(), "web-1-proxy", {}, Mock(), Mock(), say=print, applied=lambda: None)
 
     async def take(self, line: bytes) -> None:

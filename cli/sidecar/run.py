@@ -32,7 +32,7 @@ from proxy.logs.serving_output import log_handler
 from proxy.net.descriptors import lower_limit, raise_limit
 from proxy.net.event_loop import SidecarLoop
 from proxy.roles.options import BoundPorts
-from proxy.roles.sidecar import Sidecar
+from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.address import LOOPBACK, host_port
 from raftstate.model.outside import OutsideService
@@ -61,7 +61,7 @@ class Runner:
             found = before.sockets if before is not None else kept_sockets()
             sockets = KeptSockets(found, keep_socket, forget_socket)
             self.sidecar = (
-                Sidecar(options, sockets) if plan.workers == 1 else WorkerGroup(options, plan.workers, sockets)
+                Proxy(options, sockets) if plan.workers == 1 else WorkerGroup(options, plan.workers, sockets)
             )
         except ProxyError as error:
             raise CliError(str(error)) from None
@@ -230,7 +230,7 @@ class Runner:
 
     async def _announce(self, stream: UpdateStream) -> None:
         """Let others know that they are to use other instances, once."""
-        if self.sidecar.is_called and not self._announced:
+        if self.sidecar.report().mesh_connections and not self._announced:
             self._announced = True
             stream.announce_drain()
             await asyncio.sleep(ANNOUNCE_S)

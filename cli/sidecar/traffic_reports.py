@@ -12,7 +12,7 @@ from raftstate.model.sidecar import SidecarAnswer, Watch
 from raftstate.model.traffic import CallerCounts, SidecarTraffic, Tap, TappedCall
 
 if TYPE_CHECKING:
-    from proxy.roles.sidecar import Sidecar
+    from proxy.runtime.proxy import Proxy
     from proxy.workers.supervisor import WorkerGroup
 
 CALLS_MAX = 1000
@@ -24,7 +24,7 @@ LOOKED_AT_S_MAX = 10.0
 class TrafficReports:
     """The reports of one sidecar, whose counters began at ``since`` (Unix time)."""
 
-    def __init__(self, sidecar: Sidecar | WorkerGroup, since: float) -> None:
+    def __init__(self, sidecar: Proxy | WorkerGroup, since: float) -> None:
         self._sidecar, self._since = sidecar, since
         self._watch: Watch | None = None
         self._taken: dict[tuple[str, str], CallerCounts] = {}
@@ -73,7 +73,7 @@ class TrafficReports:
 
     def begins_to_fail(self) -> bool:
         """Whether calls fail or are refused that did not at the last report. The next one is due then."""
-        begins = not self._fails and _failed(self._sidecar.traffic()) > self._failed
+        begins = not self._fails and _failed(self._sidecar.report().traffic) > self._failed
         if begins:
             self._due_at = 0.0
         return begins
@@ -82,14 +82,15 @@ class TrafficReports:
         """Return the next report if it is time. ``now``: seconds, by any clock."""
         if self._watch is None or now < self._due_at:
             return None
-        known = self._sidecar.traffic() if self.details else map(_plain, self._sidecar.traffic())
+        report = self._sidecar.report()
+        known = report.traffic if self.details else map(_plain, report.traffic)
         changed = [counts for counts in known if self._taken.get(_key(counts)) != counts]
         return SidecarTraffic(
             self._since,
             tuple(counts for counts in changed if not counts.destination),
-            self._sidecar.mode,
+            self._sidecar.config.mode,
             tuple(counts for counts in changed if counts.destination),
-            left_out=tuple(self._sidecar.left_out()) if self.details else (),
+            left_out=report.ejected if self.details else (),
         )
 
     def taken(self, report: SidecarTraffic, now: float) -> None:
@@ -106,13 +107,14 @@ class TrafficReports:
         told = SidecarAnswer(traffic=self.due(now), calls=self.calls(), unknown_keys=sidecar.unknown_keys())
         if not self.details:
             return told
+        report = sidecar.report()
         return msgspec.structs.replace(
             told,
             version=version,
-            trouble=sidecar.trouble,
-            demands=sidecar.demands(),
-            copied=sidecar.copied(),
-            outside=sidecar.outside(),
+            trouble=report.error,
+            demands=sidecar.take_demands(),
+            copied=report.mirrored,
+            outside=report.external,
         )
 
     def calls(self) -> tuple[TappedCall, ...]:

@@ -10,6 +10,7 @@ import logging
 import time
 
 from proxy.authz import Policy, Tokens, compile_policy
+from proxy.config.listeners import ListenerSpecs, listener_specs
 from proxy.errors import BadConfiguration
 from proxy.identity.contexts import TlsMaterial, make_material
 from proxy.identity.peer import Revoked
@@ -62,6 +63,8 @@ class Configuration:
         self.tests: tuple[RequestTests, ...] = ()
         self.upstreams: tuple[SidecarUpstream, ...] = ()
         self.upstreams_known = False
+        self.listeners = ListenerSpecs()
+        """The listeners that ``upstreams`` describes."""
         self.outside: tuple[OutsideService, ...] | None = None
         """For a terminating gateway: the services to which it leads calls."""
         self.hosts: tuple[str, ...] = ()
@@ -99,30 +102,47 @@ class Configuration:
             changed.add(TLS)
         if update.jwt_providers is not None:
             self.tokens.use(update.jwt_providers)
-        if self._takes(update, "intentions", "default_allow", "mode"):
-            self._recompile()
-            changed.add(POLICY)
+        changed |= self._apply_policy(update, update.default_allow)
         if self._takes(update, "revocations"):
             self.revoked = Revoked(self.revocations or ())
             changed.add(REVOCATIONS)
-        if self._takes(update, "limits"):
-            self.limiter = RequestLimiter(self.limits) if self.limits else None
-            changed.add(LIMITS)
         if self._takes(update, "shares"):
             changed.add(SHARES)
-        if self._takes(update, "tests"):
-            changed.add(TESTS)
         if self._takes(update, "upstreams") or (update.upstreams is not None and not self.upstreams_known):
             self.upstreams_known = True
+            self.listeners = listener_specs(self.upstreams)
             changed.add(UPSTREAMS)
         if self._takes(update, "hosts", "outside"):
             changed.add(OUTSIDE)
-        if self._takes(update, "registered"):
-            self.policy_version += 1
-            changed.add(REGISTERED)
+        if update.registered is not None:
+            changed |= self.set_registered(update.registered)
         return changed
 
-    def _takes(self, update: SidecarUpdate, *sections: str) -> bool:
+    def _apply_policy(self, source: SidecarUpdate | OutsideService, default_allow: bool | None) -> set[str]:
+        """Apply the sections that an external service has just like the local one; return those that changed."""
+        changed: set[str] = set()
+        new_default = default_allow not in (None, self.default_allow)
+        if new_default:
+            self.default_allow = default_allow
+        if self._takes(source, "intentions", "mode") or new_default:
+            self._recompile()
+            changed.add(POLICY)
+        if self._takes(source, "limits"):
+            self.limiter = RequestLimiter(self.limits) if self.limits else None
+            changed.add(LIMITS)
+        if self._takes(source, "tests"):
+            changed.add(TESTS)
+        return changed
+
+    def set_registered(self, registered: bool) -> set[str]:
+        """Note whether the service is registered; return the sections that changed."""
+        if registered == self.registered:
+            return set()
+        self.registered = registered
+        self.policy_version += 1
+        return {REGISTERED}
+
+    def _takes(self, update: SidecarUpdate | OutsideService, *sections: str) -> bool:
         """Take these sections, as far as the update has them; return whether one has changed."""
         changed = False
         for name in sections:

@@ -1,4 +1,4 @@
-"""The public side of a gateway's listeners: who may connect, and the handshake with one of their certificates."""
+"""A gateway's listener for clients outside the mesh: connection limits and TLS termination."""
 
 from __future__ import annotations
 
@@ -9,11 +9,13 @@ from collections.abc import Iterable
 from itertools import takewhile
 from typing import Any
 
+from proxy.config.listeners import IngressListenerSpec
 from proxy.identity.challenge_tls import ChallengeCertificates, ClientHello
 from proxy.identity.contexts import explain_handshake_failure
 from proxy.identity.ingress_tls import HTTP_ALPN, PublicCertificates, challenge_context
 from proxy.limits.fair_shares import FairShares, client_of
 from proxy.listeners.http_connection import HttpAppConnection
+from proxy.listeners.port import Port
 from proxy.listeners.slow_clients import SlowClients
 from proxy.listeners.upstream import Upstream
 from proxy.logs.limited_log import BurstLog
@@ -24,24 +26,23 @@ from proxy.net.tcp import TcpTransport
 from proxy.net.tls import TlsTransport
 from proxy.router.tcp import AppConnection, TcpCall
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.public_certificate import AcmeChallenge
-from raftstate.model.sidecar import ListenerTls, SidecarUpstream
+from raftstate.model.sidecar import ListenerTls
 
 log = logging.getLogger("lictor.proxy.public")
 
 CONNECTIONS_MAX = 20_000
 """Connections to one listener."""
 COUNTED_FROM = CONNECTIONS_MAX // 8
-"""With fewer connections nobody is short of any, and they are not counted by client."""
+"""Below this number, connections are not counted per client."""
 RECOUNT_S = 1.0
 HANDSHAKES_MAX = 512
 """TLS handshakes at a time; further connections wait in the kernel's backlog."""
 HANDSHAKE_TIMEOUT_S = 10.0
 
 
-class PublicSide:
-    """Takes the connections to one listener."""
+class IngressListener:
+    """Admits the connections to one gateway port, and passes them to the upstream that has its routes."""
 
     def __init__(self, upstream: Upstream, poller: Poller, metrics: Metrics, ticket_keys: bytes) -> None:
         self.certificates: PublicCertificates | None = None
@@ -49,44 +50,43 @@ class PublicSide:
         self._tls: ListenerTls | None = None
         self._challenges: tuple[AcmeChallenge, ...] = ()
         self._challenge_certificates = ChallengeCertificates(())
-        """What authorities that ask about hosts are shown."""
+        """Certificates for pending TLS-ALPN-01 challenges."""
         self._speaks_http = True
         self._upstream, self._poller, self._metrics, self._ticket_keys = upstream, poller, metrics, ticket_keys
         self._connections = FairShares(CONNECTIONS_MAX)
         self._counted_s = float("-inf")
         self._handshakes = FairShares(HANDSHAKES_MAX)
-        self._shaking: dict[TlsTransport, tuple[float, str]] = {}
-        """Handshakes under way, each with the time by which it must end and its client; the earliest first."""
+        self._handshaking: dict[TlsTransport, tuple[float, str]] = {}
+        """Handshakes in progress, each with its deadline and client; the earliest first."""
         self._counted = "lictor_public_handshakes_total", (("listener", upstream.name),)
         """The counter of handshakes."""
         self._acceptor: Acceptor | None = None
         self._log = BurstLog(log)
         self._slow = SlowClients(upstream.service, self._refused)
 
-    def accept_by(self, acceptor: Acceptor) -> None:
-        """Stop and start ``acceptor`` by the handshakes under way."""
-        self._acceptor = acceptor
+    def listen_on(self, port: Port) -> None:
+        """Accept the connections of ``port``, and pause it while too many handshakes are in progress."""
+        port.assign(self.accept)
+        self._acceptor = port.acceptor
 
-    def update(self, spec: SidecarUpstream) -> None:
-        """Take the listener's configuration, before any connection."""
-        challenges = spec.listener.challenges if spec.listener is not None else ()
+    def update(self, spec: IngressListenerSpec) -> None:
+        """Apply the listener's configuration. Call before the first connection."""
+        challenges, tls, speaks_http = spec.challenges, spec.tls, spec.http
         if challenges != self._challenges:
             self._challenges, self._challenge_certificates = challenges, ChallengeCertificates(challenges)
-        tls = spec.listener.tls if spec.listener is not None else None
-        speaks_http = spec.protocol in HTTP_PROTOCOLS
         if tls != self._tls or speaks_http is not self._speaks_http:
             self._tls, self._speaks_http = tls, speaks_http
             alpn = HTTP_ALPN if speaks_http else ()
             self.certificates = None if tls is None else PublicCertificates(tls, alpn, self._ticket_keys)
 
     @property
-    def trouble(self) -> str:
-        """What somebody has to see to at the listener's certificates; empty: nothing."""
+    def certificate_error(self) -> str:
+        """What is wrong with the listener's certificates; empty if nothing is."""
         found = self.certificates.trouble(time.time()) if self.certificates is not None else ()
         return f"listener {self._upstream.name}: {'; '.join(found)}" if found else ""
 
     def tick(self) -> None:
-        """Read changed files of certificates, and end connections that are too slow. Called every second."""
+        """Reload changed certificate files, and close slow connections. Called every second."""
         now = time.monotonic()
         self._end_handshakes(now)
         self._slow.tick(now)
@@ -94,8 +94,8 @@ class PublicSide:
             log.info("listener %s: its certificates were read anew", self._upstream.name)
             self.certificates = renewed
 
-    def take(self, fd: int, address: tuple[Any, ...]) -> None:
-        """Take a connection, which is closed if its client has its share of them already. Raises OSError."""
+    def accept(self, fd: int, address: tuple[Any, ...]) -> None:
+        """Serve a connection, or close it if its client is over its share. Raises OSError."""
         client = client_of(str(address[0]))
         many = str(address[0]) in self._upstream.service.trusted
         if not self._may_connect(client, many=many):
@@ -109,7 +109,7 @@ class PublicSide:
         else:
             if self._handshakes.taken >= HANDSHAKES_MAX and self._acceptor is not None:
                 self._acceptor.stop()  # the end of a handshake starts it again
-            self._shake_hands(fd, address, client)
+            self._start_handshake(fd, address, client)
 
     def _protocol(self) -> AppConnection | HttpAppConnection:
         protocol = self._upstream.protocol_factory()
@@ -131,7 +131,7 @@ class PublicSide:
             channel: Any = connection.app if isinstance(connection, TcpCall) else connection
             yield client_of(source_address(channel))
 
-    def _shake_hands(self, fd: int, address: tuple[Any, ...], client: str) -> None:
+    def _start_handshake(self, fd: int, address: tuple[Any, ...], client: str) -> None:
         context = self.certificates.context if self.certificates is not None else None
         if context is None and self._challenge_certificates:
             context = challenge_context()
@@ -147,20 +147,20 @@ class PublicSide:
             protocol,
             context,
             server=True,
-            on_shaken=self._shaken,
+            on_shaken=self._handshake_done,
             on_hello=hello.take if hello is not None else None,
         )
         if hello is not None:
             transport.get_extra_info("ssl_object").hello = hello
-        self._shaking[transport] = (time.monotonic() + HANDSHAKE_TIMEOUT_S, client)
+        self._handshaking[transport] = (time.monotonic() + HANDSHAKE_TIMEOUT_S, client)
         try:
             transport.accepted(fd, address)
         except OSError:
             self._ended(transport)
             raise
 
-    def _shaken(self, transport: TlsTransport, error: Exception | None) -> None:
-        """Take the end of a handshake."""
+    def _handshake_done(self, transport: TlsTransport, error: Exception | None) -> None:
+        """Count a finished handshake."""
         in_time = self._ended(transport)
         if error is None:
             self._metrics.counters[self._counted] += 1
@@ -168,27 +168,27 @@ class PublicSide:
             self._failed(*explain_handshake_failure(error if in_time else TimeoutError()))
 
     def _ended(self, transport: TlsTransport) -> bool:
-        """Count a handshake no more; return whether it was not ended for its slowness."""
-        due, client = self._shaking.pop(transport)
+        """Release a handshake's slot; return False if it timed out."""
+        due, client = self._handshaking.pop(transport)
         if self._handshakes.taken >= HANDSHAKES_MAX and self._acceptor is not None:
             self._acceptor.start()
         self._handshakes.give_back(client)
         return due > 0
 
     def _end_handshakes(self, now: float) -> None:
-        """End the handshakes that must have ended by ``now``."""
-        late = list(takewhile(lambda each: each[1][0] <= now, self._shaking.items()))
+        """Abort the handshakes that are overdue at ``now``."""
+        late = list(takewhile(lambda each: each[1][0] <= now, self._handshaking.items()))
         for transport, (_, client) in late:
-            self._shaking[transport] = (0.0, client)
+            self._handshaking[transport] = (0.0, client)
             transport.abort()
 
     @property
     def busy(self) -> bool:
         """Whether there are clients."""
-        return bool(self._shaking or self._upstream.service.connections)
+        return bool(self._handshaking or self._upstream.service.connections)
 
     def close(self) -> None:
-        """End the handshakes under way."""
+        """Abort the handshakes in progress."""
         self._end_handshakes(float("inf"))
 
     def _refused(self, reason: str) -> None:

@@ -10,7 +10,7 @@ from ipaddress import ip_address
 from urllib.parse import quote
 
 from proxy.errors import PortUnavailable
-from proxy.listeners.mesh import bind, share
+from proxy.listeners.sockets import bind, share
 from raftstate.model.address import is_ip
 
 NAME_MAX = 200
@@ -67,7 +67,7 @@ class KeptSockets:
                 time.sleep(0.01)  # only at a start: the service manager is closing a socket that has the port
 
     def bind_shared(self, kind: str, name: str, host: str, port: int, first: int, count: int) -> list[socket.socket]:
-        """As :func:`proxy.listeners.mesh.bind_shared`, with the sockets that the last process has left."""
+        """Return ``count`` sockets at one address (SO_REUSEPORT), reusing inherited ones."""
         sockets = [self.bind(kind, name, host, port, first)]
         while len(sockets) < count and (left := self.take(kind, f"{name} {len(sockets)}", host, port)) is not None:
             sockets.append(left)

@@ -1,16 +1,13 @@
-"""Listening sockets: bound before the sidecar is registered, accepting once it runs.
+"""The mesh listener: accepts mTLS connections from other proxies.
 
-The public listener uses the current TLS contexts for each handshake, so that a renewed certificate takes effect at
-once and no connection is dropped for it.
+Each handshake uses the current TLS contexts, so a renewed certificate takes effect at once and drops no connection.
 """
 
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 import os
-import socket
 import ssl
 import time
 from typing import Any
@@ -19,99 +16,34 @@ from proxy.admission.call import Call
 from proxy.admission.calls import InboundCalls
 from proxy.admission.service import HTTP2_PROTOCOLS
 from proxy.config.configuration import Configuration
-from proxy.errors import BadCertificate, PortUnavailable, StreamClosed
+from proxy.errors import BadCertificate, StreamClosed
 from proxy.identity.contexts import PeerProof, explain_handshake_failure, proof_of
 from proxy.identity.peer import check_trusted
+from proxy.listeners.mesh_port import MeshPort
 from proxy.logs.limited_log import BurstLog
 from proxy.mux import ALPN, frames
 from proxy.mux.core import MAX_STREAMS
 from proxy.mux.flow import MemoryBudget
 from proxy.mux.peer_channel import PeerChannel
 from proxy.mux.session import MuxSession
-from proxy.net.acceptor import Acceptor
 from proxy.net.tasks import Tasks
-from proxy.net.tcp import KEEPALIVE
 from proxy.net.tls import TlsTransport
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.sidecar import HANDSHAKE_TIMEOUT_S
 
 log = logging.getLogger("lictor.proxy.public")
 
-BACKLOG = 1024
 MAX_HANDSHAKES = 512
 """Handshakes at a time; further connections wait in the kernel's backlog."""
 MAX_CONNECTIONS = 20_000
-FORMER_PLACE_S = 5.0
-"""How long the listener still accepts at the address that it had before."""
 SOURCES_MAX = 256
 """Services whose failed handshakes are counted by name; the others are counted as ``other``."""
 
 
-def bind(host: str, port: int, first_free_from: int = 0, *, shared: bool = False) -> socket.socket:
-    """Bind and listen; with port 0, on the first free port from ``first_free_from``.
-
-    ``shared``: other processes of this user may listen on the port too (SO_REUSEPORT). Raises
-    :class:`PortUnavailable`.
-    """
-    if port or not first_free_from:
-        try:
-            return _listen(host, port, shared=shared)
-        except OSError as error:
-            raise PortUnavailable(f"cannot listen on {host}:{port}: {error.strerror}; choose another port") from error
-    for candidate in range(first_free_from, min(first_free_from + 1000, 65536)):
-        try:
-            return _listen(host, candidate)
-        except OSError as error:
-            if error.errno not in (errno.EADDRINUSE, errno.EACCES):
-                raise PortUnavailable(f"cannot listen on {host}:{candidate}: {error.strerror}") from error
-    raise PortUnavailable(f"no free port from {first_free_from} to {candidate} on {host}")
-
-
-def share(sockets: list[socket.socket], count: int) -> list[socket.socket]:
-    """Return ``count`` sockets at the address of those given, among which the kernel distributes connections.
-
-    The first was bound exclusively, so that no other program has the port, and is then opened to the others. Raises
-    :class:`PortUnavailable`.
-    """
-    address = sockets[0].getsockname()
-    try:
-        sockets[0].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        while len(sockets) < count:
-            sockets.append(bind(address[0], address[1], shared=True))
-    except (OSError, PortUnavailable) as error:
-        for sock in sockets:
-            sock.close()
-        raise PortUnavailable(f"{address[0]}:{address[1]} cannot be shared by workers: {error}") from error
-    return sockets
-
-
-def _listen(host: str, port: int, *, shared: bool = False) -> socket.socket:
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    sock = socket.socket(family, socket.SOCK_STREAM)
-    try:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if shared:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        if host == "::":
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # all addresses: those of IPv4 too
-        sock.bind((host, port))
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # handed down to what is accepted
-        # Handed down as well. Without it a vanished peer looks like one that merely waits for its response.
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, value in KEEPALIVE:
-            sock.setsockopt(socket.IPPROTO_TCP, option, value)
-        sock.listen(BACKLOG)  # from now on nobody else can have the port
-        sock.setblocking(False)
-    except OSError:
-        sock.close()
-        raise
-    return sock
-
-
 class ForeignCaller(PeerChannel):
-    """A TLS connection to the public listener: it becomes a mux session, or one call of a peer without mux."""
+    """A TLS connection to the mesh listener: it becomes a mux session, or one call of a peer without mux."""
 
-    def __init__(self, listener: PublicListener) -> None:
+    def __init__(self, listener: MeshListener) -> None:
         super().__init__()
         self.listener = listener
         self.call: Call | None = None
@@ -122,12 +54,12 @@ class ForeignCaller(PeerChannel):
             self.call.end()
 
 
-class PublicListener:
-    """Listener for other sidecars: handshake and checks, then a mux session or a single call."""
+class MeshListener:
+    """Performs the mTLS handshake and verifies the peer, then serves a mux session or a single call."""
 
     def __init__(
         self,
-        sock: socket.socket,
+        port: MeshPort,
         config: Configuration,
         inbound: InboundCalls,
         metrics: Metrics,
@@ -143,64 +75,37 @@ class PublicListener:
         self._memory = memory or MemoryBudget()
         self._log = BurstLog(log)
         self._poller = inbound.service.poller
-        self.sock = sock
-        """Where it listens."""
-        self._acceptor = Acceptor(self._poller, sock, self._taken)
-        self._former: Acceptor | None = None
-        """Accepts where the listener was before, until callers know of the new place."""
+        self.port = port
+        port.assign(self._accept)
         self._handshakes = 0
         self._failed_sources: set[str] = set()
         self._closed = self._replaced = False
 
-    def start(self) -> None:
-        """Start to accept."""
-        if not self._closed:
-            self._acceptor.start()
+    @property
+    def connection_count(self) -> int:
+        """The number of established connections from peers."""
+        return len(self.sessions) + len(self.callers)
 
-    def move(self, host: str, port: int) -> None:
-        """Listen elsewhere; what is connected stays. Raises :class:`PortUnavailable`: then nothing changes."""
-        if self._closed:
-            return
-        address = self._acceptor.address
-        if address[1] == port:  # the same port of other addresses is not free before this one is closed
-            self._acceptor.close()
-        try:
-            sock = bind(host, port)
-        except PortUnavailable:
-            if address[1] == port:
-                self._accept_at(bind(*address))
-            raise
-        if address[1] != port:
-            self._close_former()
-            self._former = self._acceptor
-            asyncio.get_running_loop().call_later(FORMER_PLACE_S, self._acceptor.close)
-        self._accept_at(sock)
+    def describe(self) -> list[dict[str, object]]:
+        """Return the mux sessions as builtins, for the admin endpoint."""
+        return [{"peer": session.name, "streams": len(session.core.streams)} for session in self.sessions]
 
-    def _accept_at(self, sock: socket.socket) -> None:
-        self.sock = sock
-        self._acceptor = Acceptor(self._poller, sock, self._taken)
-        self._acceptor.start()
-
-    def _close_former(self) -> None:
-        if self._former is not None:
-            self._former.close()
-
-    def _taken(self, fd: int, address: tuple[Any, ...]) -> None:
-        if len(self.sessions) + len(self.callers) >= MAX_CONNECTIONS:
+    def _accept(self, fd: int, address: tuple[Any, ...]) -> None:
+        if self.connection_count >= MAX_CONNECTIONS:
             self._metrics.count("lictor_refused_total", direction="inbound", reason="too-many-connections")
             os.close(fd)
             return
         self._handshakes += 1
         if self._handshakes >= MAX_HANDSHAKES:
-            self._acceptor.stop()  # the end of a handshake starts it again
-        self._tasks.spawn(self._take(fd, address))
+            self.port.pause()  # until a handshake ends
+        self._tasks.spawn(self._serve(fd, address))
 
-    async def _take(self, fd: int, address: tuple[Any, ...]) -> None:
+    async def _serve(self, fd: int, address: tuple[Any, ...]) -> None:
         try:
             await self._handshake(fd, address)
         finally:
             self._handshakes -= 1
-            self.start()
+            self.port.start()
 
     @property
     def _handshake_timeout_s(self) -> float:
@@ -298,7 +203,7 @@ class PublicListener:
             return BadCertificate("not-ready", "sidecar has no configuration yet")
         return material.problem(proof, me.trust_domain, config.revoked)
 
-    # Withdrawal and end
+    # Revocation and shutdown
 
     def recheck(self) -> None:
         """End the sessions and calls that trust or revocations no longer allow, and let nobody resume a session."""
@@ -318,25 +223,22 @@ class PublicListener:
                     caller.abort()
 
     def drain(self, reason: str, *, replaced: bool = False) -> None:
-        """Accept no more connections, and no more streams on sessions; existing calls go on. ``replaced``: so do
-        those that callers begin before they know, because there may be no other instance."""
+        """Accept no more connections or streams; calls in flight continue. ``replaced``: still serve the streams that
+        peers open before they see the GOAWAY, because there may be no other instance."""
         self._closed, self._replaced = True, replaced
-        self._acceptor.close()
-        self._close_former()
+        self.port.close()
         for session in list(self.sessions):
             session.close(frames.DRAINING, reason, replaced)
 
     @property
-    def callers_know_of_drain(self) -> bool:
-        """Whether every session's peer has acknowledged that it may begin nothing more, and no session is being
-        made."""
+    def drain_acknowledged(self) -> bool:
+        """Whether every peer has acknowledged the GOAWAY, and no handshake is in progress."""
         return not self._handshakes and all(session.core.goaway_acknowledged for session in self.sessions)
 
     def close(self) -> None:
         """Close everything at once."""
         self._closed = True
-        self._acceptor.close()
-        self._close_former()
+        self.port.close()
         for session in list(self.sessions):
             session.kill(StreamClosed("the sidecar is stopping"))
         for caller in list(self.callers):

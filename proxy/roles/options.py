@@ -7,14 +7,12 @@ from dataclasses import dataclass, field
 from proxy.errors import PortUnavailable
 from proxy.identity.ticket_keys import new_keys
 from proxy.listeners.kept_sockets import KeptSockets
+from proxy.listeners.sockets import FIRST_ADMIN_PORT
 from proxy.mux.flow import BUFFER_BYTES
 from proxy.telemetry.admin import AdminServer, Subject
 from proxy.telemetry.otlp_headers import Headers
 from raftstate.model.address import LOOPBACK
 
-FIRST_PUBLIC_PORT = 20000
-FIRST_UPSTREAM_PORT = 21000
-FIRST_ADMIN_PORT = 19000
 OFF = -1
 
 
@@ -53,7 +51,7 @@ class SidecarOptions:
 
 @dataclass(frozen=True)
 class BoundPorts:
-    """The ports that :meth:`Sidecar.bind` has bound."""
+    """The ports that :meth:`Proxy.bind` has bound."""
 
     public_port: int
     upstreams: dict[str, int] = field(default_factory=dict)

@@ -1,154 +1,113 @@
-"""The services outside of the mesh to which a terminating gateway leads calls, each with its own intentions."""
+"""The terminating gateway role (egress).
+
+mesh listener -> admission for the external service that the caller names (intentions, filters) -> external cluster
+"""
 
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
 from proxy.admission.calls import InboundCalls
-from proxy.admission.service import AppService
 from proxy.clusters.external.cluster import WayOut
-from proxy.config.configuration import Configuration
+from proxy.config import configuration as sections
+from proxy.config.external import ExternalServiceConfiguration
 from proxy.limits.rate_limiter import RequestLimiter
-from proxy.net.poller import Poller
-from proxy.net.tasks import Tasks
-from proxy.telemetry.metrics import Metrics
+from proxy.roles.context import ProxyContext
+from proxy.roles.report import ProxyReport
+from proxy.roles.role import Role
 from raftstate.model.address import is_ip
 from raftstate.model.inward import Ip
-from raftstate.model.outside import OutsideService, OutsideState
-from raftstate.model.sidecar import SidecarUpdate
-from raftstate.model.traffic import CallerCounts
+from raftstate.model.outside import OutsideService
 
-ANY_PORT = 1
-"""Stands for the port of a service outside, which each of its places has."""
+_GATEWAY_SECTIONS = {sections.SELF, sections.TLS, sections.POLICY, sections.REVOCATIONS, sections.REGISTERED}
+"""Sections of the gateway's own configuration that affect every external service."""
 
 
-class _Service:
-    """One service: its calls are those of an app, but for the way there."""
+class _ExternalService:
+    """The admission and the cluster of one external service."""
 
-    def __init__(
-        self, name: str, metrics: Metrics, tasks: Tasks, poller: Poller, own: Callable[[], Container[Ip]]
-    ) -> None:
-        self.config = Configuration()
-        self.calls = InboundCalls(self.config, metrics, tasks, poller)
-        self.way = self.calls.service.way = WayOut(name, poller, tasks, own)
-
-    def update(self, gateway: Configuration, spec: OutsideService) -> None:
-        """Take the configuration of the gateway and of the service, but for the way there."""
-        me, config = gateway.self, self.config
-        config.tokens = gateway.tokens
-        if me is None:
-            return
-        config.material = gateway.material
-        changed = config.apply(
-            SidecarUpdate(
-                version=gateway.version,
-                self=msgspec.structs.replace(
-                    me, service=spec.name, protocol=spec.protocol, local_port=ANY_PORT, config=spec.config
-                ),
-                intentions=spec.intentions,
-                default_allow=gateway.default_allow,
-                mode=spec.mode,
-                revocations=gateway.revocations,
-                registered=gateway.registered,
-                limits=spec.limits,
-                tests=spec.tests,
-            )
-        )
-        self.calls.follow(changed)
+    def __init__(self, context: ProxyContext, spec: OutsideService, cluster: WayOut) -> None:
+        self.spec = spec
+        self.cluster = cluster
+        self.config = ExternalServiceConfiguration()
+        self.calls = context.new_admission(self.config)
+        self.calls.service.way = cluster
 
 
-class OutsideServices:
-    """All services to which a gateway leads calls."""
+class TerminatingGatewayRole(Role):
+    """Forwards calls from the mesh to external services."""
 
-    def __init__(
-        self,
-        inbound: InboundCalls,
-        metrics: Metrics,
-        tasks: Tasks,
-        poller: Poller,
-        prepare: Callable[[AppService], None],
-    ) -> None:
-        """``inbound``: the gateway's own calls, which pass on those to services outside; ``prepare`` is called with
-        what is made for each."""
-        self._inbound, self._prepare = inbound, prepare
-        self._metrics, self._tasks, self._poller = metrics, tasks, poller
-        self._by_name: dict[str, _Service] = {}
-        self._leaving: list[_Service] = []
-        """Services that are called no more, with calls that are ending."""
+    def __init__(self, context: ProxyContext, inbound: InboundCalls) -> None:
+        """``inbound``: the mesh listener's admission, which passes on the calls that name an external service."""
+        self._context, self._inbound = context, inbound
+        self._services: dict[str, _ExternalService] = {}
+        self._removed: list[_ExternalService] = []
+        """Removed services whose calls are still ending."""
         self._hosts: tuple[str, ...] = ()
-        self._own: frozenset[Ip] = frozenset()
-        """The addresses of the mesh's hosts."""
+        self._mesh_addresses: frozenset[Ip] = frozenset()
 
-    async def update(self, gateway: Configuration) -> None:
-        """Take the gateway's configuration."""
-        if gateway.hosts != self._hosts:
+    def apply(self, changed: set[str]) -> None:
+        gateway = self._context.config
+        if gateway.hosts is not self._hosts:
             self._hosts = gateway.hosts
-            self._own = frozenset(ipaddress.ip_address(host) for host in gateway.hosts if is_ip(host))
-        before, self._by_name = self._by_name, {}
-        for spec in gateway.outside or ():
-            service = before.pop(spec.name, None)
+            self._mesh_addresses = frozenset(ipaddress.ip_address(host) for host in gateway.hosts if is_ip(host))
+        if sections.OUTSIDE in changed:
+            self._update_services(gateway.outside or ())
+        if changed & _GATEWAY_SECTIONS:
+            for service in self._services.values():
+                service.calls.follow(service.config.follow(gateway, service.spec))
+
+    def _update_services(self, specs: tuple[OutsideService, ...]) -> None:
+        """Add, change and remove services. An unchanged one costs a comparison."""
+        for name in self._services.keys() - {spec.name for spec in specs}:
+            self._remove(name)
+        for spec in specs:
+            service = self._services.get(spec.name)
             if service is None:
-                service = _Service(spec.name, self._metrics, self._tasks, self._poller, lambda: self._own)
-                service.calls.draining = self._inbound.draining
-                self._prepare(service.calls.service)
-            self._by_name[spec.name] = service
-        for gone in before.values():
-            gone.config.apply(SidecarUpdate(version=gateway.version, registered=False))
-            gone.calls.recheck()
-            self._leaving.append(gone)
-        for spec in gateway.outside or ():
-            self._by_name[spec.name].update(gateway, spec)
-        for spec in gateway.outside or ():  # who may call no more is cut before any file is read
-            await self._by_name[spec.name].way.update(spec)
-        self._inbound.outside = {name.lower(): one.calls for name, one in self._by_name.items()}
+                service = self._add(spec)
+            elif service.spec is spec or service.spec == spec:
+                continue
+            service.spec = spec
+            service.calls.follow(service.config.follow(self._context.config, spec))
+            service.cluster.update(spec)
 
-    def _all(self) -> list[_Service]:
-        return [*self._by_name.values(), *self._leaving]
+    def _add(self, spec: OutsideService) -> _ExternalService:
+        context = self._context
+        cluster = WayOut(spec.name, context.poller, context.tasks, lambda: self._mesh_addresses)
+        service = self._services[spec.name] = _ExternalService(context, spec, cluster)
+        service.calls.draining = self._inbound.draining
+        self._inbound.outside[spec.name.lower()] = service.calls
+        return service
 
-    def services(self) -> Iterator[AppService]:
-        """Yield what is counted for each service."""
-        return (one.calls.service for one in self._by_name.values())
+    def _remove(self, name: str) -> None:
+        service = self._services.pop(name)
+        self._inbound.outside.pop(name.lower(), None)
+        service.calls.follow(service.config.set_registered(False))
+        self._removed.append(service)
 
-    def traffic(self) -> tuple[CallerCounts, ...]:
-        """Return the counts of calls by calling service and service outside."""
-        return tuple(
-            msgspec.structs.replace(counts, destination=name)
-            for name, one in self._by_name.items()
-            for counts in one.calls.service.traffic()
-        )
+    def tick(self, now: float, *, sweep: bool) -> None:
+        for service in self._services.values():
+            service.cluster.tick(now)
+        self._removed = [service for service in self._removed if service.calls.live.all]
+
+    def admissions(self) -> Iterable[InboundCalls]:
+        return [service.calls for service in (*self._services.values(), *self._removed)]
 
     def limiters(self) -> Iterator[RequestLimiter]:
-        """Yield what limits the requests to each service."""
-        return (one.config.limiter for one in self._by_name.values() if one.config.limiter is not None)
+        """Yield the rate limiter of each service that has one."""
+        return (one.config.limiter for one in self._services.values() if one.config.limiter is not None)
 
-    def states(self) -> tuple[OutsideState, ...]:
-        """Return what is known of each service."""
-        return tuple(one.way.state() for one in self._by_name.values())
-
-    def trouble(self) -> Sequence[str]:
-        """Return which services cannot be called as their entries say."""
-        return [f"{name}: {one.way.trouble}" for name, one in self._by_name.items() if one.way.trouble]
-
-    def tick(self, now: float) -> None:
-        """Run what is due by time. Called every second."""
-        for one in self._all():
-            one.calls.tick(now)
-            one.way.tick(now)
-        self._leaving = [one for one in self._leaving if one.calls.live.all]
-
-    def live_calls(self) -> int:
-        """Return the number of calls that have not ended."""
-        return sum(len(one.calls.live.all) for one in self._all())
-
-    def drain(self) -> None:
-        """Admit no more calls."""
-        for one in self._all():
-            one.calls.drain()
-
-    def close(self) -> None:
-        """Drop the remaining connections."""
-        for one in self._all():
-            one.calls.close()
+    def report(self) -> ProxyReport:
+        services = self._services.items()
+        return ProxyReport(
+            traffic=tuple(
+                msgspec.structs.replace(counts, destination=name)
+                for name, service in services
+                for counts in service.calls.service.traffic()
+            ),
+            error="; ".join(f"{name}: {one.cluster.trouble}" for name, one in services if one.cluster.trouble),
+            external=tuple(service.cluster.state() for _, service in services),
+        )

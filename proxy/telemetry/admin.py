@@ -59,7 +59,11 @@ class Subject(Protocol):
     """The sidecar behind the endpoint: one in this process, or a group of worker processes."""
 
     config: Configuration
-    draining: bool
+
+    @property
+    def draining(self) -> bool:
+        """Whether the proxy is draining."""
+        ...
 
     @property
     def ready(self) -> bool:

@@ -2,6 +2,9 @@
 
 Each message is a length (u32, big-endian) and MessagePack. The configuration, which has the private key, is sent only
 this way: never by a file or command line.
+
+After a package upgrade, a running parent starts workers of the new release. So tags and field names never change, and
+new fields have defaults.
 """
 
 from __future__ import annotations
@@ -14,12 +17,11 @@ import msgspec
 
 from proxy.errors import ProxyError
 from proxy.roles.options import SidecarOptions
+from proxy.roles.report import ProxyReport
 from proxy.telemetry.metrics import Snapshot
-from raftstate.model.outside import OutsideState
 from raftstate.model.request_limits import Demand
-from raftstate.model.request_tests import CopyCounts
 from raftstate.model.sidecar import SidecarUpdate
-from raftstate.model.traffic import CallerCounts, LeftOut, Tap, TappedCall
+from raftstate.model.traffic import Tap, TappedCall
 
 MAX_MESSAGE_BYTES = 256 << 20
 _LENGTH = struct.Struct(">I")
@@ -87,8 +89,8 @@ class Applied(msgspec.Struct, tag="applied"):
     number: int
 
 
-class Report(msgspec.Struct, tag="report"):
-    """State and metrics of a worker."""
+class Report(ProxyReport, tag="report", frozen=True):
+    """A worker's status, with what the parent needs for the admin endpoint."""
 
     number: int
     metrics: Snapshot
@@ -96,13 +98,8 @@ class Report(msgspec.Struct, tag="report"):
     ready: bool = False
     clusters: list[dict[str, Any]] = []
     sessions: dict[str, Any] = {}
-    traffic: tuple[CallerCounts, ...] = ()
-    left_out: tuple[LeftOut, ...] = ()
-    trouble: str = ""
     demands: tuple[Demand, ...] = ()
-    """Since the report before."""
-    copied: tuple[CopyCounts, ...] = ()
-    outside: tuple[OutsideState, ...] = ()
+    """Since the previous report."""
 
 
 class UnknownKeys(msgspec.Struct, tag="unknown-keys"):

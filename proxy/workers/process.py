@@ -38,13 +38,13 @@ class WorkerProcess:
         self.gone = False
         self.report = Report(0, Snapshot())
         self.reports: dict[int, asyncio.Future[Report]] = {}
-        """Reports that were asked for, by the question's number."""
+        """Pending report requests, by number."""
         self.demands: tuple[Demand, ...] = ()
-        """What was asked for there of shared limits, since somebody has read this."""
-        self.take: Take = lambda call: None
+        """Demand for shared rate limits that has not been passed on yet."""
+        self.on_call: Take = lambda call: None
         """Gets the calls that a tap matches."""
-        self.miss: Callable[[Sequence[str]], None] = lambda providers: None
-        """Gets the providers of tokens that are to be asked for newer keys."""
+        self.on_unknown_keys: Callable[[Sequence[str]], None] = lambda providers: None
+        """Gets the JWT providers whose JWKS lacked a token's key."""
 
     @classmethod
     async def start(
@@ -91,10 +91,10 @@ class WorkerProcess:
             self.changed.set()
             return
         if isinstance(message, Observed):
-            self.take(message.call)
+            self.on_call(message.call)
             return
         if isinstance(message, UnknownKeys):
-            self.miss(message.providers)
+            self.on_unknown_keys(message.providers)
             return
         self.report = message
         self.demands = joined_demands(self.demands, message.demands)

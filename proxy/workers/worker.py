@@ -13,11 +13,13 @@ import socket
 import sys
 from collections.abc import AsyncIterator
 
+import msgspec
+
 from proxy.errors import ProxyError
 from proxy.logs.serving_output import log_handler, serving_output
 from proxy.net.descriptors import raise_limit
 from proxy.net.event_loop import SidecarLoop
-from proxy.roles.sidecar import Sidecar
+from proxy.runtime.proxy import Proxy
 from proxy.workers.ipc import (
     AppEnded,
     Applied,
@@ -44,23 +46,23 @@ class Worker:
 
     def __init__(self, link: Link, begin: Begin) -> None:
         self._link = link
-        self._sidecar = Sidecar(begin.options)
-        self._sidecar.adopt(
+        self._proxy = Proxy(begin.options)
+        self._proxy.adopt(
             socket.socket(fileno=begin.public_fd),
             {name: socket.socket(fileno=fd) for name, fd in begin.upstream_fds.items()},
         )
 
     async def run(self) -> None:
         """Serve until drained, or until the parent has ended. Raises :class:`ProxyError` for invalid messages."""
-        sidecar = self._sidecar
-        sidecar.on_unknown_key(lambda: self._link.send(UnknownKeys(sidecar.unknown_keys())))
+        proxy = self._proxy
+        proxy.on_unknown_key(lambda: self._link.send(UnknownKeys(proxy.unknown_keys())))
         self._link.send(Started())
         first = await self._link.receive()
         if not isinstance(first, Configure):
             return
         # Before the listeners open: the app's first call must not find an upstream without instances.
-        await sidecar.apply(first.update)
-        running = asyncio.ensure_future(sidecar.run(_nothing()))
+        await proxy.apply(first.update)
+        running = asyncio.ensure_future(proxy.run(_nothing()))
         following = asyncio.ensure_future(self._follow())
         await asyncio.sleep(0)  # it serves from now on
         self._link.send(Applied(first.number))
@@ -69,7 +71,7 @@ class Worker:
             if following.done():
                 following.result()
         finally:
-            await sidecar.close()
+            await proxy.close()
             for task in (running, following):
                 task.cancel()
             await asyncio.gather(running, following, return_exceptions=True)
@@ -77,34 +79,30 @@ class Worker:
     async def _follow(self) -> None:
         while (message := await self._link.receive()) is not None:
             if isinstance(message, Configure):
-                await self._sidecar.apply(message.update)
+                await self._proxy.apply(message.update)
                 self._link.send(Applied(message.number))
             elif isinstance(message, Drain):
-                self._sidecar.start_drain(message.timeout_s, app_runs=message.app_runs, replaced=message.replaced)
+                self._proxy.start_drain(message.timeout_s, app_runs=message.app_runs, replaced=message.replaced)
             elif isinstance(message, AppEnded):
-                self._sidecar.app_ended()
+                self._proxy.app_ended()
             elif isinstance(message, Reopen):
-                self._sidecar.reopen_log()
+                self._proxy.reopen_log()
             elif isinstance(message, Observe):
-                self._sidecar.tap(message.taps, lambda call: self._link.send(Observed(call)))
+                self._proxy.tap(message.taps, lambda call: self._link.send(Observed(call)))
             elif isinstance(message, Ask):
                 self._link.send(self._report(message.number))
 
     def _report(self, number: int) -> Report:
-        sidecar = self._sidecar
+        proxy = self._proxy
         return Report(
             number=number,
-            metrics=sidecar.metrics.snapshot(),
-            live_calls=sidecar.live_calls(),
-            ready=sidecar.ready,
-            clusters=sidecar.clusters(),
-            sessions=sidecar.sessions(),
-            traffic=sidecar.traffic(),
-            left_out=sidecar.left_out(),
-            trouble=sidecar.trouble,
-            demands=sidecar.demands(),
-            copied=sidecar.copied(),
-            outside=sidecar.outside(),
+            metrics=proxy.metrics.snapshot(),
+            live_calls=proxy.live_calls(),
+            ready=proxy.ready,
+            clusters=proxy.upstreams.describe(),
+            sessions=proxy.sessions(),
+            demands=proxy.take_demands(),
+            **msgspec.structs.asdict(proxy.report()),
         )
 
 

@@ -139,7 +139,7 @@ async def test_many_calls_at_once_and_large_ones_do_not_block_each_other() -> No
 async def test_what_a_stalled_stream_makes_the_sidecar_hold_is_counted() -> None:
     async with setting() as (_, server, _, channel), asyncio.timeout(60):
         stalled = channel.stream_stream("/test.Echo/Both")()
-        memory = server.sidecar._memory
+        memory = server.sidecar.context.memory
 
         async def flood() -> None:
             while True:

@@ -77,7 +77,7 @@ async def test_large_messages_pass_both_ways_beside_small_ones_and_a_stalled_str
         assert sum((await counted(channel, 100)).values()) == 100
         assert (await channel.unary_unary(UNARY)(big))[2:] == big
         assert not flooding.done()
-        budgets = [member.sidecar._memory for member in s.mesh.members]
+        budgets = [member.sidecar.context.memory for member in s.mesh.members]
         await until(lambda: sum(each.held > 100_000 for each in budgets) == 2)  # the caller's, and its instance's
         flooding.cancel()
         stalled.cancel()

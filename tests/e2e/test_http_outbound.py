@@ -258,11 +258,11 @@ async def test_kept_streams_end_when_the_certificate_is_renewed(mesh: Mesh) -> N
     app = App()
     client, _ = await fleet(mesh, app)
     await ask(client, get())
-    old = client.sidecar._pool.describe()
+    old = client.sidecar.context.pool.describe()
     await client.push(leaf=mesh.ca.leaf("web", "web-1"))
     assert (await ask(client, get()))[0][0] == 200
     client.sidecar.upstreams.by_name["backend"].sweep()
-    await until(lambda: len(client.sidecar._pool.describe()) == 1)
+    await until(lambda: len(client.sidecar.context.pool.describe()) == 1)
     assert len(old) == 1
     assert app.connections == 2
 

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from proxy.listeners import http_connection as app_connection
-from proxy.listeners import mesh as listeners
+from proxy.listeners import sockets as listeners
 from tests.e2e.support_http_outbound import ask, fleet, get
 from tests.support.http_filter import App, Seen, simple
 from tests.support.loops import with_mesh
@@ -210,7 +210,7 @@ async def test_heads_that_do_not_arrive_whole_count_in_the_memory_budget(mesh: M
         writer.write(b"\r\ncontent-length: 0\r\n\r\n")
 
     client, _ = await fleet(mesh, App(answer=slow))
-    memory = client.sidecar._memory
+    memory = client.sidecar.context.memory
     _, lost = await client.dial()
     lost.write(b"GET / HTTP/1.1\r\nHost: backend\r\nX-Slow: " + b"y" * 5000)
     await until(lambda: memory.held > 5000)

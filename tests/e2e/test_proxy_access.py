@@ -13,7 +13,7 @@ import pytest
 
 from proxy.errors import ProxyError
 from proxy.roles.options import SidecarOptions
-from proxy.roles.sidecar import Sidecar
+from proxy.runtime.proxy import Proxy
 from proxy.telemetry import access_log as access
 from proxy.telemetry import span_export
 from proxy.telemetry.access_log import AccessLog, Entry
@@ -145,7 +145,7 @@ async def test_spans_that_wait_when_a_sidecar_ends_are_sent(
 
 def test_a_log_that_cannot_be_written_is_one_error() -> None:
     async def make() -> None:
-        Sidecar(SidecarOptions(access_log="/nowhere/access.log"))
+        Proxy(SidecarOptions(access_log="/nowhere/access.log"))
 
     with pytest.raises(ProxyError, match=r"/nowhere/access\.log"):
         asyncio.run(make())

@@ -17,7 +17,7 @@ from tests.support.sidecars import Member, Mesh, deny, hang_up, until
 
 
 def counts(member: Member) -> CallerCounts:
-    (found,) = member.sidecar.traffic()
+    (found,) = member.sidecar.report().traffic
     return found
 
 

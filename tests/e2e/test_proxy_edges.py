@@ -53,7 +53,7 @@ async def test_a_call_that_moves_on_from_an_instance_that_took_nothing_is_read_o
         listener = await asyncio.start_server(echo_once, "127.0.0.1", 0, ssl=tls)
         spare = msgspec.structs.replace(spare, port=listener.sockets[0].getsockname()[1])
     assert await client.ask() == b"hi\n"
-    (session,) = client.sidecar._pool._live
+    (session,) = client.sidecar.context.pool._live
     await client.route("backend", first.endpoint)
     session.core.blocked = True  # as when the peer reads nothing and its socket is full
     reader, writer = await client.dial()
@@ -97,7 +97,7 @@ async def test_a_request_of_which_nothing_was_sent_is_made_elsewhere_whatever_it
     other = await mesh.member("backend", "backend-2", port=(await mesh.app(apps[1].handle)).port)
     await other.allow("web")
     await client.route("backend", first.endpoint, protocol="http")
-    session = await client.sidecar._pool.connect(key_of(first.endpoint))
+    session = await client.sidecar.context.pool.connect(key_of(first.endpoint))
     assert isinstance(session, MuxSession)
     session.core.blocked = True
     reader, writer = await client.dial()
@@ -203,7 +203,7 @@ async def test_a_caller_sends_no_more_than_a_little_while_our_app_is_being_conne
         _, writer = await asyncio.open_connection("127.0.0.1", server.ports.public_port, ssl=tls)
         size = 32 << 20
         writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n" % size + bytes(size))
-        public = server.sidecar._public
+        public = server.sidecar._mesh
         assert public is not None
         await until(lambda: bool(server.sidecar._inbound.live.all))
         (caller,) = public.callers
@@ -252,7 +252,7 @@ async def test_the_clock_of_all_timeouts_survives_one_that_fails(
 
     monkeypatch.setattr(client.sidecar, "_tick", fail)
     await until(lambda: len(ticks) > 1)
-    assert "a turn of the clock failed" in caplog.text
+    assert "a timer failed" in caplog.text
 
 
 @pytest.mark.parametrize("wrong", ["data", "end"])
@@ -298,7 +298,7 @@ async def test_what_comes_before_the_admission_ends_that_stream_and_no_other(mes
     writer.write(b"hi\n")
     async with asyncio.timeout(WAIT_S):
         assert await reader.readline() == b"hi\n"
-    (ours,) = [each for each in client.sidecar._pool._live if each.identity.instance == "backend-0"]
+    (ours,) = [each for each in client.sidecar.context.pool._live if each.identity.instance == "backend-0"]
     assert not ours.core.streams
     await hang_up(writer)
     session.kill(StreamClosed("over"), frames.NORMAL)

@@ -63,7 +63,7 @@ async def renew(*members: Member) -> None:
         await member.push(leaf=member.mesh.ca.leaf(member.service, member.instance))
         for upstream in member.sidecar.upstreams.by_name.values():
             upstream.sweep()  # as every half minute
-    await until(lambda: not any(session.core.draining for m in members for session in m.sidecar._pool._live))
+    await until(lambda: not any(session.core.draining for m in members for session in m.sidecar.context.pool._live))
 
 
 def test_what_is_told_apart() -> None:

@@ -39,7 +39,7 @@ async def test_client_that_vanishes_frees_everything(mesh: Mesh) -> None:
         writer.write(b"hello\n")
         writer.transport.abort()
     await until(lambda: client.sidecar.live_calls() == server.sidecar.live_calls() == 0)
-    assert all(not session.core.streams for session in server.sidecar._public.sessions)  # type: ignore[union-attr]
+    assert all(not session.core.streams for session in server.sidecar._mesh.sessions)  # type: ignore[union-attr]
 
 
 @with_mesh
@@ -61,7 +61,7 @@ async def test_nothing_of_a_finished_call_stays(mesh: Mesh) -> None:
         assert await client.ask() == b""
     await until(lambda: client.sidecar.live_calls() == server.sidecar.live_calls() == 0)
     await until(lambda: alive() <= before)
-    assert len(server.sidecar._tasks) <= 4
+    assert len(server.sidecar.context.tasks) <= 4
 
 
 @with_mesh
@@ -74,7 +74,7 @@ async def test_what_all_slow_readers_together_make_us_hold_is_bounded(mesh: Mesh
         writer.write(b"quick\n")
 
     client, _, _ = await mesh.pair(flood)
-    memory = client.sidecar._memory
+    memory = client.sidecar.context.memory
     memory.limit = 1024 * 1024
     slow = [await client.dial() for _ in range(12)]
     for _, writer in slow:
@@ -103,7 +103,7 @@ def _marked_in_memory() -> int:
 async def test_a_lost_session_and_a_replaced_certificate_are_freed_without_the_collector(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     assert await client.ask() == b"hi\n"
-    material, public = client.sidecar.config.material, server.sidecar._public
+    material, public = client.sidecar.config.material, server.sidecar._mesh
     assert material is not None
     assert public is not None
     context = weakref.ref(material.client_for(mux=True, http2=False))
@@ -111,7 +111,7 @@ async def test_a_lost_session_and_a_replaced_certificate_are_freed_without_the_c
     gc.collect()
     gc.disable()
     try:
-        sessions = [*client.sidecar._pool._live, *public.sessions]
+        sessions = [*client.sidecar.context.pool._live, *public.sessions]
         assert len(sessions) == 2
         for session in sessions:
             session.core.max_streams = _MARK

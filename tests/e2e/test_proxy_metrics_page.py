@@ -86,7 +86,7 @@ async def test_the_whole_page_of_both_sidecars_reads_as_prometheus_wants_it(mesh
     for _ in range(20):
         assert (await ask(client, b"GET /a HTTP/1.1\r\nHost: b\r\n\r\n"))[0][0] == 200
     await server.revoke(Revocation("service", "web"))  # ends the session; the next handshake is refused
-    await until(lambda: not client.sidecar._pool.describe())
+    await until(lambda: not client.sidecar.context.pool.describe())
     await ask(client, b"GET /a HTTP/1.1\r\nHost: b\r\n\r\n")
     await until(lambda: value(server, "lictor_handshake_failures_total", **PAIR, cause="revoked") >= 1)
     for member, direction in ((client, "outbound"), (server, "inbound")):

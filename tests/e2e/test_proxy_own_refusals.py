@@ -16,7 +16,7 @@ from tests.support.sidecars import Member, Mesh, until
 
 
 def refused(member: Member) -> list[CallerCounts]:
-    return [counts for counts in member.sidecar.traffic() if counts.destination]
+    return [counts for counts in member.sidecar.report().traffic if counts.destination]
 
 
 async def caller(mesh: Mesh) -> Member:
@@ -75,7 +75,7 @@ async def test_what_the_callee_refuses_is_counted_there_alone(mesh: Mesh, protoc
         assert await get(client, "/") == 403
     else:
         assert await client.ask() == b""
-    await until(lambda: any(counts.refusals for counts in server.sidecar.traffic()))
+    await until(lambda: any(counts.refusals for counts in server.sidecar.report().traffic))
     assert refused(client) == []
     await server.allow("web")
     await app.stop()
@@ -103,7 +103,7 @@ async def test_workers_add_theirs_up(mesh: Mesh) -> None:
     group = client.group
     assert group is not None
     await group.stats()
-    (found,) = group.traffic()
+    (found,) = group.report().traffic
     assert msgspec.structs.replace(found, last_refusal=0, refused_by=type(found.refused_by)()) == CallerCounts(
         "web", refusals=6, destination="backend"
     )

@@ -110,12 +110,12 @@ async def test_upstream_in_error_closes_at_once(mesh: Mesh, caplog: pytest.LogCa
 @with_mesh
 async def test_full_session_makes_way_for_another(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
-    client.sidecar._pool._max_streams = 10
+    client.sidecar.context.pool._max_streams = 10
     held = [await client.dial() for _ in range(25)]
     for reader, writer in held:
         writer.write(b"hello\n")
         assert await asyncio.wait_for(reader.readline(), PATIENCE_S) == b"hello\n"
-    assert len(server.sidecar._public.sessions) == 3  # type: ignore[union-attr]
+    assert len(server.sidecar._mesh.sessions) == 3  # type: ignore[union-attr]
     for _, writer in held:
         await hang_up(writer)
 

@@ -127,7 +127,7 @@ async def test_a_renewed_certificates_sessions_are_opened_before_calls_need_them
     await until(lambda: value(client, "lictor_sessions_opened_total", direction="outbound") == opened + 1)
     assert await client.ask() == b"hi\n"
     assert value(client, "lictor_sessions_opened_total", direction="outbound") == opened + 1
-    await until(lambda: len(client.sidecar._pool.describe()) == 1)
+    await until(lambda: len(client.sidecar.context.pool.describe()) == 1)
 
 
 @with_mesh
@@ -136,7 +136,7 @@ async def test_only_those_to_where_calls_went_lately(mesh: Mesh, monkeypatch: py
     assert await client.ask() == b"hi\n"
     monkeypatch.setattr(pool, "HOT_S", -1.0)
     await client.push(leaf=mesh.ca.leaf("web", "web-1"))
-    await until(lambda: not client.sidecar._pool.describe())
+    await until(lambda: not client.sidecar.context.pool.describe())
     assert value(client, "lictor_sessions_opened_total", direction="outbound") == 1
 
 
@@ -157,13 +157,13 @@ async def test_a_call_that_an_app_never_answers_fails_when_its_caller_gives_up(m
         _, writer = await client.dial()
         writer.write(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
         await until(lambda: server.sidecar.live_calls() == 1)  # noqa: B023
-        assert not any(one.errors for one in server.sidecar.traffic()), "somebody waits for the answer"
+        assert not any(one.errors for one in server.sidecar.report().traffic), "somebody waits for the answer"
         await hang_up(writer)
-        await until(lambda: [one.errors for one in server.sidecar.traffic()] == [1])  # noqa: B023
-        (seen,) = server.sidecar.traffic()
+        await until(lambda: [one.errors for one in server.sidecar.report().traffic] == [1])  # noqa: B023
+        (seen,) = server.sidecar.report().traffic
         assert (seen.calls, seen.failed_by) == (1, "backend-1 gave no whole answer")
         ends.set()
         await until(lambda: not server.sidecar.live_calls())  # noqa: B023
-        (seen,) = server.sidecar.traffic()
+        (seen,) = server.sidecar.report().traffic
         assert (seen.calls, seen.errors) == (1, 1), "it is the same call"
         ends.clear()

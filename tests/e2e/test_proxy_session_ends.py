@@ -37,7 +37,7 @@ async def test_a_session_made_while_our_leaf_is_renewed_does_not_stay(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client, _, _ = await mesh.pair()
-    sessions, config = client.sidecar._pool, client.sidecar.config
+    sessions, config = client.sidecar.context.pool, client.sidecar.config
 
     def renew() -> None:
         material = make_material(mesh.ca.leaf("web", "web-1"), (mesh.ca.root_pem,))
@@ -57,7 +57,7 @@ async def test_a_session_made_while_its_instance_leaves_the_catalog_is_none(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client, server, _ = await mesh.pair()
-    sessions, key = client.sidecar._pool, key_of(server.endpoint)
+    sessions, key = client.sidecar.context.pool, key_of(server.endpoint)
     at_the_end_of_the_handshake(monkeypatch, pool, lambda: sessions.drop(key, "it is gone"))
     with pytest.raises(ConnectFailed):
         await sessions.connect(key)
@@ -70,7 +70,7 @@ async def test_a_session_whose_handshake_ends_after_the_drain_has_begun_does_not
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client, server, _ = await mesh.pair()
-    public = server.sidecar._public
+    public = server.sidecar._mesh
     assert public is not None
 
     def drain() -> None:
@@ -80,7 +80,7 @@ async def test_a_session_whose_handshake_ends_after_the_drain_has_begun_does_not
     at_the_end_of_the_handshake(monkeypatch, listeners, drain)
     assert await client.ask() == b""
     await until(lambda: not public.sessions, listeners.HANDSHAKE_TIMEOUT_S)
-    await until(lambda: not client.sidecar._pool._live)
+    await until(lambda: not client.sidecar.context.pool._live)
 
 
 @with_mesh
@@ -102,7 +102,7 @@ async def test_a_session_that_its_peer_ends_with_the_handshake_does_not_stay(mes
     writer.write(outgoing.read())  # the handshake's last flight, and the end
     metrics = server.sidecar.metrics.counters
     await until(lambda: bool(metrics["lictor_sessions_opened_total", (("direction", "inbound"),)]))
-    public = server.sidecar._public
+    public = server.sidecar._mesh
     assert public is not None
     await until(lambda: not public.sessions)
     writer.transport.abort()
@@ -113,7 +113,7 @@ async def test_a_session_of_short_calls_is_not_idle(mesh: Mesh) -> None:
     """Though none of them is there when it is looked at."""
     client, _, _ = await mesh.pair()
     assert await client.ask() == b"hi\n"
-    (session,) = client.sidecar._pool._live
+    (session,) = client.sidecar.context.pool._live
     for used in (True, True, False, True):
         if used:
             assert await client.ask() == b"hi\n"

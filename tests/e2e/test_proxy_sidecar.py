@@ -10,7 +10,7 @@ import pytest
 from proxy.errors import PortUnavailable
 from proxy.mux.flow import window_for
 from proxy.roles.options import SidecarOptions
-from proxy.roles.sidecar import Sidecar
+from proxy.runtime.proxy import Proxy
 from raftstate.model.certificates import Revocation
 from tests.support.http_filter import App as HttpApp
 from tests.support.http_filter import simple
@@ -205,7 +205,7 @@ async def test_renewed_leaf_and_rotated_root_drop_nothing(mesh: Mesh) -> None:
     assert await reader.readline() == b"two\n"
     assert await client.ask() == b"hi\n"
     await hang_up(writer)
-    await until(lambda: len(server.sidecar._public.sessions) == 1)  # type: ignore[union-attr]
+    await until(lambda: len(server.sidecar._mesh.sessions) == 1)  # type: ignore[union-attr]
 
 
 @with_mesh
@@ -253,7 +253,7 @@ async def test_taken_port_is_said_at_bind(mesh: Mesh) -> None:
     member = await mesh.member("web", "web-1", upstreams=("backend",))
     options = SidecarOptions(upstreams=(("other", "127.0.0.1", member.ports.upstreams["backend"]),))
     with pytest.raises(PortUnavailable, match="choose another port"):
-        await Sidecar(options).bind()
+        await Proxy(options).bind()
 
 
 @with_mesh
@@ -269,7 +269,7 @@ async def test_decisions_are_remembered_by_source_not_by_certificate(mesh: Mesh)
 async def test_a_session_knows_how_far_its_peer_is(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     assert await client.ask() == b"hi\n"
-    sessions = [*client.sidecar._pool._live, *server.sidecar._public.sessions]  # type: ignore[union-attr]
+    sessions = [*client.sidecar.context.pool._live, *server.sidecar._mesh.sessions]  # type: ignore[union-attr]
     assert len(sessions) == 2
     await until(lambda: all(session.core.pongs >= 4 for session in sessions))
     for session in sessions:

@@ -13,7 +13,7 @@ import aiohttp
 import pytest
 
 from proxy.errors import PortUnavailable, ProxyError
-from proxy.listeners.mesh import bind, share
+from proxy.listeners.sockets import bind, share
 from proxy.roles.options import SidecarOptions
 from proxy.telemetry.metrics import Metrics, merged
 from proxy.workers.supervisor import WorkerGroup
@@ -52,7 +52,7 @@ async def stats(member: Member, path: str = "stats") -> str:
 async def test_the_workers_run_before_anybody_is_told_of_the_sidecar() -> None:
     group = WorkerGroup(SidecarOptions(public_port=free_ports(1)[0]), 2)
     await group.bind()
-    processes = [worker.process for worker in group._spare.values()]
+    processes = [worker.process for worker in group.pool._spare.values()]
     assert [process.poll() for process in processes] == [None, None]
     await group.close()
     assert None not in [process.poll() for process in processes]
@@ -67,9 +67,9 @@ async def test_workers_share_an_upstreams_port_and_are_counted_as_one(mesh: Mesh
         assert await asyncio.wait_for(reader.readline(), 10) == b"hi\n"
     group = client.group
     assert group is not None
-    await group.snapshot()
+    await group.reports.metrics()
     assert group.live_calls() == 40
-    assert all(worker.report.live_calls for worker in group._workers.values())
+    assert all(worker.report.live_calls for worker in group.pool.workers.values())
     text = await stats(client, "metrics")
     assert 'lictor_connections_total{direction="outbound",source="web",destination="backend"} 40' in text
     assert "lictor_workers 2" in text
@@ -77,7 +77,7 @@ async def test_workers_share_an_upstreams_port_and_are_counted_as_one(mesh: Mesh
     leaf = group.config.leaf
     assert leaf is not None
     secret = leaf.private_key_pem.splitlines()[1]
-    seen = [Path(f"/proc/{pid}/{name}").read_text() for pid in group.pids for name in ("cmdline", "environ")]  # noqa: ASYNC240
+    seen = [Path(f"/proc/{pid}/{name}").read_text() for pid in group.pool.pids for name in ("cmdline", "environ")]  # noqa: ASYNC240
     assert [text for text in (*seen, await stats(client, "config_dump")) if secret in text] == []
     await server.push(intentions=())
     for reader, writer in held:
@@ -92,27 +92,28 @@ async def test_workers_that_die_are_replaced_by_ones_that_know_all_and_drain_end
     group = server.group
     assert group is not None
     assert [await client.ask() for _ in range(20)] == [b"hi\n"] * 20
-    await group.snapshot()
-    before = group.pids
+    await group.reports.metrics()
+    before = group.pool.pids
     for pid in before:
         os.kill(pid, signal.SIGKILL)
     # The listening sockets outlive them: who comes now waits, and is served by those started in their place.
     waiting = asyncio.get_running_loop().create_task(client.ask())
-    await until(lambda: group.ready and not set(before) & set(group.pids), 60)
-    assert group.restarts == 2
+    await until(lambda: group.ready and not set(before) & set(group.pool.pids), 60)
+    assert group.pool.restarts == 2
     await waiting
     assert [await client.ask() for _ in range(20)] == [b"hi\n"] * 20
-    figures = await group.snapshot()
+    figures = await group.reports.metrics()
     assert next(pair[3] for pair in figures.pairs if pair[0] == "inbound") >= 40
     await server.push(intentions=())
     assert await client.ask() == b""
     await server.allow("web")
 
     await server.push(registered=False)
-    for pid in (known := group.pids):
+    for pid in (known := group.pool.pids):
         os.kill(pid, signal.SIGKILL)  # the next ones must know of it too
     await until(
-        lambda: len(set(group.pids) - set(known)) == 2 == sum(w.applied >= 0 for w in group._workers.values()), 60
+        lambda: len(set(group.pool.pids) - set(known)) == 2 == len(group.pool.serving),
+        60,
     )
     assert (await client.ask(), group.ready) == (b"", False)
     await server.push(registered=True)
@@ -122,7 +123,7 @@ async def test_workers_that_die_are_replaced_by_ones_that_know_all_and_drain_end
             pass
 
     reader, writer = await client.talk()
-    pids = group.pids
+    pids = group.pool.pids
     draining = asyncio.get_running_loop().create_task(group.drain(30))
     await until(lambda: group.draining)
     writer.write(b"two\n")
@@ -148,11 +149,11 @@ async def test_a_worker_that_dies_takes_its_own_connections_alone_and_the_next_o
         for reader, writer in held:
             writer.write(b"one\n")
             assert await asyncio.wait_for(reader.readline(), 10) == b"one\n"
-        await group.snapshot()
-        victim = group._workers[0]
+        await group.reports.metrics()
+        victim = group.pool.workers[0]
         lost = victim.report.live_calls
         assert 0 < lost < 40
-        kept_pid = group.pids[1]
+        kept_pid = group.pool.pids[1]
         os.kill(victim.process.pid, signal.SIGKILL)
         await until(lambda: victim.gone)
         other = await mesh.app(naming("other"))
@@ -168,7 +169,7 @@ async def test_a_worker_that_dies_takes_its_own_connections_alone_and_the_next_o
         assert dropped == lost
         await client.route("backend", server.endpoint, moved.endpoint)
         await until(lambda: group.ready, 60)
-        assert (group.restarts, group.pids[1]) == (1, kept_pid)
+        assert (group.pool.restarts, group.pool.pids[1]) == (1, kept_pid)
         await client.route("backend", moved.endpoint)  # which ends what still goes to the other instance
         assert {await client.ask() for _ in range(20)} == {b"other\n"}
         for _, writer in held:
@@ -190,8 +191,8 @@ async def test_a_worker_that_is_started_as_a_drain_begins_does_not_hold_it_up(
         return await connect(*arguments, **named)
 
     monkeypatch.setattr(asyncio, "open_connection", as_the_drain_begins)
-    os.kill(group.pids[0], signal.SIGKILL)
-    await until(group._drained.is_set, 30)
+    os.kill(group.pool.pids[0], signal.SIGKILL)
+    await until(group._closed.is_set, 30)
 
 
 @with_mesh
@@ -199,7 +200,7 @@ async def test_a_worker_ends_with_its_parent(mesh: Mesh) -> None:
     server = await mesh.member("backend", "backend-1", workers=1)
     group = server.group
     assert group is not None
-    (worker,) = group._workers.values()
+    (worker,) = group.pool.workers.values()
     group.draining = True  # no replacement
     worker.link.close()
     await until(lambda: worker.process.poll() is not None, 20)

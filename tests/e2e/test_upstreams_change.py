@@ -53,7 +53,7 @@ async def test_an_upstream_moves_to_another_port_and_may_get_another_name(mesh: 
     assert await client.ask() == b"hi\n"
     await client.push(upstreams=(to_backend(client, server, name="api", bind_port=new),))
     assert await client.ask() == b"hi\n"
-    assert client.sidecar.upstreams.ports() == {"api": new}
+    assert client.sidecar.context.ports.numbers() == {"api": new}
     assert old != new
     assert await still_echoes(call)
     await hang_up(call[1])
@@ -83,11 +83,11 @@ async def test_what_has_no_port_is_said_and_tried_again(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     taken = await mesh.app(echo)
     await client.push(upstreams=(to_backend(client, server, bind_port=taken.port),))
-    assert f"cannot listen on 127.0.0.1:{taken.port}" in client.sidecar.trouble
+    assert f"cannot listen on 127.0.0.1:{taken.port}" in client.sidecar.report().error
     await taken.stop()
     mesh.apps.remove(taken)
-    client.sidecar.upstreams.tick(0.0, sweep=True)
-    assert not client.sidecar.trouble
+    await client.sidecar._tick(0.0, sweep=True)
+    assert not client.sidecar.report().error
     client.ports.upstreams["backend"] = taken.port
     assert await client.ask() == b"hi\n"
 
@@ -104,5 +104,5 @@ async def test_a_sidecar_listens_where_its_registration_says(mesh: Mesh) -> None
     assert await client.ask() == b"hi\n"  # its caller does not know yet
     await client.route("backend", msgspec.structs.replace(old, port=new))
     assert await client.ask() == b"hi\n"
-    assert server.sidecar.trouble == ""
+    assert server.sidecar.report().error == ""
     await hang_up(call[1])

@@ -334,7 +334,7 @@ async def test_peer_that_breaks_the_protocol_loses_its_session_and_nobody_else_d
         await bad_writer.wait_closed()
     writer.write(b"two\n")
     assert await reader.readline() == b"two\n"
-    assert len(server.sidecar._public.sessions) == 1  # type: ignore[union-attr]
+    assert len(server.sidecar._mesh.sessions) == 1  # type: ignore[union-attr]
     writer.close()
     await writer.wait_closed()
 

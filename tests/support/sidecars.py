@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from proxy.roles.options import BoundPorts, SidecarOptions
-from proxy.roles.sidecar import Sidecar
+from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.intention import ALLOW, DENY, Intention
@@ -126,7 +126,7 @@ class Member:
         bound = tuple((name, host, port) for name, port in zip(upstreams, ports, strict=True))
         options = SidecarOptions(public_port=public, upstreams=bound, admin_port=0, **(more or {}))
         self.group = WorkerGroup(options, workers) if workers else None
-        self.sidecar = Sidecar(options)
+        self.sidecar = Proxy(options)
         """The sidecar of this process; unused where there is a group of workers."""
         self.ports = BoundPorts(0)
         self.version = 0
@@ -213,7 +213,7 @@ class Member:
 
     def answer_no_stream(self) -> None:
         """Take sessions from now on, and answer no stream on them."""
-        listener, inbound = self.sidecar._public, self.sidecar._inbound
+        listener, inbound = self.sidecar._mesh, self.sidecar._inbound
         silent = SimpleNamespace(admit_stream=lambda session, stream: None, service=inbound.service)
         listener._inbound = silent  # type: ignore[union-attr, assignment]
 
@@ -278,7 +278,7 @@ class Mesh:
             await member.stop()
         for app in self.apps:
             await app.stop()
-        assert [member.instance for member in self.members if member.sidecar._tasks.failures] == []
+        assert [member.instance for member in self.members if member.sidecar.context.tasks.failures] == []
 
 
 def digest(data: bytes) -> str:

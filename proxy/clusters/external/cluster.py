@@ -62,18 +62,17 @@ class WayOut:
         self._sessions = OutsideSessions()
         self._stamps: tuple[object, ...] = ()
         self._renewing: asyncio.Task[None] | None = None
+        self._loading: asyncio.Task[None] | None = None
         self._log = LimitedLog(log)
         self._look_at = 0.0
         self._refused = ""
         """Why the last connection failed."""
 
-    async def update(self, spec: OutsideService) -> None:
+    def update(self, spec: OutsideService) -> None:
         """Take the configuration, before any call by it."""
         before = self._spec
         if (spec.tls, spec.protocol) != (before.tls, before.protocol):
-            context, stamps, trouble = await self._tls_of(spec)
-            self._context, self._stamps, self.trouble = context, stamps, trouble
-            self._sessions = OutsideSessions()
+            self._loading = self._renewing = self._tasks.spawn(self._renew())
             self.certificate, self._look_at, self._refused = None, 0.0, ""
         self._spec = spec
         if spec.places != before.places:
@@ -100,9 +99,13 @@ class WayOut:
         """Read the files of TLS again; connections go on with what was read before until that is done."""
         spec = self._spec
         found = await self._tls_of(spec)
-        if spec is self._spec:
+        if (spec.tls, spec.protocol) == (self._spec.tls, self._spec.protocol):
             self._context, self._stamps, self.trouble = found
             self._sessions = OutsideSessions()
+
+    async def _loaded(self) -> None:
+        while self._loading is not None and not self._loading.done():
+            await asyncio.wait([self._loading])
 
     def state(self) -> OutsideState:
         """Return what is known of the service."""
@@ -145,6 +148,7 @@ class WayOut:
 
     async def _connect(self, connection: OutsideConnection) -> None:
         try:
+            await self._loaded()
             if self.trouble:
                 raise OSError(self.trouble)
             name = ""
@@ -247,6 +251,7 @@ class WayOut:
     async def trial(self) -> None:
         """Return if a place takes connections and, with TLS, the handshake succeeds. Raises OSError that says what is
         wrong."""
+        await self._loaded()
         if self.trouble:
             raise OSError(self.trouble)
         if not self._places:

@@ -73,7 +73,7 @@ async def test_a_port_in_use_is_told_and_taken_once_it_is_free(caplog: pytest.Lo
         await expose(member, ExposedPath("/health", holder.port, app.port))
         await until(lambda: "the exposed path /health is not served: cannot listen" in caplog.text)
         await holder.stop()
-        member.sidecar._exposed.retry()
+        member.sidecar.roles.sidecar._exposed.retry()
         assert [one.status for one in await ask(holder.port, b"/health")] == [200]
 
 

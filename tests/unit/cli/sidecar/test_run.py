@@ -25,7 +25,8 @@ from cli.sidecar.public_address import PublicAddress, public_address
 from cli.sidecar.run import Runner
 from cli.sidecar.upstreams import UpstreamSpec, environment, parse_upstreams
 from proxy.roles.options import BoundPorts
-from proxy.roles.sidecar import Sidecar
+from proxy.roles.report import ProxyReport
+from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.sidecar import (
     Endpoint,
@@ -207,7 +208,7 @@ async def test_other_instances_are_used_before_the_app_gets_the_signal_to_end(tm
 
 
 async def test_a_second_signal_reaches_the_app_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Sidecar, "is_called", True)
+    monkeypatch.setattr(Proxy, "report", lambda self: ProxyReport(mesh_connections=1))
     monkeypatch.setattr(run, "ANNOUNCE_S", 2 * PATIENCE_S)
     started = tmp_path / "started"
     async with scripted() as agent:
@@ -258,7 +259,7 @@ async def test_a_sidecar_of_workers_is_ready_when_all_are_and_leaves_none_behind
         async with asyncio.timeout(60):
             await runner.ready.wait()
             assert isinstance(runner.sidecar, WorkerGroup)
-            pids = runner.sidecar.pids
+            pids = runner.sidecar.pool.pids
             os.kill(os.getpid(), signal.SIGTERM)
             assert await running == 0
     assert len(pids) == 2

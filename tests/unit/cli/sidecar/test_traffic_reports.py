@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from cli.sidecar.traffic_reports import TrafficReports
-from raftstate.model.request_limits import Demand
-from raftstate.model.request_tests import CopyCounts
+from proxy.config.configuration import Configuration
+from proxy.roles.report import ProxyReport
 from raftstate.model.sidecar import SidecarAnswer, Watch
 from raftstate.model.traffic import CallerCounts, LeftOut, SidecarTraffic, Tap, TappedCall
 from raftstate.model.wire import to_json
@@ -17,21 +17,15 @@ class Counted:
 
     def __init__(self, **calls: int) -> None:
         self.calls = calls
-        self.mode = "enforce"
+        self.config = Configuration()
         self.taps: list[int] = []
         self.take: Callable[[TappedCall], None] = lambda call: None
 
     def traffic(self) -> list[CallerCounts]:
         return [CallerCounts(name, calls=count) for name, count in self.calls.items()]
 
-    def demands(self) -> tuple[Demand, ...]:
-        return ()
-
-    def copied(self) -> tuple[CopyCounts, ...]:
-        return ()
-
-    def left_out(self) -> tuple[LeftOut, ...]:
-        return (LeftOut("db", "db-2"),)
+    def report(self) -> ProxyReport:
+        return ProxyReport(traffic=tuple(self.traffic()), ejected=(LeftOut("db", "db-2"),))
 
     def tap(self, taps: Sequence[Tap], take: Callable[[TappedCall], None]) -> None:
         self.taps.append(len(taps))

@@ -24,7 +24,7 @@ NOT_NEEDED = {
     "node.server.node": "servers only",
     "node.ca": "servers only",
     "node.tls.certificates": "issues certificates of nodes, which commands do",
-    "proxy.roles.sidecar": "a sidecar is a process of its own",
+    "proxy.runtime.proxy": "a sidecar is a process of its own",
     "h2": "gRPC checks only",
     "rich": "commands only",
     "psutil": "commands only",

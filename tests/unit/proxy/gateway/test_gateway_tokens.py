@@ -48,6 +48,6 @@ async def test_a_route_asks_for_tokens(version: str) -> None:
             status, body = await ask(SIGNER.token(iss=ISSUER, role="admin"))
             headers = json.loads(body)["headers"]
             assert (status, headers["x-user"], "authorization" in headers) == (200, "jo", False)
-            (refused,) = [one for one in edge.member.sidecar.traffic() if one.destination == "site"]
+            (refused,) = [one for one in edge.member.sidecar.report().traffic if one.destination == "site"]
             assert (refused.refusals, refused.refused_by.reason) == (2, "token")
             assert "the token's claim role is guest" in refused.refused_by.text

@@ -12,7 +12,7 @@ import pytest
 import proxy.router.service as bounds
 from proxy.http.h2.frames import PREFACE
 from proxy.limits.fair_shares import FairShares, client_of
-from proxy.listeners.ingress import PublicSide
+from proxy.listeners.ingress import IngressListener
 from tests.support.apps import serving_http
 from tests.support.gateways import Gateway, Mirror, gateway, to_all
 from tests.support.http2_cases import ACK, CUT, PING, SETTINGS, data, headers, literal, priority, string, window
@@ -102,8 +102,8 @@ async def test_one_address_cannot_take_all_connections_or_requests(
     edge: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("proxy.listeners.ingress.COUNTED_FROM", 4)
-    side: PublicSide
-    (side,) = edge.member.sidecar.upstreams._public
+    side: IngressListener
+    (side,) = edge.member.sidecar.roles.ingress.listeners.values()
     side._connections.total = 16
     pairs = [await asyncio.open_connection("127.0.0.1", edge.port) for _ in range(14)]
     await until(lambda: edge.member.sidecar.upstreams.live_calls() <= 9)

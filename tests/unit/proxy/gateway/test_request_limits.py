@@ -28,13 +28,13 @@ async def test_each_client_has_a_limit_of_its_own_whatever_it_claims(version: st
                     return (await edge.curl(path, version, "-H", f"X-Forwarded-For: 9.9.9.9, {client}"))[0]
 
                 assert [await ask("192.0.2.1") for _ in range(3)] == [200, 200, 429]
-                assert edge.member.sidecar.trouble == ""
+                assert edge.member.sidecar.report().error == ""
                 assert await ask("192.0.2.2") == 200
                 assert await ask("192.0.2.1", "/") == 200, "the limit is on other paths"
                 _, _, body = await edge.curl("/shop", version, "-i", "-H", "X-Forwarded-For: 192.0.2.1")
                 assert "\nretry-after: 3600\r\n" in body
                 assert '{"error": "too many requests"}' in body, "nobody outside learns names"
-                (refused,) = edge.member.sidecar.traffic()
+                (refused,) = edge.member.sidecar.report().traffic
                 assert (refused.source, refused.destination, refused.refusals) == ("edge", "site", 2)
                 assert refused.refused_by.reason == "limited"
                 assert "0.0001 requests a second for each client to /shop, by request-limits 'edge'" in (

@@ -185,12 +185,12 @@ async def test_a_gateway_reports_the_certificates_outside(tmp_path: Path) -> Non
     async with serving_tls(server_tls(tmp_path, certificate)) as port, Mesh() as mesh, egress(mesh) as way:
         sidecar = way.gateway.sidecar
         await way.lead(outside("db", port, tls=tls))
-        await until(lambda: sidecar.outside()[0].names != ())  # nobody has called yet
-        (state,) = sidecar.outside()
+        await until(lambda: sidecar.report().external[0].names != ())  # nobody has called yet
+        (state,) = sidecar.report().external
         assert (state.places, state.tls, state.trouble) == ((f"127.0.0.1:{port}",), True, "")
         assert state.names == ("127.0.0.1", "db.example")
         await way.lead(outside("db", port, tls=msgspec.structs.replace(tls, sni="x.example")))
-        await until(lambda: "is not for x.example" in sidecar.outside()[0].trouble)
+        await until(lambda: "is not for x.example" in sidecar.report().external[0].trouble)
 
 
 async def test_requests_have_the_name_of_the_outside_and_no_identity_of_the_mesh() -> None:
@@ -273,5 +273,5 @@ async def test_requests_to_a_service_outside_have_limits_and_faults_of_their_own
                 return (await way.caller.ask(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())).split()[1]
 
             assert [await ask("/broken"), await ask("/"), await ask("/")] == [b"503", b"200", b"429"]
-            (demand,) = way.gateway.sidecar.demands()
+            (demand,) = way.gateway.sidecar.take_demands()
             assert (demand.limit, demand.key) == ("request-limits 'shop' 0", "web")

@@ -39,8 +39,8 @@ async def test_sessions_are_resumed_at_any_worker() -> None:
                 for number in range(24):
                     status, resumed, session = await asyncio.to_thread(call, edge.port, context, session)
                     assert (status, resumed) == (b"200", number > 0)
-                await group.snapshot()
-                reports = [worker.report.metrics.counters for worker in group._workers.values()]
+                await group.reports.metrics()
+                reports = [worker.report.metrics.counters for worker in group.pool.workers.values()]
                 served = [sum(n for name, _, n in one if name == "lictor_public_handshakes_total") for one in reports]
                 assert sum(served) == 24
                 assert all(served)

@@ -55,26 +55,26 @@ async def test_a_copy_goes_to_the_other_service_and_its_answer_is_compared() -> 
 
         await ask(b"hello")
         answered.set()
-        await until(lambda: api.sidecar.copied()[0].other == 1)
+        await until(lambda: api.sidecar.report().mirrored[0].other == 1)
         (seen,) = new.seen
         assert (seen.method, seen.target, seen.body, seen.header("x-key")) == ("POST", "/a?b=1", b"hello", ["5"])
         assert seen.header("x-lictor-copy-of") == ["api"]
-        (counts,) = api.sidecar.copied()
+        (counts,) = api.sidecar.report().mirrored
         assert (counts.same, counts.differed, counts.lost) == (0, "404 in place of 200", 0)
         assert counts.copy_s > counts.request_s > 0
         await ask(b"x" * (request_copies.BODY_BYTES_MAX + 1))
-        assert api.sidecar.copied()[0].left_out == 1
+        assert api.sidecar.report().mirrored[0].left_out == 1
         new.answer = simple()
         await ask(b"")
-        await until(lambda: api.sidecar.copied()[0].same == 1)
+        await until(lambda: api.sidecar.report().mirrored[0].same == 1)
         await ask(b"", b"X-Lictor-Copy-Of: web")  # or copies could go round for ever
         assert len(new.seen) == 2
         await following.stop()
         await ask(b"")
-        await until(lambda: sum(one.lost + one.other for one in api.sidecar.copied()) == 2)
+        await until(lambda: sum(one.lost + one.other for one in api.sidecar.report().mirrored) == 2)
         await api.push(tests=())
         await ask(b"")
-        assert api.sidecar.copied() == ()
+        assert api.sidecar.report().mirrored == ()
 
 
 def test_copies_end_by_the_sidecars_own_clock_whoever_else_is_down() -> None:

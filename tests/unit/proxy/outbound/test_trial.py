@@ -30,7 +30,7 @@ async def test_the_cause_is_that_of_a_call() -> None:
         refused = await _try(mesh, server.endpoint)
         assert (refused.cause, "no intention matches" in refused.text) == ("denied", True)
 
-        assert list(server.sidecar.traffic()) == []  # the app of web has not called
+        assert list(server.sidecar.report().traffic) == []  # the app of web has not called
 
         await server.allow("web")
         assert await _try(mesh, server.endpoint) == Tried("", "", refused.address)

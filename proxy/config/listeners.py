@@ -1,0 +1,75 @@
+"""Listener specs, derived from the configuration stream.
+
+On the wire, a sidecar's upstream, a gateway's listener and a mirror target are all a :class:`SidecarUpstream`. This
+module tells them apart once, when an update arrives. Pure.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from raftstate.model.address import LOOPBACK, is_ip
+from raftstate.model.plan import HTTP_PROTOCOLS
+from raftstate.model.public_certificate import AcmeChallenge
+from raftstate.model.sidecar import ListenerTls, SidecarUpstream
+
+
+@dataclass(frozen=True)
+class LocalListenerSpec:
+    """A loopback port on which the local app calls the upstream of the same name."""
+
+    name: str
+    host: str
+    port: int
+    """0: any free port."""
+
+
+@dataclass(frozen=True)
+class IngressListenerSpec:
+    """A gateway port for clients outside the mesh. Its routes are those of the upstream of the same name."""
+
+    name: str
+    host: str
+    port: int
+    http: bool
+    tls: ListenerTls | None
+    """None: plaintext."""
+    challenges: tuple[AcmeChallenge, ...]
+    """Pending ACME challenges."""
+
+
+ListenerSpec = LocalListenerSpec | IngressListenerSpec
+
+
+@dataclass(frozen=True)
+class ListenerSpecs:
+    """How traffic enters each upstream."""
+
+    local: list[LocalListenerSpec] = field(default_factory=list)
+    ingress: list[IngressListenerSpec] = field(default_factory=list)
+    mirror_targets: dict[str, str] = field(default_factory=dict)
+    """Upstreams without a listener, which only receive mirrored requests: their names by service."""
+
+
+def listener_specs(upstreams: Iterable[SidecarUpstream]) -> ListenerSpecs:
+    """Return the listeners and mirror targets that the ``upstreams`` section describes."""
+    specs = ListenerSpecs()
+    for upstream in upstreams:
+        name, host, port = upstream.name, _bind_host(upstream.bind_address), upstream.bind_port
+        if upstream.copies:
+            specs.mirror_targets.setdefault(upstream.service, name)
+        elif (gateway := upstream.listener) is not None:
+            http = upstream.protocol in HTTP_PROTOCOLS
+            specs.ingress.append(IngressListenerSpec(name, host, port, http, gateway.tls, gateway.challenges))
+        else:
+            specs.local.append(LocalListenerSpec(name, host, port))
+    return specs
+
+
+def _bind_host(address: str) -> str:
+    """Return a bind address in the form that ``getsockname`` reports."""
+    if address in ("", "localhost"):
+        return LOOPBACK
+    return str(ipaddress.ip_address(address)) if is_ip(address) else address

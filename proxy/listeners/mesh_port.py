@@ -1,0 +1,102 @@
+"""The socket of the mesh listener, which follows the address in the proxy's registration."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+
+from proxy.errors import PortUnavailable
+from proxy.listeners.kept_sockets import KeptSockets
+from proxy.listeners.sockets import bind
+from proxy.net.acceptor import Acceptor, Take
+from proxy.net.poller import Poller
+from raftstate.model.address import host_port
+from raftstate.model.sidecar import SidecarSelf, settings_of
+
+log = logging.getLogger("lictor.proxy")
+
+PREVIOUS_PORT_S = 5.0
+"""How long the previous port still accepts after a move, until callers have learned the new one."""
+
+
+class MeshPort:
+    """A listening socket that can move without dropping established connections."""
+
+    def __init__(self, sock: socket.socket, poller: Poller, sockets: KeptSockets, *, shared: bool) -> None:
+        """``shared``: other worker processes listen on the same port, so it cannot move."""
+        self.error = ""
+        """Why the port is not at the registered address; empty if it is."""
+        self._poller, self._sockets, self._shared = poller, sockets, shared
+        self._sock = sock
+        self._acceptor: Acceptor | None = None
+        self._listener: Take | None = None
+        self._previous: Acceptor | None = None
+        self._registered: tuple[str, int] | None = None
+        self._closed = False
+
+    def assign(self, listener: Take) -> None:
+        """Pass connections to ``listener``. Call once, before :meth:`start`."""
+        self._listener = listener
+        self._acceptor = Acceptor(self._poller, self._sock, listener)
+
+    def start(self) -> None:
+        """Start or resume accepting. Idempotent."""
+        if self._acceptor is not None:
+            self._acceptor.start()
+
+    def pause(self) -> None:
+        """Leave new connections in the kernel's backlog until :meth:`start`."""
+        if self._acceptor is not None:
+            self._acceptor.stop()
+
+    def follow(self, me: SidecarSelf) -> None:
+        """Move when the registered address changes."""
+        if self._closed or not me.listen_address:
+            return
+        bind_port = settings_of(me.config).get("bind_port")
+        address = me.listen_address, bind_port if isinstance(bind_port, int) and bind_port else me.public_port
+        before, self._registered = self._registered, address
+        if before in (None, address):  # the first registration names the bound address, perhaps spelled differently
+            return
+        self.error = ""
+        try:
+            if self._shared:
+                raise PortUnavailable("workers cannot change their address: reload the sidecar")
+            self._move(*address)
+        except PortUnavailable as error:
+            self.error = f"not listening at {host_port(*address)}, as registered: {error}"
+            log.warning("%s", self.error)
+
+    def _move(self, host: str, port: int) -> None:
+        """Listen on another address. Raises :class:`PortUnavailable`, and then stays at the current one."""
+        current = self._acceptor
+        assert current is not None
+        address = current.address
+        if address[1] != port:
+            self._listen_on(bind(host, port))
+            if self._previous is not None:
+                self._previous.close()
+            self._previous = current
+            asyncio.get_running_loop().call_later(PREVIOUS_PORT_S, current.close)
+            return
+        current.close()  # the port is not free on another address until then
+        try:
+            self._listen_on(bind(host, port))
+        except PortUnavailable:
+            self._listen_on(bind(*address))
+            raise
+
+    def _listen_on(self, sock: socket.socket) -> None:
+        assert self._listener is not None
+        self._sock = sock
+        self._sockets.keep("public", {"": sock})
+        self.assign(self._listener)
+        self.start()
+
+    def close(self) -> None:
+        """Close the sockets. Idempotent."""
+        self._closed = True
+        for acceptor in (self._acceptor, self._previous):
+            if acceptor is not None:
+                acceptor.close()

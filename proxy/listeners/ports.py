@@ -1,0 +1,99 @@
+"""The ports of local and ingress listeners, kept in step with the configuration."""
+
+from __future__ import annotations
+
+import logging
+import socket
+from collections.abc import Sequence
+
+from proxy.config.listeners import ListenerSpec, LocalListenerSpec
+from proxy.errors import PortUnavailable
+from proxy.listeners.kept_sockets import KeptSockets
+from proxy.listeners.port import Port
+from proxy.listeners.sockets import FIRST_UPSTREAM_PORT
+from proxy.net.poller import Poller
+from raftstate.model.address import LOOPBACK, is_loopback
+
+log = logging.getLogger("lictor.proxy")
+
+
+class ListenerPorts:
+    """Opens, reuses and closes listening sockets. The roles assign a listener to each."""
+
+    def __init__(self, sockets: KeptSockets, poller: Poller, *, shared: bool) -> None:
+        """``shared``: other worker processes listen on the same ports."""
+        self.by_name: dict[str, Port] = {}
+        self.errors: list[str] = []
+        """Why listeners have no port."""
+        self._sockets, self._poller, self._shared = sockets, poller, shared
+        self._closed = False
+
+    def bind(self, name: str, host: str, port: int) -> None:
+        """Open a port; 0: the first free one. Raises :class:`PortUnavailable`."""
+        if name in self.by_name:
+            raise PortUnavailable(f"upstream {name} is named twice")
+        sock = self._sockets.bind("upstream", name, host or LOOPBACK, port, FIRST_UPSTREAM_PORT, shared=self._shared)
+        self.adopt(name, sock)
+        self._keep()
+
+    def adopt(self, name: str, sock: socket.socket) -> None:
+        """Add a socket that is already listening."""
+        self.by_name[name] = Port(sock, self._poller)
+
+    def numbers(self) -> dict[str, int]:
+        """Return the port number of each listener."""
+        return {name: port.address[1] for name, port in self.by_name.items()}
+
+    def serve(self) -> None:
+        """Start accepting on all ports. Idempotent."""
+        for port in self.by_name.values():
+            port.serve()
+
+    def update(self, specs: Sequence[ListenerSpec]) -> None:
+        """Have one port for each spec. A socket at the right address is reused, also from another listener."""
+        if self._closed:
+            return
+        unused = self._release({spec.name: spec for spec in specs})
+        for spec in specs:
+            if spec.name not in self.by_name and (port := unused.pop((spec.host, spec.port), None)) is not None:
+                self.by_name[spec.name] = port
+        for port in unused.values():
+            port.close()
+        self.errors = []
+        for spec in specs:
+            if spec.name not in self.by_name:
+                self._open(spec)
+        self._keep()
+
+    def _release(self, specs: dict[str, ListenerSpec]) -> dict[tuple[str, int], Port]:
+        """Remove the ports whose listener is gone or has moved, and return them by address."""
+        released = {}
+        for name, port in list(self.by_name.items()):
+            spec, address = specs.get(name), port.address
+            if spec is None or (spec.host, spec.port or address[1]) != address:
+                released[address] = self.by_name.pop(name)
+        return released
+
+    def _open(self, spec: ListenerSpec) -> None:
+        """Open a port for a listener that was added after startup, or record why that fails."""
+        try:
+            if self._shared and not spec.port:
+                raise PortUnavailable(
+                    "it was added without a port, on which workers cannot agree: give it one, or reload the sidecar"
+                )
+            if isinstance(spec, LocalListenerSpec) and not is_loopback(spec.host):
+                raise PortUnavailable(f"{spec.host} is not a loopback address, so other hosts could call as the app")
+            self.bind(spec.name, spec.host, spec.port)
+        except PortUnavailable as error:
+            self.errors.append(f"upstream {spec.name} is not served: {error}")
+            log.warning("%s", self.errors[-1])
+
+    def _keep(self) -> None:
+        self._sockets.keep("upstream", {name: port.sock for name, port in self.by_name.items()})
+
+    def close(self) -> None:
+        """Close all ports and open no more. Idempotent."""
+        self._closed = True
+        for port in self.by_name.values():
+            port.close()
+        self.by_name.clear()

@@ -1,0 +1,76 @@
+"""Binding listening sockets."""
+
+from __future__ import annotations
+
+import errno
+import socket
+
+from proxy.errors import PortUnavailable
+from proxy.net.tcp import KEEPALIVE
+
+BACKLOG = 1024
+FIRST_PUBLIC_PORT = 20000
+FIRST_UPSTREAM_PORT = 21000
+FIRST_ADMIN_PORT = 19000
+"""Where the search for a free port starts, for the mesh listener, local listeners and the admin endpoint."""
+
+
+def bind(host: str, port: int, first_free_from: int = 0, *, shared: bool = False) -> socket.socket:
+    """Bind and listen; with port 0, on the first free port from ``first_free_from``.
+
+    ``shared``: other processes of this user may listen on the port too (SO_REUSEPORT). Raises
+    :class:`PortUnavailable`.
+    """
+    if port or not first_free_from:
+        try:
+            return _listen(host, port, shared=shared)
+        except OSError as error:
+            raise PortUnavailable(f"cannot listen on {host}:{port}: {error.strerror}; choose another port") from error
+    for candidate in range(first_free_from, min(first_free_from + 1000, 65536)):
+        try:
+            return _listen(host, candidate)
+        except OSError as error:
+            if error.errno not in (errno.EADDRINUSE, errno.EACCES):
+                raise PortUnavailable(f"cannot listen on {host}:{candidate}: {error.strerror}") from error
+    raise PortUnavailable(f"no free port from {first_free_from} to {candidate} on {host}")
+
+
+def share(sockets: list[socket.socket], count: int) -> list[socket.socket]:
+    """Return ``count`` sockets at the address of those given, among which the kernel distributes connections.
+
+    The first was bound exclusively, so that no other program has the port, and is then opened to the others. Raises
+    :class:`PortUnavailable`.
+    """
+    address = sockets[0].getsockname()
+    try:
+        sockets[0].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        while len(sockets) < count:
+            sockets.append(bind(address[0], address[1], shared=True))
+    except (OSError, PortUnavailable) as error:
+        for sock in sockets:
+            sock.close()
+        raise PortUnavailable(f"{address[0]}:{address[1]} cannot be shared by workers: {error}") from error
+    return sockets
+
+
+def _listen(host: str, port: int, *, shared: bool = False) -> socket.socket:
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    sock = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if shared:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if host == "::":
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # all addresses: those of IPv4 too
+        sock.bind((host, port))
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # inherited by accepted sockets
+        # Inherited as well. Without it a vanished peer looks like one that merely waits for its response.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in KEEPALIVE:
+            sock.setsockopt(socket.IPPROTO_TCP, option, value)
+        sock.listen(BACKLOG)  # from now on nobody else can have the port
+        sock.setblocking(False)
+    except OSError:
+        sock.close()
+        raise
+    return sock

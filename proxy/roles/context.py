@@ -1,0 +1,41 @@
+"""The resources that all roles of one process share."""
+
+from __future__ import annotations
+
+from proxy.admission.calls import InboundCalls
+from proxy.clusters.session_pool import SessionPool
+from proxy.config.configuration import Configuration
+from proxy.listeners.kept_sockets import KeptSockets
+from proxy.listeners.ports import ListenerPorts
+from proxy.mux.flow import MemoryBudget
+from proxy.net.poller import Poller
+from proxy.net.tasks import Tasks
+from proxy.roles.options import SidecarOptions
+from proxy.roles.upstreams import Upstreams
+from proxy.telemetry.calls import CallTelemetry
+from proxy.telemetry.metrics import Metrics
+
+
+class ProxyContext:
+    """Configuration, I/O resources, telemetry, and the ports and upstreams that roles connect."""
+
+    def __init__(self, options: SidecarOptions, sockets: KeptSockets) -> None:
+        """Raises :class:`ProxyError` if the access log cannot be opened."""
+        self.options = options
+        self.sockets = sockets
+        self.config = Configuration()
+        self.metrics = Metrics()
+        self.tasks = Tasks("sidecar")
+        self.telemetry = CallTelemetry(options, self.config, self.tasks)
+        self.memory = MemoryBudget(options.buffer_bytes)
+        self.poller = Poller()
+        self.pool = SessionPool(self.metrics, self.tasks, memory=self.memory, poller=self.poller)
+        self.ports = ListenerPorts(sockets, self.poller, shared=options.shared)
+        self.upstreams = Upstreams(self.config, self.pool, self.metrics, self.tasks, self.telemetry)
+
+    def new_admission(self, config: Configuration) -> InboundCalls:
+        """Return the admission of calls from the mesh to the service that ``config`` describes."""
+        calls = InboundCalls(config, self.metrics, self.tasks, self.poller)
+        service = calls.service
+        service.observer, service.tracer, service.memory = self.telemetry.inbound, self.telemetry.tracer, self.memory
+        return calls

@@ -1,0 +1,38 @@
+"""The interface between a running proxy and its roles."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterable
+
+from proxy.admission.calls import InboundCalls
+from proxy.roles.report import ProxyReport
+
+
+class Role(ABC):
+    """Wires listeners, filters and clusters for one kind of traffic.
+
+    A process has every role. One that the configuration does not use stays empty.
+    """
+
+    @abstractmethod
+    def apply(self, changed: set[str]) -> None:
+        """Act on the configuration sections that changed. Ports and upstreams are already up to date."""
+
+    @abstractmethod
+    def tick(self, now: float, *, sweep: bool) -> None:
+        """Run timers, once a second. ``sweep`` is set every half minute, for cleanup and retries."""
+
+    @abstractmethod
+    def report(self) -> ProxyReport:
+        """Return the role's part of the proxy's report."""
+
+    def admissions(self) -> Iterable[InboundCalls]:
+        """Return the admission of each service to which the role forwards calls from the mesh."""
+        return ()
+
+    def drain(self) -> None:  # noqa: B027 - optional
+        """Stop taking work that does not arrive through :meth:`admissions` or an upstream."""
+
+    async def close(self) -> None:  # noqa: B027 - optional
+        """Close what the role itself has opened. Idempotent."""

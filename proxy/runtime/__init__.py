@@ -1,0 +1,1 @@
+"""A running proxy process: what all roles share, from applying the configuration to draining."""

@@ -1,0 +1,55 @@
+"""The metrics of a proxy process that are computed when they are scraped."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from proxy.http import metrics as http_metrics
+from proxy.http.options import HttpCounters
+from proxy.listeners.mesh import MeshListener
+from proxy.logs.line_writer import DROPPED, dropped_lines
+from proxy.roles.context import ProxyContext
+from proxy.runtime.roles import Roles
+from proxy.telemetry.metrics import Labels
+from raftstate.model.intention import AUDIT
+
+
+def register_gauges(context: ProxyContext, roles: Roles, mesh: MeshListener, ready: Callable[[], bool]) -> None:
+    """Register the gauges in ``context.metrics``. Idempotent."""
+    config, memory, gauges = context.config, context.memory, context.metrics.gauges
+    mirrored = roles.sidecar.inbound.service.copied
+    http_metrics.export(context.metrics, lambda: _http_counters(context, roles))
+    context.telemetry.register_gauges(context.metrics)
+    gauges["lictor_sessions"] = lambda: [
+        ((("direction", "inbound"),), len(mesh.sessions)),
+        ((("direction", "outbound"),), len(context.pool.describe())),
+    ]
+    gauges["lictor_certificate_expiry_seconds"] = lambda: (
+        [((), config.material.not_after_s)] if config.material else []
+    )
+    gauges["lictor_certificate_issued_seconds"] = lambda: (
+        [((), config.material.not_before_s)] if config.material else []
+    )
+    gauges["lictor_buffered_bytes"] = lambda: [((), memory.held)]
+    gauges["lictor_buffer_overruns_total"] = lambda: [((), memory.overruns)]
+    gauges[DROPPED.name] = dropped_lines
+    gauges["lictor_request_copies_total"] = lambda: [
+        ((("destination", one.service), ("outcome", outcome)), count)
+        for one in mirrored()
+        for outcome, count in (
+            ("same-status", one.same), ("other-status", one.other), ("lost", one.lost), ("left-out", one.left_out)
+        )
+    ]  # fmt: skip
+    gauges["lictor_request_copies_seconds_total"] = lambda: [
+        ((("destination", one.service), ("of", of)), seconds)
+        for one in mirrored()
+        for of, seconds in (("copies", one.copy_s), ("requests", one.request_s))
+    ]
+    gauges["lictor_audit_mode"] = lambda: [((), int(config.mode == AUDIT))]
+    gauges["lictor_ready"] = lambda: [((), int(ready()))]
+
+
+def _http_counters(context: ProxyContext, roles: Roles) -> Iterator[tuple[Labels, HttpCounters]]:
+    for calls in roles.admissions():
+        yield from calls.service.http_counters()
+    yield from context.upstreams.http_counters()

@@ -1,0 +1,255 @@
+"""One proxy process: binds its ports, applies the configuration stream to its roles, and drains."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+
+import msgspec
+
+from proxy.config import configuration as sections
+from proxy.config.stream import follow_until
+from proxy.errors import PortUnavailable, ProxyError
+from proxy.listeners.kept_sockets import KeptSockets
+from proxy.listeners.mesh import MeshListener
+from proxy.listeners.mesh_port import MeshPort
+from proxy.listeners.sockets import FIRST_PUBLIC_PORT
+from proxy.net.malloc import keep_freed_memory, tune_collector
+from proxy.roles.context import ProxyContext
+from proxy.roles.options import BoundPorts, SidecarOptions, bind_admin
+from proxy.roles.report import ProxyReport
+from proxy.runtime.drain import Drain
+from proxy.runtime.gauges import register_gauges
+from proxy.runtime.roles import Roles
+from proxy.telemetry.admin import AdminServer
+from proxy.telemetry.tap import Take
+from raftstate.model.request_limits import Demand
+from raftstate.model.sidecar import SidecarUpdate
+from raftstate.model.traffic import Tap
+
+log = logging.getLogger("lictor.proxy")
+
+_TICK_S = 1.0
+_TICKS_PER_SWEEP = 30
+
+
+class Proxy:
+    """A sidecar or gateway: ``await bind()``, then ``await run(updates)``; ``drain`` and ``close`` end it."""
+
+    def __init__(self, options: SidecarOptions, sockets: KeptSockets | None = None) -> None:
+        """``sockets``: the listening sockets inherited from the previous process, and passed on to the next."""
+        self.sockets = sockets or KeptSockets()
+        self.context = ProxyContext(options, self.sockets)
+        self.config, self.metrics, self.upstreams = self.context.config, self.context.metrics, self.context.upstreams
+        self.roles = Roles(self.context)
+        self._inbound = self.roles.sidecar.inbound
+        self._mesh: MeshListener | None = None
+        self._admin: AdminServer | None = None
+        self._drain = Drain(self.context, self.roles)
+        self._drain_task: asyncio.Task[None] | None = None
+        self._closed = asyncio.Event()
+        self._running = False
+
+    # Startup
+
+    async def bind(self) -> BoundPorts:
+        """Bind all listening sockets; nothing is accepted yet. Raises :class:`PortUnavailable`."""
+        options, ports = self.context.options, self.context.ports
+        mesh = self.sockets.bind("public", "", options.public_host, options.public_port, FIRST_PUBLIC_PORT)
+        self.sockets.keep("public", {"": mesh})
+        self.adopt(mesh, {})
+        try:
+            for name, host, port in options.upstreams:
+                ports.bind(name, host, port)
+                self.roles.sidecar.listen(name)
+            self._admin = bind_admin(options, self, self.sockets)
+        except PortUnavailable:
+            await self.close()
+            raise
+        return BoundPorts(mesh.getsockname()[1], ports.numbers(), self._admin.port if self._admin else 0)
+
+    def adopt(self, mesh: socket.socket, upstreams: Mapping[str, socket.socket]) -> None:
+        """Use sockets that are already listening, instead of :meth:`bind`."""
+        context = self.context
+        port = MeshPort(mesh, context.poller, self.sockets, shared=context.options.shared)
+        self._mesh = MeshListener(port, self.config, self._inbound, self.metrics, context.tasks, context.memory)
+        for name, sock in upstreams.items():
+            context.ports.adopt(name, sock)
+            self.roles.sidecar.listen(name)
+
+    async def run(self, updates: AsyncIterator[SidecarUpdate]) -> None:
+        """Serve and apply ``updates`` until cancelled or drained. Raises :class:`ProxyError` if not bound."""
+        if self._mesh is None:
+            raise ProxyError("bind the sidecar's ports before it runs")
+        keep_freed_memory()
+        tune_collector()
+        register_gauges(self.context, self.roles, self._mesh, lambda: self.ready)
+        if self._admin is not None:
+            await self._admin.start()
+        self._running = True
+        self._serve_ports()
+        self.context.tasks.spawn(self._run_timers())
+        try:
+            await follow_until(self._closed, updates, self.apply, self.context.tasks, log)
+        finally:
+            self._running = False
+
+    # Configuration and timers
+
+    async def apply(self, update: SidecarUpdate) -> None:
+        """Apply one update. Revocations take effect before anything is added."""
+        config, mesh = self.config, self._mesh
+        changed = config.apply(update)
+        if not changed or mesh is None:
+            return
+        if changed & {sections.TLS, sections.REVOCATIONS, sections.SELF}:
+            # No peer may be called before the revocations are known.
+            material = config.material if config.revocations is not None else None
+            self.context.pool.use(material, config.self.trust_domain if config.self else "", config.revoked)
+            mesh.recheck()
+        if sections.SELF in changed and config.self is not None:
+            mesh.port.follow(config.self)
+        self.roles.apply(changed)
+        if self._may_serve:
+            mesh.port.start()
+        self._serve_ports()
+
+    @property
+    def _may_serve(self) -> bool:
+        """Whether to accept connections. With inherited sockets, clients wait until the configuration is complete."""
+        config = self.config
+        return not self.draining and (not self.sockets.inherited or (config.ready and config.upstreams_known))
+
+    def _serve_ports(self) -> None:
+        if self._running and self._may_serve:
+            self.context.ports.serve()
+
+    async def _run_timers(self) -> None:
+        loop = asyncio.get_running_loop()
+        ticks = 0
+        while True:
+            await asyncio.sleep(_TICK_S)
+            ticks += 1
+            try:
+                await self._tick(loop.time(), sweep=ticks % _TICKS_PER_SWEEP == 0)
+            except Exception:  # all timeouts depend on this loop, so it must survive any bug
+                log.exception("a timer failed; timers keep running")
+
+    async def _tick(self, now: float, *, sweep: bool) -> None:
+        if self.config.tls_due:
+            await self.apply(SidecarUpdate(version=self.config.version))
+        self.roles.tick(now, sweep=sweep)
+        if sweep:
+            self.context.pool.sweep()
+            self._serve_ports()
+        self.context.poller.check_peers()
+
+    # Shutdown
+
+    @property
+    def draining(self) -> bool:
+        """Whether the proxy is draining or closed."""
+        return self._drain.started
+
+    def start_drain(self, timeout_s: float, *, app_runs: bool = False, replaced: bool = False) -> None:
+        """Run :meth:`drain` in the background; :meth:`run` returns when it has finished."""
+        # Not one of the context's tasks, because it cancels those.
+        self._drain_task = asyncio.create_task(self.drain(timeout_s, app_runs=app_runs, replaced=replaced))
+
+    async def drain(self, timeout_s: float, *, app_runs: bool = False, replaced: bool = False) -> None:
+        """Reject new calls, wait up to ``timeout_s`` for those in flight, then :meth:`close`.
+
+        ``app_runs``: the app may call its upstreams until :meth:`app_ended`. ``replaced``: a new process already
+        serves the same sockets.
+        """
+        self._drain.app_runs = app_runs
+        if replaced and self._admin is not None:
+            self.context.tasks.spawn(self._admin.close())
+        await self._drain.run(self._mesh, timeout_s, replaced=replaced)
+        await self.close()
+
+    def app_ended(self) -> None:
+        """Note that the app makes no more calls, so that a drain can close the local listeners."""
+        self._drain.app_runs = False
+
+    async def close(self) -> None:
+        """Close everything at once. Idempotent."""
+        context = self.context
+        self._drain.started = self._inbound.draining = True
+        context.ports.close()
+        context.upstreams.close()
+        if self._mesh is not None:
+            self._mesh.close()
+        context.pool.close()
+        await self.roles.close()
+        if self._admin is not None:
+            await self._admin.close()
+        await context.telemetry.flush_spans()
+        self._closed.set()
+        await context.tasks.close()
+        for calls in self.roles.admissions():  # after the tasks, one of which may just have connected
+            calls.close()
+        context.telemetry.close_log()
+        await asyncio.sleep(0)  # sockets are closed on the loop's next turn
+        context.poller.close()
+
+    # Status and telemetry
+
+    @property
+    def ready(self) -> bool:
+        """Whether the proxy can accept and make calls."""
+        return self.config.ready and self.config.registered and self._running and not self.draining
+
+    def live_calls(self) -> int:
+        """Return the number of calls in flight, in both directions."""
+        return self.roles.live_calls()
+
+    def report(self) -> ProxyReport:
+        """Return the current status."""
+        report, mesh = self.roles.report(), self._mesh
+        if mesh is None:
+            return report
+        error = "; ".join(filter(None, (mesh.port.error, report.error)))
+        return msgspec.structs.replace(report, error=error, mesh_connections=mesh.connection_count)
+
+    def take_demands(self) -> tuple[Demand, ...]:
+        """Return the demand for shared rate limits since the last call."""
+        return self.roles.take_demands(asyncio.get_running_loop().time())
+
+    def unknown_keys(self) -> tuple[str, ...]:
+        """Return the JWT providers whose JWKS lacked a token's key, since the last call."""
+        return self.config.tokens.unknown_keys()
+
+    def on_unknown_key(self, call: Callable[[], None]) -> None:
+        """Have ``call`` called when :meth:`unknown_keys` has a new entry."""
+        self.config.tokens.on_unknown_key = call
+
+    def tap(self, taps: Sequence[Tap], take: Take) -> None:
+        """Pass the inbound calls that match one of ``taps`` to ``take``, replacing earlier taps."""
+        self.context.telemetry.tap(taps, take)
+        for calls in self.roles.admissions():
+            calls.service.observe(self.context.telemetry.inbound)
+
+    def reopen_log(self) -> None:
+        """Reopen the access log after log rotation."""
+        self.context.telemetry.reopen_log()
+
+    # Admin endpoint
+
+    async def stats(self) -> dict[str, object]:
+        """Return all metrics as builtins."""
+        return {**self.metrics.as_dict(), "live_calls": self.live_calls(), "sessions": self.sessions()}
+
+    async def metrics_text(self) -> str:
+        """Return all metrics as Prometheus text."""
+        return self.metrics.render()
+
+    async def cluster_list(self) -> list[dict[str, object]]:
+        """Return the upstreams with the state of their instances."""
+        return self.upstreams.describe()
+
+    def sessions(self) -> dict[str, object]:
+        """Return the mux sessions in both directions."""
+        return {"outbound": self.context.pool.describe(), "inbound": self._mesh.describe() if self._mesh else []}

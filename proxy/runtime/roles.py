@@ -1,0 +1,95 @@
+"""The roles of one process, and the order in which a configuration change reaches them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from proxy.admission.calls import InboundCalls
+from proxy.config import configuration as sections
+from proxy.limits.rate_limiter import RequestLimiter
+from proxy.roles.context import ProxyContext
+from proxy.roles.ingress_gateway import IngressGatewayRole
+from proxy.roles.report import ProxyReport, merged
+from proxy.roles.role import Role
+from proxy.roles.sidecar import SidecarRole
+from proxy.roles.terminating_gateway import TerminatingGatewayRole
+from raftstate.model.request_limits import Demand
+
+
+class Roles:
+    """All roles, with the ports and upstreams that they share, as one unit."""
+
+    def __init__(self, context: ProxyContext) -> None:
+        self._context = context
+        self.sidecar = SidecarRole(context)
+        self.ingress = IngressGatewayRole(context)
+        self.terminating = TerminatingGatewayRole(context, self.sidecar.inbound)
+        self._all: tuple[Role, ...] = (self.sidecar, self.terminating, self.ingress)
+
+    def apply(self, changed: set[str]) -> None:
+        """Act on the configuration sections that changed."""
+        context = self._context
+        config = context.config
+        if sections.UPSTREAMS in changed:
+            context.ports.update([*config.listeners.local, *config.listeners.ingress])
+        if changed & {sections.UPSTREAMS, sections.SELF}:
+            context.upstreams.update()
+        context.upstreams.block_if_revoked()
+        for role in self._all:
+            role.apply(changed)
+        if changed & {sections.LIMITS, sections.SHARES, sections.OUTSIDE}:
+            shares = [one for one in config.shares if one.worker == context.options.worker]
+            for limiter in self._limiters():
+                limiter.share(shares)
+
+    def tick(self, now: float, *, sweep: bool) -> None:
+        """Run timers, once a second. ``sweep``: also clean up, and retry the ports that could not be opened."""
+        for calls in self.admissions():
+            calls.tick(now)
+        for role in self._all:
+            role.tick(now, sweep=sweep)
+        self._context.upstreams.tick(now, sweep=sweep)
+        if sweep and self._context.ports.errors:
+            self.apply({sections.UPSTREAMS})
+
+    def admissions(self) -> list[InboundCalls]:
+        """Return the admission of each service that receives calls from the mesh."""
+        return [calls for role in self._all for calls in role.admissions()]
+
+    def inbound_calls(self) -> int:
+        """Return the number of calls from the mesh that are in flight."""
+        return sum(len(calls.live.all) for calls in self.admissions())
+
+    def live_calls(self) -> int:
+        """Return the number of calls in flight, in both directions."""
+        return self.inbound_calls() + self._context.upstreams.live_calls()
+
+    def report(self) -> ProxyReport:
+        """Return the merged report of all roles."""
+        ports = ProxyReport(error="; ".join(self._context.ports.errors))
+        return merged([ports, *(role.report() for role in self._all), self._context.upstreams.report()])
+
+    def take_demands(self, now: float) -> tuple[Demand, ...]:
+        """Return the demand for shared rate limits since the last call."""
+        worker = self._context.options.worker
+        found = tuple(one for limiter in self._limiters() for one in limiter.demands(now))
+        return tuple(msgspec.structs.replace(one, worker=worker) for one in found) if worker else found
+
+    def _limiters(self) -> Iterator[RequestLimiter]:
+        if (limiter := self._context.config.limiter) is not None:
+            yield limiter
+        yield from self.terminating.limiters()
+
+    def drain(self) -> None:
+        """Admit no more calls from the mesh."""
+        for calls in self.admissions():
+            calls.drain()
+        for role in self._all:
+            role.drain()
+
+    async def close(self) -> None:
+        """Close what the roles have opened. Idempotent."""
+        for role in self._all:
+            await role.close()

@@ -1,0 +1,99 @@
+"""Where a finished call is reported: the access log, the span exporter and taps."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Protocol
+
+from proxy.config.configuration import Configuration
+from proxy.errors import ProxyError
+from proxy.net.tasks import Tasks
+from proxy.telemetry.access_log import AccessLog, Observer, all_of
+from proxy.telemetry.metrics import Metrics
+from proxy.telemetry.otlp_headers import Headers
+from proxy.telemetry.span_export import REASONS, SpanExporter
+from proxy.telemetry.tap import CallTap, Take
+from proxy.telemetry.tracing import Tracer
+from raftstate.model.traffic import Tap
+
+
+class TelemetryOptions(Protocol):
+    """The telemetry settings of :class:`proxy.roles.options.SidecarOptions`."""
+
+    @property
+    def access_log(self) -> str: ...
+    @property
+    def otlp_endpoint(self) -> str: ...
+    @property
+    def otlp_headers(self) -> Headers: ...
+    @property
+    def otlp_resource(self) -> Headers: ...
+    @property
+    def otlp_sample(self) -> float: ...
+
+
+class CallTelemetry:
+    """The observers of one process. They are None while nothing is configured, so that calls pay nothing."""
+
+    def __init__(self, options: TelemetryOptions, config: Configuration, tasks: Tasks) -> None:
+        """Raises :class:`ProxyError` if the access log cannot be opened."""
+        self._config, self._resource_extra = config, dict(options.otlp_resource)
+        self._log: AccessLog | None = None
+        self._spans: SpanExporter | None = None
+        self.tracer: Tracer | None = None
+        if options.access_log:
+            try:
+                self._log = AccessLog(options.access_log)
+            except OSError as error:
+                raise ProxyError(f"cannot write the access log {options.access_log}: {error.strerror}") from error
+        if options.otlp_endpoint:
+            self._spans = SpanExporter(options.otlp_endpoint, self._resource, tasks, headers=options.otlp_headers)
+            self.tracer = Tracer(options.otlp_sample)
+        # Bound methods, because CPython calls them faster than objects with __call__.
+        self.outbound: Observer | None = all_of(*[each.take for each in (self._log, self._spans) if each is not None])
+        self.inbound = self.outbound
+        """The outbound observers, and the current taps."""
+
+    def tap(self, taps: Sequence[Tap], take: Take) -> None:
+        """Make :attr:`inbound` pass the calls that match one of ``taps`` to ``take``."""
+        self.inbound = all_of(self.outbound, CallTap(taps, take).observe if taps else None)
+
+    def _resource(self) -> dict[str, str]:
+        """Return the resource attributes of our spans, by OpenTelemetry's conventions."""
+        me = self._config.self
+        if me is None:
+            return {}
+        return {
+            "service.name": me.service,
+            "service.instance.id": me.service_id,
+            "lictor.node": me.node,
+            "lictor.datacenter": me.datacenter,
+            **self._resource_extra,
+        }
+
+    def register_gauges(self, metrics: Metrics) -> None:
+        """Export how many log lines and spans were sent or dropped."""
+        if (access := self._log) is not None:
+            metrics.gauges["lictor_access_log_dropped_total"] = lambda: [((), access.dropped)]
+        if (spans := self._spans) is not None:
+            metrics.gauges["lictor_spans_exported_total"] = lambda: [((), spans.exported)]
+            metrics.gauges["lictor_spans_dropped_total"] = lambda: [
+                ((("reason", reason),), spans.dropped_by[reason]) for reason in REASONS
+            ]
+
+    def reopen_log(self) -> None:
+        """Reopen the access log after log rotation."""
+        if self._log is not None:
+            self._log.reopen()
+
+    async def flush_spans(self) -> None:
+        """Export the remaining spans, and stop the exporter."""
+        if self._spans is not None:
+            await asyncio.sleep(0)  # calls that were just cut are observed on the loop's next turn
+            await self._spans.close()
+
+    def close_log(self) -> None:
+        """Close the access log."""
+        if self._log is not None:
+            self._log.close()

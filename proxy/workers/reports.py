@@ -1,0 +1,101 @@
+"""Collects and merges the reports of a proxy's workers."""
+
+from __future__ import annotations
+
+import asyncio
+
+from proxy.admission import callers
+from proxy.logs.line_writer import DROPPED, dropped_lines
+from proxy.roles import report
+from proxy.roles.report import ProxyReport
+from proxy.telemetry.metrics import Snapshot, merged
+from proxy.workers.ipc import Ask
+from proxy.workers.pool import WorkerPool
+from proxy.workers.process import WorkerProcess
+from raftstate.model.request_limits import Demand
+
+TIMEOUT_S = 2.0
+INTERVAL_S = 1.0
+
+
+class WorkerReports:
+    """The latest report of each worker, and the counters of those that have exited."""
+
+    def __init__(self, pool: WorkerPool) -> None:
+        self._pool = pool
+        self._number = 0
+        self._past_metrics = Snapshot()
+        self._past = ProxyReport()
+
+    async def poll(self) -> None:
+        """Refresh the reports regularly, so that counters survive a worker's crash."""
+        while True:
+            await asyncio.sleep(INTERVAL_S)
+            await self.refresh()
+
+    async def refresh(self) -> None:
+        """Request a report from each worker, and wait up to :data:`TIMEOUT_S` for them."""
+        self._number += 1
+        number, workers = self._number, self._pool.serving
+        for worker in workers:
+            worker.reports[number] = asyncio.get_running_loop().create_future()
+            worker.link.send(Ask(number))
+        if workers:
+            await asyncio.wait([worker.reports[number] for worker in workers], timeout=TIMEOUT_S)
+        for worker in workers:
+            worker.reports.pop(number, None)
+
+    def retain(self, worker: WorkerProcess) -> None:
+        """Keep the counters of a worker that has exited."""
+        self._past_metrics = merged([self._past_metrics, worker.report.metrics.ended()])
+        self._past = report.merged([self._past, ProxyReport(traffic=callers.ended(worker.report.traffic))])
+
+    def merged(self) -> ProxyReport:
+        """Return the latest reports as one."""
+        return report.merged([self._past, *(worker.report for worker in self._pool.workers.values())])
+
+    def live_calls(self) -> int:
+        """Return the number of calls in flight in the latest reports."""
+        return sum(worker.report.live_calls for worker in self._pool.workers.values())
+
+    def take_demands(self) -> tuple[Demand, ...]:
+        """Return each worker's demand for shared rate limits since the last call."""
+        found: list[Demand] = []
+        for worker in self._pool.workers.values():
+            found += worker.demands
+            worker.demands = ()
+        return tuple(found)
+
+    async def metrics(self) -> Snapshot:
+        """Return the current metrics of all workers, including those that have exited."""
+        await self.refresh()
+        workers = self._pool.workers.values()
+        parent = Snapshot(gauges=[(DROPPED.name, *sample) for sample in dropped_lines()])
+        whole = merged([self._past_metrics, parent, *(worker.report.metrics for worker in workers)])
+        whole.gauges.append(("lictor_workers", (), len(workers)))
+        whole.gauges.append(("lictor_worker_restarts_total", (), self._pool.restarts))
+        return whole
+
+    async def stats(self) -> dict[str, object]:
+        """Return the current metrics as builtins, with the sessions of each worker."""
+        metrics = await self.metrics()
+        workers = [
+            {
+                "index": worker.index,
+                "pid": worker.process.pid,
+                "ready": worker.report.ready,
+                "live_calls": worker.report.live_calls,
+                "sessions": worker.report.sessions,
+            }
+            for _, worker in sorted(self._pool.workers.items())
+        ]
+        return {**metrics.as_dict(), "live_calls": self.live_calls(), "workers": workers}
+
+    async def clusters(self) -> list[dict[str, object]]:
+        """Return the upstreams with the current state of their instances in each worker."""
+        await self.refresh()
+        return [
+            {"worker": worker.index, **cluster}
+            for _, worker in sorted(self._pool.workers.items())
+            for cluster in worker.report.clusters
+        ]

@@ -1,0 +1,65 @@
+"""The listening sockets of a worker group: for each port, one per worker (SO_REUSEPORT).
+
+The parent keeps all of them open, so that connections queued for a worker that died are served by its replacement.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Sequence
+
+from proxy.errors import PortUnavailable
+from proxy.listeners.kept_sockets import KeptSockets, shared_names
+from proxy.listeners.sockets import FIRST_PUBLIC_PORT, FIRST_UPSTREAM_PORT
+from proxy.roles.options import SidecarOptions
+from raftstate.model.address import LOOPBACK
+from raftstate.model.sidecar import SidecarUpstream
+
+
+class WorkerSockets:
+    """The sockets that the parent binds and its workers inherit."""
+
+    def __init__(self, kept: KeptSockets, workers: int) -> None:
+        self.mesh: list[socket.socket] = []
+        self.upstreams: dict[str, list[socket.socket]] = {}
+        self._kept, self._workers = kept, workers
+
+    def bind(self, options: SidecarOptions) -> None:
+        """Bind the mesh port and the upstreams' ports. Raises :class:`PortUnavailable`."""
+        kept, count = self._kept, self._workers
+        self.mesh = kept.bind_shared("public", "", options.public_host, options.public_port, FIRST_PUBLIC_PORT, count)
+        for name, host, port in options.upstreams:
+            if name in self.upstreams:
+                raise PortUnavailable(f"upstream {name} is named twice")
+            self.upstreams[name] = kept.bind_shared(
+                "upstream", name, host or LOOPBACK, port, FIRST_UPSTREAM_PORT, count
+            )
+        self._keep()
+
+    def descriptors(self, worker: int) -> tuple[int, dict[str, int]]:
+        """Return one worker's descriptors: that of the mesh port, and those of the upstreams by name."""
+        return self.mesh[worker].fileno(), {name: socks[worker].fileno() for name, socks in self.upstreams.items()}
+
+    def close_unused(self, upstreams: Sequence[SidecarUpstream]) -> None:
+        """Close the sockets of upstreams that were removed or have moved. Workers bind new addresses themselves."""
+        ports = {one.name: one.bind_port for one in upstreams}
+        for name, socks in list(self.upstreams.items()):
+            if name not in ports or ports[name] not in (0, socks[0].getsockname()[1]):
+                for sock in self.upstreams.pop(name):
+                    sock.close()
+        self._keep()
+
+    def _keep(self) -> None:
+        """Keep the sockets for the process that replaces this one."""
+        self._kept.keep("public", shared_names("", self.mesh))
+        upstreams: dict[str, socket.socket] = {}
+        for name, socks in self.upstreams.items():
+            upstreams |= shared_names(name, socks)
+        self._kept.keep("upstream", upstreams)
+
+    def close(self) -> None:
+        """Close all sockets. Idempotent."""
+        for socks in (self.mesh, *self.upstreams.values()):
+            for sock in socks:
+                sock.close()
+        self.upstreams = {}
