@@ -118,8 +118,12 @@ def _styled_as(value: object, text: str) -> str:
 
 def print_json(value: Any) -> None:
     """Print a value as indented JSON; control characters that JSON allows are escaped as well."""
-    text = json.dumps(value, indent=2, ensure_ascii=False)
-    print(_IN_TEXT.sub(lambda match: f"\\u{ord(match[0]):04x}", text))
+    print(unicode_escaped(json.dumps(value, indent=2, ensure_ascii=False)))
+
+
+def unicode_escaped(text: str) -> str:
+    """Escape control characters other than tabs and line feeds, as quoted strings of JSON, HCL and YAML do."""
+    return _IN_TEXT.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def print_value(value: bytes, before: str = "") -> None:

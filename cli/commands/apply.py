@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 from cli.client import API_FLAGS, QUERY_FLAGS, Api
-from cli.commands.apply_formats import SUFFIXES, read_documents, write_document
+from cli.commands.apply_formats import SUFFIXES, EmptyFile, read_documents, write_document
 from cli.commands.apply_plan import Change, body, joined, lines_of, parts_of, plan, summary
-from cli.commands.apply_rows import Row, Wanted, document_of, rows_of
-from cli.commands.apply_state import EXPORTED, export_rows, held_rows
-from cli.commands.files import HCL, files_of
+from cli.commands.apply_rows import IsStored, Row, Wanted, document_of, rows_of
+from cli.commands.apply_state import EXPORTED, StoredRows, export_rows, held_rows
+from cli.commands.files import HCL, files_of, named
 from cli.errors import CliError, Refused, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, note, output_name, print_json, say
@@ -40,8 +40,8 @@ def apply(args: Args) -> int:
         raise UsageError("lictor apply: name the files: -f mesh.hcl")
     if args.on("detailed-exitcode") and not args.on("dry-run"):
         raise UsageError("lictor apply: -detailed-exitcode goes with -dry-run")
-    wanted = read_wanted(sources)
     api = Api.of(args)
+    wanted = read_wanted(sources, api, prune=args.on("prune"))
     held = held_rows(api, wanted, prune=args.on("prune"))
     changes = plan(wanted, held, prune=args.on("prune"))
     _require_together(changes, held)
@@ -56,10 +56,28 @@ def apply(args: Args) -> int:
     return EXIT_DIFFERENT if changes and args.on("detailed-exitcode") else 0
 
 
-def read_wanted(paths: Iterable[str]) -> Wanted:
-    """Return what the files say together, and those of directories. Raises :class:`UsageError`."""
-    files = files_of(paths, SUFFIXES)
-    return joined((file, rows_of(document, file)) for file in files for document in read_documents(file))
+def read_wanted(paths: Iterable[str], api: Api, *, prune: bool) -> Wanted:
+    """Return the rows of files and directories, and print warnings about them. Raises :class:`UsageError`."""
+    files = list(files_of(paths, SUFFIXES))
+    wanted = joined(_read_files(files, StoredRows(api).has))
+    for file in wanted.empty_files:
+        note(f"Warning: {named(file)} is empty and is skipped")
+    if prune and wanted.empty_files:
+        note("Warning: -prune deletes nothing while a file is empty. Delete the file, or put a comment in it")
+    return wanted
+
+
+def _read_files(files: list[str], is_stored: IsStored) -> Iterator[tuple[str, Wanted]]:
+    """Yield the rows of each document. Empty files are an error only if there are no others."""
+    empty = 0
+    for file in files:
+        try:
+            yield from ((file, rows_of(document, file, is_stored)) for document in read_documents(file))
+        except EmptyFile:
+            empty += 1
+            if empty == len(files):
+                raise
+            yield file, Wanted(empty_files=[file])
 
 
 def write(api: Api, changes: list[Change]) -> None:
@@ -158,7 +176,7 @@ def export(args: Args) -> None:
         say(text, end="")
         return
     try:
-        Path(target).write_text(text)
+        Path(target).write_text(text, encoding="utf-8")
     except OSError as error:
         raise CliError(f"can't write {target}: {error.strerror}") from None
     note(f"{len(rows)} rows written to {target}")

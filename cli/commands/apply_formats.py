@@ -6,6 +6,7 @@ import contextlib
 import json
 import re
 from collections.abc import Iterator, Mapping
+from decimal import Decimal
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -13,22 +14,29 @@ from typing import Any
 from cli.commands.apply_rows import SECTIONS
 from cli.commands.files import HCL, JSON, YAML, first_line, named, parsed, read_text
 from cli.errors import UsageError
+from cli.output import unicode_escaped
 
 SUFFIXES = {".hcl": HCL, ".yaml": YAML, ".yml": YAML, ".json": JSON}
+FILE_BYTES_MAX = 512 << 20
+"""An export holds the whole key/value store, so it can be far larger than other input."""
 _YAML_LINE = re.compile(r"""^(?:---|- |["']?[\w ]+["']?\s*:(?:\s|$))""")
 _PLAIN_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_-]*")
 
 
 def read_documents(path: str) -> list[dict[str, Any]]:
     """Return the documents of a file, or of stdin for ``-``; YAML may have several. Raises :class:`UsageError`."""
-    return documents_in(read_text(path), path)
+    return documents_in(read_text(path, FILE_BYTES_MAX), path)
+
+
+class EmptyFile(UsageError):
+    """A file has no content, not even a comment: a template or an export may have failed."""
 
 
 def documents_in(text: str, path: str) -> list[dict[str, Any]]:
     """Return the documents in the text of a file; see `read_documents`."""
     name, looks = named(path), _guessed(text)
-    if not text.strip():
-        raise UsageError(f"{name} is empty: it must hold {', '.join(SECTIONS)}")
+    if not text.replace("---", "").strip():
+        raise EmptyFile(f"{name} is empty: it must hold {', '.join(SECTIONS)}")
     kind = SUFFIXES.get(Path(path).suffix) or looks
     found: list[Any] = []
     if looks != kind:
@@ -92,7 +100,16 @@ def _loader() -> Any:
 
 
 def write_document(document: Mapping[str, Any], kind: str) -> str:
-    """Return a document's text."""
+    """Return a document's text. Its control characters are escaped, so it can be printed as it is."""
+    return unicode_escaped(_serialized(document, kind))
+
+
+def _has_controls(text: str) -> bool:
+    """Whether a string has to be in double quotes, the only form that has escapes."""
+    return unicode_escaped(text) != text
+
+
+def _serialized(document: Mapping[str, Any], kind: str) -> str:
     if kind == JSON:
         return json.dumps(document, indent=2, ensure_ascii=False) + "\n"
     if kind == HCL:
@@ -107,10 +124,21 @@ def write_document(document: Mapping[str, Any], kind: str) -> str:
             super().increase_indent(flow, False)
 
     def text(dumper: Any, value: str) -> Any:
-        return dumper.represent_scalar("tag:yaml.org,2002:str", value, style="|" if "\n" in value else None)
+        style = '"' if _has_controls(value) else "|" if "\n" in value else None
+        return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=style)
+
+    def number(dumper: Any, value: float) -> Any:
+        return dumper.represent_scalar("tag:yaml.org,2002:float", _decimal(value))
 
     Dumper.add_representer(str, text)
+    Dumper.add_representer(float, number)
     return str(yaml.dump(document, Dumper=Dumper, sort_keys=False, allow_unicode=True, width=110))
+
+
+def _decimal(number: float) -> str:
+    """Return a number without an exponent, which neither the HCL nor the YAML reader accepts."""
+    text = format(Decimal(repr(number)), "f")
+    return text if "." in text else f"{text}.0"
 
 
 def _hcl_sections(document: Mapping[str, Any]) -> Iterator[str]:
@@ -129,10 +157,14 @@ def _hcl(value: Any, indent: str) -> str:
         lines = (f"{inner}{name} = {_hcl(one, inner)}\n" for name, one in zip(names, value.values(), strict=True))
         return f"{{\n{''.join(lines)}{indent}}}" if value else "{}"
     if isinstance(value, list | tuple):
+        # A heredoc ends with its line, so no comma can follow it.
+        items = [json.dumps(one, ensure_ascii=False) if isinstance(one, str) else _hcl(one, inner) for one in value]
         if not any(isinstance(one, Mapping) for one in value):
-            return json.dumps(value, ensure_ascii=False)
-        return "[\n" + "".join(f"{inner}{_hcl(one, inner)},\n" for one in value) + f"{indent}]"
-    if isinstance(value, str) and value.endswith("\n") and re.fullmatch(r"[^\x00-\x08\x0b-\x1f]*", value):
+            return f"[{', '.join(items)}]"
+        return "[\n" + "".join(f"{inner}{item},\n" for item in items) + f"{indent}]"
+    if isinstance(value, float):
+        return _decimal(value)
+    if isinstance(value, str) and value.endswith("\n") and not _has_controls(value):
         mark = next(mark for mark in ("EOT", *(f"EOT{n}" for n in range(len(value)))) if mark not in value)
         return f"<<{mark}\n{value}{mark}"
     return json.dumps(value, ensure_ascii=False)

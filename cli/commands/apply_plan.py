@@ -52,11 +52,13 @@ def joined(parts: Iterable[tuple[str, Wanted]]) -> Wanted:
         whole.rows += wanted.rows
         whole.kinds |= wanted.kinds
         whole.whole |= wanted.whole
+        whole.empty_files += wanted.empty_files
     return whole
 
 
 def plan(wanted: Wanted, held: Iterable[Row], *, prune: bool = False) -> list[Change]:
     """Return the changes that make the cluster as the files say, in the order in which they can be made."""
+    prune = prune and not wanted.empty_files
     there = {(row.kind, row.name): row for row in held}
     named = {(row.kind, row.name) for row in wanted.rows}
     folders = {folder_of(row.name) for row in wanted.rows if row.kind == KEY}

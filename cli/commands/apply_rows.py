@@ -6,12 +6,14 @@ Rows are made of a file's document or of the API's answers, and equal ones are e
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import msgspec
 
+from cli.commands.apply_durations import with_units
 from cli.errors import UsageError
 from node.input.given_entries import stored_entry
 from raftstate.chain import INTENTIONS, KINDS, stored_kinds
@@ -22,6 +24,7 @@ from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, EXTERNAL, E
 from raftstate.chain.kinds.certificates import INLINE_CERTIFICATE, KEY_FIELD
 from raftstate.chain.parts import unserved_in
 from raftstate.model.acl import MANAGEMENT_ID, READ_ONLY_ID, NodeIdentity, ServiceIdentity, TemplatedPolicy
+from raftstate.model.input_warnings import warn
 from raftstate.model.intention import Permission
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
@@ -65,6 +68,17 @@ class Wanted:
     """The kinds that the files have; those of an empty list too."""
     whole: set[str] = field(default_factory=set)
     """Services of which a ``service-intentions`` entry names all intentions."""
+    empty_files: list[str] = field(default_factory=list)
+    """Files without content. Their rows may have been lost, so nothing is pruned."""
+
+
+IsStored = Callable[[Row], bool]
+"""Returns whether the cluster has exactly this row."""
+
+
+def never_stored(row: Row) -> bool:
+    """The `IsStored` for files that are read without a cluster."""
+    return False
 
 
 class _Intention(Wire, frozen=True):
@@ -107,12 +121,16 @@ class _Document(Wire, frozen=True):
     kv: dict[str, Any] | None = msgspec.field(default=None, name="KV")
 
 
-def rows_of(document: Mapping[str, Any], source: str) -> Wanted:
-    """Return the rows of a document: its sections, or one configuration entry. Raises :class:`UsageError`."""
+def rows_of(document: Mapping[str, Any], source: str, is_stored: IsStored = never_stored) -> Wanted:
+    """Return the rows of a document: its sections, or one configuration entry. Raises :class:`UsageError`.
+
+    A row that is stored exactly as written is neither validated nor normalized: the release that stored it may have
+    had other rules, and applying an export must change nothing.
+    """
     try:
         if any(str(key).lower() == "kind" for key in document):
-            return _entries([document])
-        return _sections(_typed(document, _Document, source))
+            return _entries([document], is_stored)
+        return _sections(_typed(document, _Document, source), document, is_stored)
     except ValueError as error:
         raise UsageError(f"{source}: {str(error).removeprefix(f'{source} {source!r}: ')}") from None
 
@@ -126,21 +144,41 @@ def _typed(value: Mapping[str, Any], kind: type[Any], name: str) -> Any:
     return converted(given_entry(value, shape_of(kind), name, name), kind, name, name)
 
 
-def _sections(document: _Document) -> Wanted:
-    wanted = _entries(document.config_entries) if document.config_entries is not None else Wanted()
-    for kind, parts in ((INTENTION, document.intentions), (POLICY, document.policies), (ROLE, document.roles)):
+def _sections(document: _Document, written: Mapping[str, Any], is_stored: IsStored) -> Wanted:
+    wanted = _entries(document.config_entries, is_stored) if document.config_entries is not None else Wanted()
+    sections: tuple[tuple[str, Any, Any, Callable[[Any], Row], Callable[[Any], Row]], ...] = (
+        (INTENTION, document.intentions, written.get("Intentions"), _intention, _unchecked_intention),
+        (POLICY, document.policies, written.get("Policies"), _policy, _policy),
+        (ROLE, document.roles, written.get("Roles"), _role, _role),
+    )
+    for kind, parts, items, checked, unchecked in sections:
         if parts is not None:
             wanted.kinds.add(kind)
-    wanted.rows += map(_intention, document.intentions or ())
-    wanted.rows += map(_policy, document.policies or ())
-    wanted.rows += map(_role, document.roles or ())
+        for number, part in enumerate(parts or ()):
+            try:
+                literal = unchecked(msgspec.convert(items[number] if isinstance(items, list) else items, type(part)))
+            except ValueError:
+                literal = None  # not written the way an export is
+            wanted.rows.append(_checked_unless_stored(partial(checked, part), literal, is_stored))
     if document.kv is not None:
         wanted.kinds.add(KEY)
         wanted.rows += [_key(name, value) for name, value in document.kv.items()]
     return wanted
 
 
-def _entries(given: Any) -> Wanted:
+def _checked_unless_stored(checked: Callable[[], Row], literal: Row | None, is_stored: IsStored) -> Row:
+    """Return the validated row, or the row as it is written if the cluster has exactly that."""
+    try:
+        row = checked()
+    except ValueError as error:
+        if literal is None or not is_stored(literal):
+            raise
+        warn(f"left unchanged, but it would be rejected as a new write: {error}")
+        return literal
+    return literal if literal is not None and literal != row and is_stored(literal) else row
+
+
+def _entries(given: Any, is_stored: IsStored) -> Wanted:
     entries = [given] if isinstance(given, Mapping) else given
     if not isinstance(entries, list) or not all(isinstance(one, Mapping) for one in entries):
         raise _Wrong("ConfigEntries must be objects with Kind and Name")
@@ -154,17 +192,33 @@ def _entries(given: Any) -> Wanted:
         if not named.get("kind") or not named.get("name"):
             one = named.get("kind") or named.get("name") or ""
             raise _Wrong(f"the configuration entry {one!r} needs a Kind and a Name")
-        kind, name, fields = stored_entry(entry)
-        if kind == INTENTIONS:
+        if str(named["kind"]).strip() == INTENTIONS:
+            _, name, fields = stored_entry(entry)
             wanted.kinds.add(INTENTION)
             wanted.whole.add(name)
             wanted.rows += _of_entry(name, fields)
-        elif kind in KINDS:
-            wanted.kinds.add(kind)
-            wanted.rows.append(Row(kind, name, _entry_fields(kind, fields)))
         else:
-            raise _Wrong(unknown_kind(kind))
+            row = _checked_unless_stored(partial(_entry, entry), _literal_entry(entry), is_stored)
+            wanted.kinds.add(row.kind)
+            wanted.rows.append(row)
     return wanted
+
+
+def _entry(entry: Mapping[str, Any]) -> Row:
+    kind, name, fields = stored_entry(entry)
+    if kind not in KINDS:
+        raise _Wrong(unknown_kind(kind))
+    return Row(kind, name, _entry_fields(kind, fields))
+
+
+def _literal_entry(entry: Mapping[str, Any]) -> Row | None:
+    """Return an entry as it would be read from the cluster; None if it is not written the way an export is."""
+    if entry.get("Kind") not in stored_kinds() or not isinstance(entry.get("Name"), str):
+        return None
+    try:
+        return entry_of({**entry, "ModifyIndex": 0})
+    except (ValueError, OverflowError):
+        return None
 
 
 def _entry_fields(kind: str, entry: Mapping[str, Any]) -> dict[str, Any]:
@@ -200,7 +254,11 @@ def _intention(part: _Intention) -> Row:
 
         if problem := check_permission(permission):
             raise _Wrong(f"intention {name}: Permissions[{number}]: {problem}")
-    return Row(INTENTION, name, _said(part, "Source", "Destination"))
+    return _unchecked_intention(part)
+
+
+def _unchecked_intention(part: _Intention) -> Row:
+    return Row(INTENTION, f"{part.source} => {part.destination}", _said(part, "Source", "Destination"))
 
 
 def _policy(part: _Policy) -> Row:
@@ -253,8 +311,16 @@ def _plain(value: Any) -> Any:
 
 def intention_of(row: Mapping[str, Any]) -> Row:
     """Return an intention of the API's."""
-    names = {side: _reference(row, side) for side in ("Source", "Destination")}
-    return _stored(_intention(_part({**row, **names}, _Intention)), row)
+    return _stored(_unchecked_intention(_intention_part(row)), row)
+
+
+def imported_intention(row: Mapping[str, Any]) -> Row:
+    """Return an intention of another cluster's API. Raises ValueError if it cannot be written to this one."""
+    return _stored(_intention(_intention_part(row)), row)
+
+
+def _intention_part(row: Mapping[str, Any]) -> Any:
+    return _part({**row, **{side: _reference(row, side) for side in ("Source", "Destination")}}, _Intention)
 
 
 def _part(row: Mapping[str, Any], kind: type[Any]) -> Any:
@@ -269,7 +335,8 @@ def _reference(row: Mapping[str, Any], side: str) -> str:
 
 def entry_of(row: Mapping[str, Any]) -> Row:
     """Return a configuration entry of the API's."""
-    return Row(row["Kind"], row["Name"], _entry_fields(row["Kind"], row), index=row["ModifyIndex"])
+    kind = row["Kind"]
+    return Row(kind, row["Name"], _entry_fields(kind, with_units(kind, row)), index=row["ModifyIndex"])
 
 
 def policy_of(row: Mapping[str, Any]) -> Row:

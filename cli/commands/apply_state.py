@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 
 from cli.client import Api, quote
+from cli.commands.apply_durations import warn_of_missing_units
 from cli.commands.apply_plan import folder_of
 from cli.commands.apply_rows import (
     INTENTION,
@@ -21,7 +23,7 @@ from cli.commands.apply_rows import (
     policy_of,
     role_of,
 )
-from cli.errors import Refused
+from cli.errors import CliError, Refused
 from raftstate.chain import stored_kinds
 
 
@@ -40,10 +42,28 @@ def held_rows(api: Api, wanted: Wanted, *, prune: bool) -> list[Row]:
         names = {row.name for row in wanted.rows if row.kind == KEY}
         if prune:
             for folder in {folder_of(name) for name in names}:
-                listed = api.get(f"/v1/kv/{quote(folder)}", {"keys": "", "separator": "/"}, allow_404=True)
-                names.update(name for name in (listed.json() if listed.body else ()) if not name.endswith("/"))
+                names.update(name for name in _names_in(api, folder) if not name.endswith("/"))
         rows += keys(api, sorted(names))
     return rows
+
+
+class StoredRows:
+    """Looks rows up in the cluster. Each kind is read once, when it is first needed."""
+
+    def __init__(self, api: Api) -> None:
+        self._api = api
+        self._kinds: dict[str, dict[str, Row]] = {}
+
+    def has(self, row: Row) -> bool:
+        """Return whether the cluster has exactly this row."""
+        if row.kind not in self._kinds:
+            reader = {INTENTION: intentions, POLICY: policies, ROLE: roles}.get(row.kind)
+            try:
+                rows = list(reader(self._api) if reader else _entries_of_kind(self._api, row.kind))
+            except CliError:
+                rows = []  # an error in the file is reported first; otherwise `held_rows` reports this one
+            self._kinds[row.kind] = {one.name: one for one in rows}
+        return self._kinds[row.kind].get(row.name) == row
 
 
 def intentions(api: Api) -> Iterator[Row]:
@@ -55,7 +75,20 @@ def intentions(api: Api) -> Iterator[Row]:
 def entries(api: Api) -> Iterator[Row]:
     """Yield the configuration entries."""
     for kind in stored_kinds():
-        yield from map(entry_of, api.rows(f"/v1/config/{kind}"))
+        yield from _entries_of_kind(api, kind)
+
+
+def _entries_of_kind(api: Api, kind: str) -> Iterator[Row]:
+    """Yield the entries of one kind; none if the agent runs an older release that does not know the kind."""
+    try:
+        stored = api.rows(f"/v1/config/{kind}")
+    except Refused as error:
+        if error.status == 400 and "invalid config entry kind" in str(error):
+            return
+        raise
+    for entry in stored:
+        warn_of_missing_units(kind, entry)
+        yield entry_of(entry)
 
 
 def policies(api: Api, names: Collection[str] | None = None) -> Iterator[Row]:
@@ -73,9 +106,23 @@ def roles(api: Api) -> Iterator[Row]:
 def keys(api: Api, names: Iterable[str]) -> Iterator[Row]:
     """Yield those of the keys that exist."""
     for name in names:
-        answer = api.get(f"/v1/kv/{quote(name)}", allow_404=True)
+        prefix = _addressable_prefix(name)
+        answer = api.get(f"/v1/kv/{quote(prefix)}", {} if prefix == name else {"recurse": ""}, allow_404=True)
         if answer.status == 200:
-            yield from map(key_of, answer.json())
+            yield from (key_of(row) for row in answer.json() if row["Key"] == name)
+
+
+def _names_in(api: Api, folder: str) -> list[str]:
+    """Return the names of the keys directly in a folder."""
+    prefix = _addressable_prefix(folder)
+    params = {"keys": "", "separator": "/"} if prefix == folder else {"keys": ""}
+    listed = api.get(f"/v1/kv/{quote(prefix)}", params, allow_404=True)
+    return [name for name in (listed.json() if listed.body else ()) if folder_of(name) == folder]
+
+
+def _addressable_prefix(key: str) -> str:
+    """Return a key up to its first control character. Transactions can write such keys, but URLs cannot name them."""
+    return re.split(r"[\x00-\x1f\x7f]", key, maxsplit=1)[0]
 
 
 def all_keys(api: Api) -> Iterator[Row]:

@@ -56,25 +56,25 @@ def files_of(paths: Iterable[str], endings: Collection[str]) -> Iterator[str]:
         yield from map(str, found)
 
 
-def read_bytes(source: str) -> bytes:
+def read_bytes(source: str, bytes_max: int = BYTES_MAX) -> bytes:
     """Return a file's content, or stdin's for ``-``. Raises :class:`UsageError`."""
     try:
         if source == "-":
-            data = sys.stdin.buffer.read(BYTES_MAX + 1)
+            data = sys.stdin.buffer.read(bytes_max + 1)
         else:
             with Path(source).open("rb") as file:
-                data = file.read(BYTES_MAX + 1)
+                data = file.read(bytes_max + 1)
     except (OSError, ValueError) as error:
         raise UsageError(f"can't read {source}: {getattr(error, 'strerror', None) or error}") from None
-    if len(data) > BYTES_MAX:
-        raise UsageError(f"{named(source)} is longer than {BYTES_MAX >> 20} MiB")
+    if len(data) > bytes_max:
+        raise UsageError(f"{named(source)} is longer than {bytes_max >> 20} MiB")
     return data
 
 
-def read_text(source: str) -> str:
+def read_text(source: str, bytes_max: int = BYTES_MAX) -> str:
     """Return the text of a file, or of stdin for ``-``. Raises :class:`UsageError`."""
     try:
-        return decode_text(read_bytes(source))
+        return decode_text(read_bytes(source, bytes_max))
     except NotText as error:
         raise UsageError(f"{named(source)} cannot be read: {error}") from None
 

@@ -166,10 +166,10 @@ def simulate(args: Args) -> int:
         raise UsageError(f"lictor intentions simulate: -default must be allow or deny, not {default!r}")
     if not args.words and not default:
         raise UsageError("lictor intentions simulate: name a file with intentions, or give -default deny")
-    wanted = read_wanted(args.words)
+    api = Api.of(args)
+    wanted = read_wanted(args.words, api, prune=args.on("prune"))
     if args.words and INTENTION not in wanted.kinds:
         raise UsageError(f"{', '.join(args.words)} has no intentions")
-    api = Api.of(args)
     _look(api)
     wanted.rows = [row for row in wanted.rows if row.kind == INTENTION]
     changes = plan(wanted, intentions(api), prune=args.on("prune"))

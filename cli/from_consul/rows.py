@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from cli.commands.apply_rows import Row, intention_of, rows_of
+from cli.commands.apply_rows import Row, imported_intention, rows_of
 from cli.errors import UsageError
 from node.external.sharing import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
 from raftstate.model.acl import ANONYMOUS_ID
@@ -111,7 +111,7 @@ def intention_row(row: Mapping[str, Any]) -> Row:
     _here_alone(row, "SourceNS", "DestinationNS", "SourcePartition", "DestinationPartition", "SourcePeer")
     if row.get("SourceSamenessGroup"):
         raise NotCarried(_ONE_DATACENTER)
-    return intention_of(row)
+    return imported_intention(row)
 
 
 def entry_row(row: Mapping[str, Any]) -> Row:

@@ -41,7 +41,7 @@ async def require_http(ctx: Context, *changes: Any) -> None:
     stored = (await ctx.whole.query("config.list", {})).value
     entries = {(entry["Kind"], entry["Name"]): entry for entry in stored}
     rows = (await ctx.whole.query("intentions.list", {})).decode(list[Intention])
-    judged = {row.id: row.destination_service or row.destination_name for row in rows if row.permissions or row.jwt}
+    judged = {row.id: row.destination_service or row.destination_name for row in rows if _is_l7(row)}
     before, held = faults(entries, judged.values()), {WILDCARD, *judged.values()}
     for change in changes:
         await _apply(ctx, change, entries, judged)
@@ -65,7 +65,7 @@ async def _apply(ctx: Context, change: Any, entries: dict[tuple[str, str], Any],
             entries[kind, name] = entry
         case c.DeleteConfigEntry(kind=kind, name=name):
             entries.pop((kind, name), None)
-        case c.UpsertIntention(intention=row) if row.permissions or row.jwt:
+        case c.UpsertIntention(intention=row) if _is_l7(row):
             judged[row.id] = await _destination(ctx, change)
         case c.UpsertIntention(intention=row):
             judged.pop(row.id, None)
@@ -132,12 +132,17 @@ def _no_requests(service: str, protocol: str) -> str:
 def _bears(change: Any) -> bool:
     """Whether a command can make one of the faults."""
     if isinstance(change, c.UpsertIntention):
-        return bool(change.intention.permissions or change.intention.jwt)
+        return _is_l7(change.intention)
     if isinstance(change, c.SetConfigEntry):
         if change.kind in KINDS and KINDS[change.kind].needs_http:
             return True
         return change.kind in (DEFAULTS, GLOBAL, *GATEWAYS) or _judges_requests(change)
     return isinstance(change, c.DeleteConfigEntry) and change.kind in (DEFAULTS, GLOBAL)
+
+
+def _is_l7(row: Intention) -> bool:
+    """Whether an intention needs HTTP. A JWT requirement without providers only removes a stored requirement."""
+    return bool(row.permissions or (row.jwt is not None and row.jwt.providers))
 
 
 def _judges_requests(change: Any) -> bool:
