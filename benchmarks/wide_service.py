@@ -25,6 +25,7 @@ from node.backend import ViewEvent
 from proxy.roles.options import SidecarOptions
 from proxy.runtime.proxy import Proxy
 from raftstate.model.catalog import Check, Node, ServiceInstance, ServiceProxy, Upstream
+from raftstate.model.sidecar_changes import Accepts
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from tests.support.http_api import SigningBackend, TestCa, options
@@ -98,7 +99,7 @@ async def measure(instances: int, changes: int, *, whole: bool = False) -> Costs
         follower = Follower()
         sidecar = follower.sidecar
         await sidecar.bind()
-        feed.takes_changes = not whole
+        feed.accepts = Accepts.NONE if whole else Accepts.ALL
         spent, size = [0.0, 0.0, 0.0], 0
         try:
             backend.passed.put_nowait((await anext(seen)).packed)

@@ -20,13 +20,14 @@ from cli.sidecar.departures import FormerInstances
 from cli.sidecar.traffic_reports import TrafficReports
 from cli.sidecar.trial_calls import TrialCalls
 from proxy.net.light_aiohttp import aiohttp
-from raftstate.model.sidecar import SidecarAnswer, SidecarUpdate, SidecarUpstream
-from raftstate.model.sidecar_changes import with_changes
+from raftstate.model.sidecar import SidecarAnswer, SidecarUpdate
+from raftstate.model.sidecar_changes import Expander
 from raftstate.model.wire import to_json
 
 PID_HEADER = "X-Lictor-Pid"
 ANSWERS_HEADER = "X-Lictor-Answers"
 CHANGES_HEADER = "X-Lictor-Changes"
+ROUTES_HEADER = "X-Lictor-Routes"
 GATEWAYS_HEADER = "X-Lictor-Gateways"
 """Says that the sidecar can call services outside of the mesh by their gateways."""
 REPLACES_HEADER = "X-Lictor-Replaces"
@@ -91,8 +92,7 @@ class UpdateStream:
         """Whether the agent knows the instances that calls went to before this stream."""
         self._upstreams_known = False
         """Whether the agent has sent the upstreams on this stream."""
-        self._upstreams: tuple[SidecarUpstream, ...] = ()
-        """As last received; changes of them come alone."""
+        self._expander = Expander()
         self._draining = False
         self._version = 0
         """Of the last line that is in force."""
@@ -170,16 +170,12 @@ class UpdateStream:
             pause_s = min(pause_s * 1.6, LONGEST_PAUSE_S)
 
     def read(self, line: bytes) -> SidecarUpdate:
-        """Return the update in a line; where that has only changes of upstreams, with the whole of them.
+        """Return the update in a line; where that has only changes, with the whole sections.
 
         Raises msgspec.DecodeError, and ValueError for changes that do not fit what was sent before.
         """
-        update = self._decoder.decode(line)
-        if update.changes is not None:
-            upstreams = with_changes(self._upstreams, update.changes)
-            update = msgspec.structs.replace(update, upstreams=upstreams, changes=None)
+        update = self._expander.expand(self._decoder.decode(line))
         if update.upstreams is not None:
-            self._upstreams = update.upstreams
             self._former.follow(update.upstreams)
         return update
 

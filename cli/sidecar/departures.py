@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
+from raftstate.model.keyed_changes import changed_items
 from raftstate.model.sidecar import LEFT_MAX, Endpoint, Instances, SidecarUpstream, by_key, key_of
 from raftstate.model.sidecar_changes import difference
 
@@ -47,7 +48,8 @@ class FormerInstances:
 def _removed(before: SidecarUpstream, after: SidecarUpstream) -> Iterator[Endpoint]:
     """Yield the instances that are on a list of ``before`` and not on the same one of ``after``."""
     lists = [(before.endpoints, after.endpoints)]
-    lists += [(each, after.targets.get(id, ())) for id, each in before.targets.items()]
+    changed = changed_items(before.targets, after.targets)
+    lists += [(before.targets[id], each or ()) for id, each in changed.items() if id in before.targets]
     for old, new in lists:
         for at, drop, put in difference(old, new):
             stay = by_key(put)

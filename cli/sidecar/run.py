@@ -36,7 +36,8 @@ from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.address import LOOPBACK, host_port
 from raftstate.model.outside import OutsideService
-from raftstate.model.sidecar import Endpoint, SidecarUpstream, key_of
+from raftstate.model.sidecar import Endpoint, SidecarUpstream, by_key
+from raftstate.model.sidecar_changes import difference
 
 if TYPE_CHECKING:
     from cli.sidecar.keeper import Keeper
@@ -68,6 +69,8 @@ class Runner:
         self.ready = asyncio.Event()
         self.stopping = asyncio.Event()
         self.ports = BoundPorts(0)
+        self._printed_upstreams: tuple[SidecarUpstream, ...] = ()
+        self._printed_outside: tuple[OutsideService, ...] = ()
         self._upstream_lines: dict[str, str] = {}
         self._registered = True
         self._child: asyncio.subprocess.Process | None = None
@@ -318,14 +321,17 @@ class Runner:
             gone = f"{self.plan.service_id} was deregistered: the calls to it have ended, and none is taken"
             say(gone if not config.registered else f"{self.plan.service_id} is registered again, and takes calls")
         if config.outside is not None:
-            for service in config.outside:
-                self._say_of(service.name, _outside_line(service))
+            for _, _, changed in difference(self._printed_outside, config.outside):
+                for service in changed:
+                    self._say_of(service.name, _outside_line(service))
+            self._printed_outside = config.outside
             if not config.outside:
                 self._say_of("", f"It leads nowhere: write a terminating-gateway entry named {self.plan.service}")
         elif self.plan.gateway and config.upstreams_known and not config.upstreams:
             missing = f"It has no listener: write an {self.plan.gateway} entry named {self.plan.service}"
             self._say_of("", f"{missing} (docs/tasks/ingress.md)")
-        for spec in config.upstreams:
+        printed, self._printed_upstreams = self._printed_upstreams, config.upstreams
+        for spec in config.upstreams if config.upstreams is not printed else ():
             if spec.error:
                 line = f"upstream {spec.name}: {spec.error}"
             elif spec.listener is not None:
@@ -333,7 +339,7 @@ class Runner:
             elif spec.loopback_port:
                 line = f"upstream {spec.name} is this service's own port {spec.loopback_port}"
             else:
-                count = len({key_of(endpoint) for endpoint in _instances(spec)})
+                count = len(by_key(_instances(spec)))
                 line = f"upstream {spec.name} leads to {spec.service}, {count} instance{'' if count == 1 else 's'}"
             self._say_of(spec.name, line)
 
@@ -382,7 +388,7 @@ class Runner:
 
 def _listener_line(listener: SidecarUpstream) -> str:
     """Return what is printed of a gateway's listener."""
-    count = len({key_of(endpoint) for endpoint in _instances(listener)})
+    count = len(by_key(_instances(listener)))
     tls = " with TLS" if listener.listener is not None and listener.listener.tls is not None else ""
     behind = f"{count} instance{'' if count == 1 else 's'} behind it"
     return f"listener {listener.name}: {listener.protocol}{tls} on port {listener.bind_port}, {behind}"

@@ -55,18 +55,17 @@ class Departures:
         departed = before.keys() - routed_to.keys() if before is not routed_to else set()
         left = self._left | {key: before[key] for key in sorted(departed)}
         self._left = {}
+        if not left and not self._gone:
+            return
+        known = set[Key]().union(*registered.values())
         for key, endpoint in left.items():
             if key in routed_to:
                 continue
-            if endpoint.service in registered and not _is_among(registered, key):
+            if endpoint.service in registered and key not in known:
                 self._gone[key] = endpoint
             else:
                 self._left[key] = endpoint
-        for key in [key for key in self._gone if _is_among(registered, key)]:
+        for key in known.intersection(self._gone):
             del self._gone[key]
         while len(self._gone) > DEREGISTERED_MAX:
             del self._gone[next(iter(self._gone))]
-
-
-def _is_among(registered: Mapping[str, Instances], key: Key) -> bool:
-    return any(key in instances for instances in registered.values())

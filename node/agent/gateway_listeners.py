@@ -18,6 +18,7 @@ from raftstate.model.catalog import Upstream
 from raftstate.model.identity import Identity
 from raftstate.model.public_certificate import AcmeChallenge
 from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls
+from raftstate.model.sidecar_changes import certificates_of
 
 
 def public_side(
@@ -35,11 +36,6 @@ def public_side(
         trusted_proxies=listener.trusted_proxies,
         challenges=challenges,
     )
-
-
-def certificates_of(listener: GatewayListener | None) -> tuple[ListenerCertificate, ...]:
-    """Return what a listener shows."""
-    return listener.tls.certificates if listener is not None and listener.tls is not None else ()
 
 
 class GatewayListeners:

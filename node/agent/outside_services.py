@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -14,6 +15,7 @@ from node.agent.views import HeldViews, View
 from raftstate.chain.destination import place_of
 from raftstate.model.catalog import CRITICAL, KIND_TYPICAL, Check, InstanceHealth, Node
 from raftstate.model.intention import Intention, by_precedence
+from raftstate.model.keyed_changes import changed_items
 from raftstate.model.outside import GatewayLink, OutsideService, OutsideTls, Place
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import SidecarUpstream
@@ -31,55 +33,92 @@ class _Views(NamedTuple):
 
 
 class OutsideServices:
-    """Follows what one gateway's entry names."""
+    """Follows the services of one gateway's entry. Only those whose views have changed are built again."""
 
     def __init__(self, gateway: str, held: HeldViews) -> None:
         self._held = held
         self._links = held.hold("gateway.services", {"gateway": gateway})
-        self._views: dict[str, _Views] = {}
         self._agents, self._nodes = held.hold("health.agents"), held.hold("catalog.nodes")
+        self._linked: dict[str, GatewayLink] = {}
+        self._views: dict[str, tuple[_Views, list[Callable[[], None]]]] = {}
+        """By service, with how to stop listening to each view."""
+        self._stale: set[str] = set()
+        self._everyone: Entry | None = None
+        self._built: dict[str, OutsideService] = {}
+        self._services: tuple[OutsideService, ...] | None = None
+        self._hosts: tuple[str, ...] = ()
+        self._hosts_are_current: Callable[[], bool] = lambda: False
 
     def hosts(self) -> tuple[str, ...] | None:
         """Return the addresses of the mesh's hosts, which have agents; None while they are not known."""
         if not (self._agents.known and self._nodes.known):
             return None
-        with_agent = {check.node for check in self._agents.typed(Check)}
-        rows = [node for node in self._nodes.typed(Node) if node.node in with_agent]
-        found = {address for node in rows for address in (node.address, *node.tagged_addresses.values())}
-        return tuple(sorted(found - {""}))
+        if not self._hosts_are_current():
+            same_agents, same_nodes = self._agents.unchanged(), self._nodes.unchanged()
+            self._hosts_are_current = lambda: same_agents() and same_nodes()
+            with_agent = {check.node for check in self._agents.typed(Check)}
+            rows = [node for node in self._nodes.typed(Node) if node.node in with_agent]
+            found = {address for node in rows for address in (node.address, *node.tagged_addresses.values())}
+            self._hosts = tuple(sorted(found - {""}))
+        return self._hosts
 
     def services(self, everyone: Entry | None, rules: RequestRules) -> tuple[OutsideService, ...] | None:
-        """Return the services; None while something is not known. ``everyone``: the ``proxy-defaults``."""
+        """Return the services by name; None while something is not known. ``everyone``: the ``proxy-defaults``."""
         if not self._links.known:
             return None
-        links = {link.service: link for link in self._links.typed(GatewayLink)}
-        for name in self._views.keys() - links.keys():
-            for view in self._views.pop(name):
-                self._held.release(view)
-        for name in links.keys() - self._views.keys():
-            self._views[name] = self._follow(name)
-        if not all(view.known for views in self._views.values() for view in views):
+        self._follow(self._links.by_key(GatewayLink))
+        self._stale.update(name for name in rules.changed_services() if name in self._linked)
+        if everyone is not self._everyone:
+            self._everyone = everyone
+            self._stale.update(self._linked)
+        if not all(view.known for name in self._stale for view in self._views[name][0]):
             return None
-        found = []
-        for name, link in sorted(links.items()):
-            instances, defaults, intentions = _content(self._views[name])
-            service = service_of(link, instances, defaults, intentions, everyone)
-            limits, tests = rules.limits(name, defaults), rules.tests(name)
-            found.append(msgspec.structs.replace(service, limits=limits, tests=tests))
-        return tuple(found)
+        while self._stale:
+            name = self._stale.pop()
+            if (service := self._build(name, rules)) != self._built.get(name):
+                self._built[name], self._services = service, None
+        if self._services is None:
+            self._services = tuple(map(self._built.__getitem__, sorted(self._built)))
+        return self._services
 
-    def _follow(self, service: str) -> _Views:
+    def close(self) -> None:
+        """Stop following the services."""
+        self._follow({})
+
+    def _build(self, name: str, rules: RequestRules) -> OutsideService:
+        views, _ = self._views[name]
+        defaults, instances = views.defaults.row, views.instances.typed(InstanceHealth)
+        service = service_of(
+            self._linked[name], instances, defaults, views.intentions.typed(Intention), self._everyone
+        )
+        return msgspec.structs.replace(service, limits=rules.limits(name, defaults), tests=rules.tests(name))
+
+    def _follow(self, links: dict[str, GatewayLink]) -> None:
+        before, self._linked = self._linked, links
+        for name, link in changed_items(before, links).items():
+            if link is None:
+                self._release(name)
+                continue
+            if name not in self._views:
+                self._hold(name)
+            self._stale.add(name)
+
+    def _hold(self, service: str) -> None:
         hold = self._held.hold
-        return _Views(
+        views = _Views(
             hold("health.service", {"service": service}),
             hold("config.get", {"kind": "service-defaults", "name": service}),
             hold("intentions.match", {"by": "destination", "name": service}),
         )
+        self._views[service] = views, [view.listen(partial(self._stale.add, service)) for view in views]
 
-
-def _content(views: _Views) -> tuple[tuple[InstanceHealth, ...], Entry | None, tuple[Intention, ...]]:
-    entry = next(iter(views.defaults.rows.values()), None)
-    return views.instances.typed(InstanceHealth), entry, views.intentions.typed(Intention)
+    def _release(self, service: str) -> None:
+        for view, stop_listening in zip(*self._views.pop(service), strict=True):
+            stop_listening()
+            self._held.release(view)
+        self._stale.discard(service)
+        self._built.pop(service, None)
+        self._services = None
 
 
 def without_gateways(upstream: SidecarUpstream) -> SidecarUpstream:

@@ -8,9 +8,11 @@ from typing import Any
 import msgspec
 
 from node.agent.views import HeldViews, View
+from node.reads.views import SEPARATOR
 from raftstate.chain.kinds.request_limits import REQUEST_LIMITS, LimitsEntry, limits_of
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS, TestsEntry, tests_of
 from raftstate.chain.rate_limits import rate_limits
+from raftstate.model.keyed_changes import changed_items
 from raftstate.model.request_limits import RequestLimits
 from raftstate.model.request_tests import RequestTests
 
@@ -21,11 +23,18 @@ class RequestRules:
     def __init__(self, held: HeldViews) -> None:
         self._limits = held.hold("config.list", {"kind": REQUEST_LIMITS.name})
         self._tests = held.hold("config.list", {"kind": REQUEST_TESTS.name})
+        self._seen: tuple[dict[str, Any], dict[str, Any]] = {}, {}
 
     @property
     def known(self) -> bool:
         """Whether the entries, or that there are none, are known."""
         return self._limits.known and self._tests.known
+
+    def changed_services(self) -> list[str]:
+        """Return the services whose entries have changed since the last call."""
+        before, self._seen = self._seen, (self._limits.rows, self._tests.rows)
+        keys = (key for old, new in zip(before, self._seen, strict=True) for key in changed_items(old, new))
+        return [key.partition(SEPARATOR)[2] for key in keys]
 
     def limits(self, service: str, defaults: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
         """Return the limits on requests to a service; ``defaults``: its ``service-defaults``."""
@@ -43,4 +52,5 @@ class RequestRules:
 
 
 def _named(entries: View, service: str) -> list[dict[str, Any]]:
-    return [one for one in entries.rows.values() if isinstance(one, dict) and one["Name"] == service]
+    found = entries.rows.get(f"{entries.params['kind']}{SEPARATOR}{service}")
+    return [found] if isinstance(found, dict) else []

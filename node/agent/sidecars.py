@@ -36,7 +36,7 @@ from raftstate.model.outside import OutsideService
 from raftstate.model.request_limits import LimitShare, RequestLimits
 from raftstate.model.request_tests import RequestTests
 from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpdate, SidecarUpstream, Trial, Watch, settings_of
-from raftstate.model.sidecar_changes import changes_of
+from raftstate.model.sidecar_changes import Accepts, Shortener
 
 EVERY_HOST = "0.0.0.0"
 FIRST_LINE_WAIT_S = 3.0
@@ -87,8 +87,9 @@ class SidecarFeed:
         """Whether the sidecar can call services outside of the mesh, by gateways: one of an old release can't."""
         self.is_older = False
         """Whether it is a sidecar of an old release."""
-        self.takes_changes = False
-        """Whether the sidecar takes changes among instances alone."""
+        self.accepts = Accepts.NONE
+        """Which changes the sidecar accepts in place of whole sections."""
+        self._shortener = Shortener()
         self._shares: tuple[LimitShare, ...] = ()
         """The sidecar's shares of limits that it has together with others."""
         self._trials: list[Trial] = []
@@ -132,14 +133,14 @@ class SidecarFeed:
         """The limits of requests that the sidecar was sent; of a gateway also those of services outside."""
         found: tuple[RequestLimits, ...] = self._sent.get("limits", ())
         outside: tuple[OutsideService, ...] = self._sent.get("outside") or ()
-        return (*found, *(limits for one in outside for limits in one.limits))
+        return (*found, *[limits for one in outside for limits in one.limits])
 
     @property
     def tests(self) -> tuple[RequestTests, ...]:
         """What the sidecar was told to do to requests on purpose; of a gateway also to those for services outside."""
         found: tuple[RequestTests, ...] = self._sent.get("tests", ())
         outside: tuple[OutsideService, ...] = self._sent.get("outside") or ()
-        return (*found, *(tests for one in outside for tests in one.tests))
+        return (*found, *[tests for one in outside for tests in one.tests])
 
     @property
     def rules(self) -> str:
@@ -252,9 +253,8 @@ class SidecarFeed:
                     if value is not None and self._sent.get(name, msgspec.UNSET) != value
                 }
                 if changed:
-                    line = self._shortened(changed)
                     self._sent.update(changed)
-                    yield self._update(line)
+                    yield self._shortener.shorten(self._update(changed), self.accepts)
                     continue
                 if self._trials:
                     trials, self._trials = tuple(self._trials), []
@@ -273,17 +273,12 @@ class SidecarFeed:
             stop_leaf()
             leaf.holders -= 1
             self._providers.close()
+            for following in (*self._upstreams, self._outside):
+                if following is not None:
+                    following.close()
             self._held.release_all()
             if self._listeners is not None:
                 await self._listeners.close()
-
-    def _shortened(self, changed: dict[str, Any]) -> dict[str, Any]:
-        """Return changed sections as the sidecar gets them: of upstreams only what changed, if it takes that."""
-        before, after = self._sent.get("upstreams"), changed.get("upstreams")
-        if not self.takes_changes or before is None or after is None:
-            return changed
-        changes = changes_of(before, after)
-        return changed if changes is None else {**changed, "upstreams": None, "changes": changes}
 
     def _update(self, sections: dict[str, Any]) -> SidecarUpdate:
         self._version += 1
@@ -384,7 +379,7 @@ class SidecarFeed:
         """Return an upstream's configuration; None while it is not known."""
         if not upstream.resolve(self._sources) or not self._entries_known:
             return None
-        found = upstream.configuration(self._defaults.row)
+        found = upstream.configuration(self._defaults.row, flat=self.accepts < Accepts.ALL)
         if found is not None and not self.takes_gateways:
             found = without_gateways(found)
         if found is None or upstream not in self._copies.feeds:

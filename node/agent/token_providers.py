@@ -32,14 +32,13 @@ def asked_by(intentions: Iterable[Intention]) -> tuple[JwtRequirement, ...]:
 
 def asked_at(listeners: Iterable[SidecarUpstream | None]) -> tuple[JwtRequirement, ...]:
     """Return what the routes of a gateway's listeners ask of tokens."""
-    routers = (
-        node
-        for one in listeners
-        if one is not None and one.plan is not None
-        for node in one.plan.nodes.values()
-        if isinstance(node, RouterNode)
-    )
-    return tuple(route.jwt for router in routers for route in router.routes if route.jwt is not None)
+    found: list[JwtRequirement | None] = []
+    for plan in (one.plan for one in listeners if one is not None and one.plan is not None):
+        rules = [rule for route in plan.http_routes.values() for rule in route.rules]
+        found += [plan.jwt if rule.listener_jwt else rule.action.jwt for rule in rules]
+        if isinstance(start := plan.nodes.get(plan.start), RouterNode):
+            found += [route.jwt for route in start.routes]
+    return tuple(filter(None, dict(zip(map(id, found), found, strict=True)).values()))
 
 
 class TokenProviders:

@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Any, TypeVar, cast
 
 import msgspec
 
 from node.agent.followed import Followed
 from node.backend import Backend, ViewEvent
-from node.errors import NodeError
+from node.errors import BadRequest, NodeError
 from node.reads.views import Rows, canonical, merge
 from node.tasks import Tasks
 from node.verbs import A, Verb, ask
@@ -26,6 +26,10 @@ log = logging.getLogger("lictor.agent.views")
 IDLE_S = 60.0
 """How long a view without a holder is kept for the next reader."""
 RETRY_PAUSE_S = 0.5
+OLDER_QUERIES = {"gateway.plan": "discovery.chain"}
+"""For queries that servers of release 0.3.0 do not know: one with the same parameters whose rows serve as well."""
+OLDER_QUERY_S = 60.0
+"""How long the older query is followed before the newer one is tried again."""
 T = TypeVar("T")
 
 
@@ -195,16 +199,28 @@ class Views:
     async def _follow(self, view: View) -> None:
         while True:
             try:
-                # Closing the generator at once ends the stream on the server.
-                stream = cast("Any", self._backend.subscribe(view.name, view.params))
-                async with aclosing(stream):
-                    async for event in stream:
-                        view.connected = True
-                        view.take(event)
+                await self._follow_newest(view)
             except NodeError as error:
                 log.warning("view %s %s: %s; keeping what is known and trying again", view.name, view.params, error)
             view.connected = False
             await asyncio.sleep(RETRY_PAUSE_S)
+
+    async def _follow_newest(self, view: View) -> None:
+        try:
+            await self._subscribe(view, view.name)
+        except BadRequest:
+            if view.name not in OLDER_QUERIES:
+                raise
+            with suppress(TimeoutError):
+                async with asyncio.timeout(OLDER_QUERY_S):
+                    await self._subscribe(view, OLDER_QUERIES[view.name])
+
+    async def _subscribe(self, view: View, query: str) -> None:
+        # Closing the generator at once ends the stream on the server.
+        async with aclosing(cast("Any", self._backend.subscribe(query, view.params))) as stream:
+            async for event in stream:
+                view.connected = True
+                view.take(event)
 
 
 class HeldViews:
@@ -212,26 +228,24 @@ class HeldViews:
 
     def __init__(self, views: Views, listener: Callable[[], None]) -> None:
         self._views, self._listener = views, listener
-        self._held: list[tuple[View, Callable[[], None]]] = []
+        self._held: dict[View, list[Callable[[], None]]] = {}
+        """How to stop listening, for each time that a view is held."""
 
     def hold(self, name: str, params: dict[str, Any] | None = None) -> View:
         """Follow a query. A view that is held twice must be released twice."""
         view = self._views.acquire(name, params)
-        self._held.append((view, view.listen(self._listener)))
+        self._held.setdefault(view, []).append(view.listen(self._listener))
         return view
 
     def release(self, view: View) -> None:
         """Stop following a view."""
-        for held in self._held:
-            if held[0] is view:
-                self._held.remove(held)
-                held[1]()
-                self._views.release(view)
-                return
+        if stops := self._held.get(view):
+            stops.pop()()
+            if not stops:
+                del self._held[view]
+            self._views.release(view)
 
     def release_all(self) -> None:
         """Stop following all views."""
-        for view, stop in self._held:
-            stop()
-            self._views.release(view)
-        self._held.clear()
+        while self._held:
+            self.release(next(reversed(self._held)))

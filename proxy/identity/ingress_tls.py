@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from cryptography import x509
 from cryptography.x509.oid import NameOID
+from msgspec.structs import replace
 
 from proxy.errors import ProxyError
 from proxy.identity.certificate_files import file_stamp, no_password
@@ -179,26 +180,48 @@ def _ask_clients(context: ssl.SSLContext, validation: ClientValidation) -> None:
 class PublicCertificates:
     """The certificates of one listener. Connections use those that were current when they began."""
 
-    def __init__(self, tls: ListenerTls, alpn: Sequence[str], ticket_keys: bytes = b"") -> None:
-        """A certificate that cannot be used is left out, with a warning: the others go on. ``ticket_keys``: see
-        :func:`~proxy.identity.ticket_keys.share_tickets`."""
+    def __init__(
+        self,
+        tls: ListenerTls,
+        alpn: Sequence[str],
+        ticket_keys: bytes = b"",
+        before: PublicCertificates | None = None,
+    ) -> None:
+        """A certificate that cannot be used is left out, with a warning. ``ticket_keys``: see
+        :func:`~proxy.identity.ticket_keys.share_tickets`. ``before``: the listener's certificates until now; those
+        that have not changed are not loaded again."""
         self._tls, self._alpn, self._ticket_keys = tls, tuple(alpn), ticket_keys
-        self._files = self._stamps()
-        self._unusable = self._files
-        """What the files were when they could not be used."""
+        self._files = self._unusable = self._stamps()
+        """The state of the files as they are loaded, and as they were when they could not be used."""
         self.problems: list[str] = []
         """Why certificates are left out."""
         self._awaited: list[str] = []
-        """Why the files as they are now are not shown."""
-        self._shown: list[_Shown] = []
-        for one in tls.certificates:
+        """Why the files as they are now are not served."""
+        self._selector: _Selector = _Selector(self) if before is None else before._selector
+        self._loaded = before._still_valid(self) if before is not None else {}
+        for one in [one for one in tls.certificates if one not in self._loaded]:
             try:
-                self._shown.append(_read(one, tls, alpn, ticket_keys))
+                self._loaded[one] = _read(one, tls, alpn, ticket_keys)
+                self._loaded[one].context.sni_callback = self._selector.choose
             except BadPublicCertificate as error:
                 self.problems.append(str(error))
                 log.warning("%s", error)
-        for shown in self._shown:
-            shown.context.sni_callback = self._choose
+        self._loaded = {one: self._loaded[one] for one in tls.certificates if one in self._loaded}
+        self._shown = list(self._loaded.values())
+        self._places = {name: at for at, shown in reversed(list(enumerate(self._shown))) for name in shown.names}
+        self._selector.certificates = self
+
+    def _still_valid(self, after: PublicCertificates) -> dict[ListenerCertificate, _Shown]:
+        """Return the loaded certificates that ``after`` would load the same way."""
+        settings = [(replace(one._tls, certificates=()), one._alpn, one._ticket_keys) for one in (self, after)]
+        written = {path for path, stamp in after._files.items() if self._files.get(path) != stamp}
+        if settings[0] != settings[1] or _ca_file(self._tls) in written:
+            return {}
+        return {
+            one: shown
+            for one, shown in self._loaded.items()
+            if not (one.from_files and (one.certificate in written or one.private_key in written))
+        }
 
     @property
     def context(self) -> ssl.SSLContext | None:
@@ -214,17 +237,12 @@ class PublicCertificates:
     def place_of(self, name: str) -> int:
         """Return which certificate is shown to clients that ask for ``name``: the first that has it, else one with a
         pattern for it, else the first of all."""
-        for at, shown in enumerate(self._shown):
-            if name in shown.names:
-                return at
-        pattern = "*." + name.partition(".")[2]
-        for at, shown in enumerate(self._shown):
-            if pattern in shown.names:
-                return at
-        return 0
+        found = self._places.get(name)
+        return found if found is not None else self._places.get("*." + name.partition(".")[2], 0)
 
-    def _choose(self, connection: Any, name: str | None, _: ssl.SSLContext) -> None:
-        if name and not answers_challenge(connection, name):
+    def choose(self, connection: Any, name: str | None) -> None:
+        """Give a connection the certificate for the name that its client has sent."""
+        if name and not answers_challenge(connection, name) and self._shown:
             place = self.place_of(host_name(name))
             connection.chosen = self, place
             connection.context = self._shown[place].context
@@ -237,10 +255,11 @@ class PublicCertificates:
             return None
         if stamps == self._unusable:
             return None
-        made = PublicCertificates(self._tls, self._alpn, self._ticket_keys)
+        made = PublicCertificates(self._tls, self._alpn, self._ticket_keys, self)
         if len(made.problems) > len(self.problems):
             # One of two files may be written already, and the other not: what is shown now goes on.
             self._unusable, self._awaited = stamps, made.problems
+            self._selector.certificates = self
             return None
         return made
 
@@ -255,13 +274,26 @@ class PublicCertificates:
         ]
         return [*dict.fromkeys(self._awaited or self.problems), *ending]
 
-    def _stamps(self) -> frozenset[tuple[object, ...]]:
-        """Return what differs after one of the files was written or replaced."""
+    def _stamps(self) -> dict[str, object]:
+        """Return for each file what differs after it was written or replaced."""
         files = [one for one in self._tls.certificates if one.from_files]
         paths = [path for one in files for path in (one.certificate, one.private_key)]
-        if self._tls.client_validation is not None and self._tls.client_validation.ca_file:
-            paths.append(self._tls.client_validation.ca_file)
-        return frozenset(map(file_stamp, paths))
+        return {path: file_stamp(path) for path in (*paths, _ca_file(self._tls)) if path}
+
+
+class _Selector:
+    """The SNI callback of all of a listener's contexts, which outlive the set that they were loaded for."""
+
+    def __init__(self, certificates: PublicCertificates) -> None:
+        self.certificates = certificates
+        """The newest set."""
+
+    def choose(self, connection: Any, name: str | None, _: ssl.SSLContext) -> None:
+        self.certificates.choose(connection, name)
+
+
+def _ca_file(tls: ListenerTls) -> str:
+    return tls.client_validation.ca_file if tls.client_validation is not None else ""
 
 
 def _read(one: ListenerCertificate, tls: ListenerTls, alpn: Sequence[str], ticket_keys: bytes) -> _Shown:

@@ -77,7 +77,8 @@ class IngressListener:
         if tls != self._tls or speaks_http is not self._speaks_http:
             self._tls, self._speaks_http = tls, speaks_http
             alpn = HTTP_ALPN if speaks_http else ()
-            self.certificates = None if tls is None else PublicCertificates(tls, alpn, self._ticket_keys)
+            before = self.certificates
+            self.certificates = None if tls is None else PublicCertificates(tls, alpn, self._ticket_keys, before)
 
     @property
     def certificate_error(self) -> str:

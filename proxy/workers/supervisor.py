@@ -28,6 +28,7 @@ from proxy.workers.reports import WorkerReports
 from proxy.workers.sockets import WorkerSockets
 from raftstate.model.request_limits import Demand
 from raftstate.model.sidecar import SidecarUpdate
+from raftstate.model.sidecar_changes import Shortener
 from raftstate.model.traffic import Tap
 
 log = logging.getLogger("lictor.proxy")
@@ -53,6 +54,7 @@ class WorkerGroup:
         self.reports = WorkerReports(self.pool)
         self._admin: AdminServer | None = None
         self._whole = SidecarUpdate(version=0)
+        self._shortener = Shortener()
         """All sections as last received, for workers that start later."""
         self._number = 0
         """Sequence number of the last update that was sent to the workers."""
@@ -121,7 +123,7 @@ class WorkerGroup:
         self._number += 1
         if update.upstreams is not None:
             self._worker_sockets.close_unused(update.upstreams)
-        self.pool.broadcast(Configure(self._number, update))
+        self.pool.broadcast(Configure(self._number, self._shortener.shorten(update)))
         if not first:
             await self._await_applied(self._number)
         elif not self.sockets.inherited or (self.config.ready and self.config.upstreams_known):

@@ -144,6 +144,14 @@ def _hosts_by_services(entry: Entry) -> int:
     return len(_at(entry, "Hostnames")) * len(set(KINDS["http-route"].references(entry)))
 
 
+def _client_cas(entry: Entry) -> int:
+    """OpenSSL keeps the trusted CAs with each certificate that a listener serves."""
+    return sum(
+        sum(map(_bytes, _at(tls, "ClientValidation"))) * len(_at(tls, "Certificates"))
+        for tls in _at(entry, "Listeners", "TLS")
+    )
+
+
 def _wildcard_bytes(*path: str) -> Callable[[Entry], int]:
     """Return the measure of the settings of ``*``, which each service that it stands for gets a copy of."""
     return lambda entry: sum(
@@ -183,7 +191,10 @@ _BY_KIND: Mapping[str, tuple[Limit, ...]] = {
         Limit("Hostnames times services", 1_000_000, _hosts_by_services, SPLIT),
     ),
     "tcp-route": (_PARENTS,),
-    "api-gateway": (Limit("certificates", 10_000, _count("Listeners", "TLS", "Certificates"), "use more gateways"),),
+    "api-gateway": (
+        Limit("certificates", 10_000, _count("Listeners", "TLS", "Certificates"), "use more gateways"),
+        Limit("bytes in ClientValidation times certificates", 16_384 * KIB, _client_cas, "trust fewer CAs"),
+    ),
     "ingress-gateway": (
         Limit("Hosts", 10_000, _count("Listeners", "Services", "Hosts"), "use wildcards, or more gateways"),
         Limit("bytes in the settings of the service '*'", 16 * KIB, _wildcard_bytes("Listeners", "Services")),

@@ -18,7 +18,7 @@ from raftstate.model.expose import ExposedPath
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import SidecarJwtProvider
 from raftstate.model.outside import OutsideService, OutsideState
-from raftstate.model.plan import Plan
+from raftstate.model.plan import GatewayRoute, Node, Plan, Target
 from raftstate.model.public_certificate import AcmeChallenge
 from raftstate.model.request_limits import Demand, LimitShare, RequestLimits
 from raftstate.model.request_tests import CopyCounts, RequestTests
@@ -204,13 +204,37 @@ class Splice(Wire, frozen=True, omit_defaults=True):
     put: tuple[Endpoint, ...] = ()
 
 
+class CertificateSplice(Wire, frozen=True, omit_defaults=True):
+    """As :class:`Splice`, for the certificates of a listener."""
+
+    at: int = 0
+    drop: int = 0
+    put: tuple[ListenerCertificate, ...] = ()
+
+
+class PlanChange(Wire, frozen=True, omit_defaults=True):
+    """What changed in the tables of a plan, by key; None removes an item."""
+
+    nodes: dict[str, Node | None] = {}
+    targets: dict[str, Target | None] = {}
+    http_routes: dict[str, GatewayRoute | None] = {}
+    entrances: dict[str, str | None] = {}
+
+
 class UpstreamChange(Wire, frozen=True, omit_defaults=True):
-    """What changed among the instances of one upstream, where nothing else of it did."""
+    """What changed in one upstream. Sidecars of release 0.3.0 read only the changes among instances."""
 
     name: str
     endpoints: tuple[Splice, ...] = ()
     targets: dict[str, tuple[Splice, ...]] = {}
     deregistered: tuple[Splice, ...] = ()
+    frame: SidecarUpstream | None = None
+    """The upstream without its instances, its plan's tables and its certificates, if that has changed."""
+    plan: PlanChange = PlanChange()
+    certificates: tuple[CertificateSplice, ...] = ()
+    added_targets: tuple[str, ...] = ()
+    """They start without instances."""
+    removed_targets: tuple[str, ...] = ()
 
 
 TRIALS_MAX = 16
@@ -305,7 +329,7 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     """The sidecar's shares of limits that are asked for too much. Of all others it admits as much as the whole."""
     upstreams: tuple[SidecarUpstream, ...] | None = None
     changes: tuple[UpstreamChange, ...] | None = None
-    """In place of ``upstreams`` where only some instances changed, for a sidecar that says that it takes this."""
+    """In place of ``upstreams`` where only parts of them changed, for a sidecar that accepts this."""
     registered: bool | None = None
     """False, in a stream's last line: the sidecar or its instance was deregistered. Calls to the app end, and none is
     taken until a line says True; the app's own calls go on."""
@@ -315,6 +339,8 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     """Trial calls that the sidecar is to make once."""
     outside: tuple[OutsideService, ...] | None = None
     """For a terminating gateway: the services outside of the mesh to which it leads calls."""
+    outside_changes: dict[str, OutsideService | None] | None = None
+    """In place of ``outside``, for a gateway that accepts this: the services that changed; None removes one."""
     hosts: tuple[str, ...] | None = None
     """For the same: the addresses of the mesh's hosts. No name outside may lead there."""
 

@@ -1,21 +1,36 @@
-"""What changed among the instances of a sidecar's upstreams, to send it in place of all of them. Pure.
+"""What changed in a sidecar's configuration, to send it in place of whole sections. Pure.
 
-Instances that have not changed are the same objects in the old and the new list; that is how they are recognized. Of
-thousands, a change then costs little more than what it changes.
+Instances, routes, certificates and external services that have not changed are the same objects before and after;
+that is how they are recognized. Among thousands, a change then costs little more than what it changes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from enum import IntEnum
 from itertools import compress, count
-from operator import is_not
+from operator import attrgetter, is_not
 from typing import Any, TypeVar
 
-import msgspec
+from msgspec.structs import replace
 
-from raftstate.model.sidecar import Endpoint, SidecarUpstream, Splice, UpstreamChange
+from raftstate.model.keyed_changes import changed_items, with_items
+from raftstate.model.outside import OutsideService
+from raftstate.model.plan import TABLES, without_tables
+from raftstate.model.sidecar import (
+    CertificateSplice,
+    Endpoint,
+    GatewayListener,
+    ListenerCertificate,
+    PlanChange,
+    SidecarUpdate,
+    SidecarUpstream,
+    Splice,
+    UpstreamChange,
+)
 
 T = TypeVar("T")
+S = TypeVar("S")
 Upstreams = tuple[SidecarUpstream, ...]
 
 
@@ -50,19 +65,21 @@ def difference(before: Sequence[T], after: Sequence[T]) -> list[tuple[int, int, 
     return found
 
 
-def _splices(before: tuple[Endpoint, ...], after: tuple[Endpoint, ...]) -> tuple[Splice, ...]:
-    return tuple(Splice(at, drop, tuple(put)) for at, drop, put in difference(before, after))
+def _splices(kind: Callable[..., S], before: tuple[T, ...], after: tuple[T, ...]) -> tuple[S, ...]:
+    if before is after:
+        return ()
+    return tuple(kind(at, drop, tuple(put)) for at, drop, put in difference(before, after))
 
 
-def _spliced(before: tuple[Endpoint, ...], splices: tuple[Splice, ...]) -> tuple[Endpoint, ...]:
+def _spliced(before: tuple[T, ...], splices: Sequence[Any]) -> tuple[T, ...]:
     """Return the list after the changes. Raises ValueError where they are of another list."""
     if not splices:
         return before
-    found: list[Endpoint] = []
+    found: list[T] = []
     at = 0
     for splice in splices:
         if not at <= splice.at <= splice.at + splice.drop <= len(before):
-            raise ValueError("changes to a list of instances that is not held here")
+            raise ValueError("changes to a list that is not held here")
         found += before[at : splice.at]
         found += splice.put
         at = splice.at + splice.drop
@@ -70,25 +87,108 @@ def _spliced(before: tuple[Endpoint, ...], splices: tuple[Splice, ...]) -> tuple
     return tuple(found)
 
 
-def changes_of(before: Upstreams, after: Upstreams) -> tuple[UpstreamChange, ...] | None:
-    """Return what changed, where only instances did; else None."""
+class Accepts(IntEnum):
+    """Which changes the reader of a stream accepts in place of whole sections."""
+
+    NONE = 0
+    INSTANCES = 1
+    """All that release 0.3.0 accepts."""
+    ALL = 2
+    """Also those of plans, certificates and external services."""
+
+
+class Shortener:
+    """The sending end of a stream: replaces sections by what changed since it last sent them."""
+
+    def __init__(self) -> None:
+        self._upstreams: Upstreams | None = None
+        self._outside: dict[str, OutsideService] | None = None
+
+    def shorten(self, update: SidecarUpdate, accepts: Accepts = Accepts.ALL) -> SidecarUpdate:
+        """Return the line to send for an update."""
+        if update.upstreams is not None and accepts >= Accepts.INSTANCES:
+            before, self._upstreams = self._upstreams, update.upstreams
+            if before is not None and (changes := changes_of(before, update.upstreams, accepts)) is not None:
+                update = replace(update, upstreams=None, changes=changes)
+        if update.outside is not None and accepts >= Accepts.ALL:
+            held, self._outside = self._outside, _by_name(update.outside)
+            if held is not None:
+                update = replace(update, outside=None, outside_changes=changed_items(held, self._outside))
+        return update
+
+
+class Expander:
+    """The receiving end of a stream: restores whole sections, in which unchanged parts are the same objects."""
+
+    def __init__(self) -> None:
+        self._upstreams: Upstreams = ()
+        self._outside: dict[str, OutsideService] = {}
+
+    def expand(self, line: SidecarUpdate) -> SidecarUpdate:
+        """Return the update in a line. Raises ValueError for changes that do not fit what was sent before."""
+        if line.changes is not None:
+            line = replace(line, upstreams=with_changes(self._upstreams, line.changes), changes=None)
+        if line.upstreams is not None:
+            self._upstreams = line.upstreams
+        if line.outside is not None:
+            self._outside = _by_name(line.outside)
+        elif line.outside_changes is not None:
+            held = self._outside = with_items(self._outside, line.outside_changes)
+            line = replace(line, outside=tuple(map(held.__getitem__, sorted(held))), outside_changes=None)
+        return line
+
+
+def _by_name(services: Sequence[OutsideService]) -> dict[str, OutsideService]:
+    return dict(zip(map(attrgetter("name"), services), services, strict=True))
+
+
+def changes_of(
+    before: Upstreams, after: Upstreams, accepts: Accepts = Accepts.INSTANCES
+) -> tuple[UpstreamChange, ...] | None:
+    """Return what changed; None if the reader needs the whole section."""
     if [one.name for one in before] != [one.name for one in after]:
         return None
     found = []
     for old, new in zip(before, after, strict=True):
         if old is new:
             continue
-        if _frame(old) != _frame(new) or old.targets.keys() != new.targets.keys():
+        if accepts < Accepts.ALL and (
+            _without_instances(old) != _without_instances(new) or old.targets.keys() != new.targets.keys()
+        ):
             return None
-        change = UpstreamChange(
-            name=new.name,
-            endpoints=_splices(old.endpoints, new.endpoints),
-            targets={id: splices for id, each in new.targets.items() if (splices := _splices(old.targets[id], each))},
-            deregistered=_splices(old.deregistered, new.deregistered),
-        )
-        if change.endpoints or change.targets or change.deregistered:
+        if (change := _change_of(old, new)) != UpstreamChange(new.name):
             found.append(change)
     return tuple(found)
+
+
+def _change_of(old: SidecarUpstream, new: SidecarUpstream) -> UpstreamChange:
+    targets = changed_items(old.targets, new.targets)
+    tables: dict[str, Any] = {name: changed_items(_table(old, name), _table(new, name)) for name in TABLES}
+    frame = _frame(new)
+    return UpstreamChange(
+        name=new.name,
+        endpoints=_splices(Splice, old.endpoints, new.endpoints),
+        targets={
+            id: splices
+            for id, each in targets.items()
+            if each is not None and (splices := _splices(Splice, old.targets.get(id, ()), each))
+        },
+        deregistered=_splices(Splice, old.deregistered, new.deregistered),
+        frame=frame if frame != _frame(old) else None,
+        plan=PlanChange(**tables),
+        certificates=_certificate_splices(certificates_of(old.listener), certificates_of(new.listener)),
+        added_targets=tuple(id for id in targets if id not in old.targets),
+        removed_targets=tuple(id for id, each in targets.items() if each is None),
+    )
+
+
+def _certificate_splices(
+    before: tuple[ListenerCertificate, ...], after: tuple[ListenerCertificate, ...]
+) -> tuple[CertificateSplice, ...]:
+    if before == after:
+        return ()
+    held = dict(zip(before, before, strict=True))  # an equal certificate counts as the same one
+    return _splices(CertificateSplice, before, tuple(map(held.get, after, after)))
 
 
 def with_changes(before: Upstreams, changes: tuple[UpstreamChange, ...]) -> Upstreams:
@@ -99,17 +199,49 @@ def with_changes(before: Upstreams, changes: tuple[UpstreamChange, ...]) -> Upst
     return tuple(_changed(one, by_name[one.name]) if one.name in by_name else one for one in before)
 
 
-def _changed(upstream: SidecarUpstream, change: UpstreamChange) -> SidecarUpstream:
-    if not change.targets.keys() <= upstream.targets.keys():
-        raise ValueError("changes to a target that is not held here")
-    return msgspec.structs.replace(
-        upstream,
-        endpoints=_spliced(upstream.endpoints, change.endpoints),
-        targets={id: _spliced(each, change.targets.get(id, ())) for id, each in upstream.targets.items()},
-        deregistered=_spliced(upstream.deregistered, change.deregistered),
+def _changed(old: SidecarUpstream, change: UpstreamChange) -> SidecarUpstream:
+    targets: dict[str, tuple[Endpoint, ...] | None] = dict.fromkeys(change.added_targets, ())
+    for id, splices in change.targets.items():
+        if id not in targets and id not in old.targets:
+            raise ValueError("changes to a target that is not held here")
+        targets[id] = _spliced(old.targets.get(id, ()), splices)
+    frame = change.frame or old
+    plan, listener = frame.plan, frame.listener
+    if plan is not None and (change.frame is not None or change.plan != PlanChange()):
+        plan = replace(plan, **{name: with_items(_table(old, name), getattr(change.plan, name)) for name in TABLES})
+    if change.frame is not None or change.certificates:
+        listener = _with_certificates(listener, _spliced(certificates_of(old.listener), change.certificates))
+    return replace(
+        frame,
+        endpoints=_spliced(old.endpoints, change.endpoints),
+        targets=with_items(old.targets, targets | dict.fromkeys(change.removed_targets)),
+        deregistered=_spliced(old.deregistered, change.deregistered),
+        plan=plan,
+        listener=listener,
     )
 
 
-def _frame(upstream: SidecarUpstream) -> Any:
-    """Return the upstream without its instances."""
-    return msgspec.structs.replace(upstream, endpoints=(), targets={}, deregistered=())
+def certificates_of(listener: GatewayListener | None) -> tuple[ListenerCertificate, ...]:
+    """Return the certificates that a listener serves."""
+    return listener.tls.certificates if listener is not None and listener.tls is not None else ()
+
+
+def _with_certificates(
+    listener: GatewayListener | None, certificates: tuple[ListenerCertificate, ...]
+) -> GatewayListener | None:
+    if listener is None or listener.tls is None:
+        return listener
+    return replace(listener, tls=replace(listener.tls, certificates=certificates))
+
+
+def _table(upstream: SidecarUpstream, name: str) -> dict[str, Any]:
+    return getattr(upstream.plan, name) if upstream.plan is not None else {}
+
+
+def _without_instances(upstream: SidecarUpstream) -> SidecarUpstream:
+    return replace(upstream, endpoints=(), targets={}, deregistered=())
+
+
+def _frame(upstream: SidecarUpstream) -> SidecarUpstream:
+    plan = without_tables(upstream.plan) if upstream.plan is not None else None
+    return replace(_without_instances(upstream), plan=plan, listener=_with_certificates(upstream.listener, ()))

@@ -25,6 +25,7 @@ from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 from raftstate.model.intention import Intention
 from raftstate.model.sidecar import SidecarAnswer
+from raftstate.model.sidecar_changes import Accepts
 from raftstate.model.wire import Wire, to_json
 
 routes = Routes("agent connect", write=BODY)
@@ -35,6 +36,9 @@ ANSWERS_HEADER = "X-Lictor-Answers"
 
 CHANGES_HEADER = "X-Lictor-Changes"
 """``1``: the sidecar takes lines with ``Changes``."""
+
+ROUTES_HEADER = "X-Lictor-Routes"
+"""``1``: it also reads ``Plan.HTTPRoutes``, and changes of plans, certificates and external services."""
 
 GATEWAYS_HEADER = "X-Lictor-Gateways"
 """``1``: the sidecar can call services outside of the mesh by their gateways."""
@@ -122,7 +126,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     else:
         holding = streams.hold(definition, _pid(request), answers=answers, replaces=replaces)
     async with holding as feed:
-        feed.takes_changes = request.headers.get(CHANGES_HEADER, "") == "1"
+        feed.accepts = _accepts(request)
         feed.takes_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
         feed.is_older = not feed.takes_gateways
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
@@ -141,6 +145,12 @@ async def answer(ctx: Context, request: web.Request) -> web.StreamResponse:
     if not ctx.agent.streams.answered(sidecar_id, _pid(request), said):
         raise NotFound(f"no stream of sidecar {sidecar_id!r} is held by this process")
     return empty()
+
+
+def _accepts(request: web.Request) -> Accepts:
+    if request.headers.get(CHANGES_HEADER, "") != "1":
+        return Accepts.NONE
+    return Accepts.ALL if request.headers.get(ROUTES_HEADER, "") == "1" else Accepts.INSTANCES
 
 
 def _pid(request: web.Request) -> str:

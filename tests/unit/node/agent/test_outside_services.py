@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from node.agent.listed_instances import _instances
 from node.agent.outside_services import service_of, without_gateways
 from node.agent.traffic import endpoints_of
-from node.agent.upstream_feed import _instances
 from node.agent.views import View
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
 from raftstate.model.filter import BadFilter

@@ -1,0 +1,48 @@
+"""The plan in a view, which a server sends whole or, for a gateway's listener, as rows."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from node.agent.views import View
+from node.reads.views import SEPARATOR, WHOLE
+from raftstate.chain.flat_plan import flat_plan
+from raftstate.model.keyed_changes import changed_items, with_items
+from raftstate.model.plan import TABLES, Plan
+
+
+class PlanView:
+    """Assembles a plan from its rows. Parts that have not changed stay the same objects."""
+
+    def __init__(self, view: View) -> None:
+        self.view = view
+        self._rows: dict[str, Any] = {}
+        self._tables: dict[str, dict[str, Any]] = {table: {} for table in TABLES}
+        self._plan: Plan | None = None
+
+    def plan(self, *, flat: bool) -> Plan | None:
+        """Return the plan; None while it is not known. ``flat``: as gateways of release 0.3.0 need it."""
+        if (rows := self.view.mapped("plan", _typed)) is not self._rows:
+            self._assemble(rows)
+        plan = self._plan
+        return self.view.memo("flat", lambda: flat_plan(plan)) if flat and plan is not None else plan
+
+    def _assemble(self, rows: dict[str, Any]) -> None:
+        changes: dict[str, dict[str, Any]] = {table: {} for table in TABLES}
+        for row_key, value in changed_items(self._rows, rows).items():
+            if row_key != WHOLE:
+                table, _, key = row_key.partition(SEPARATOR)
+                changes[table][key] = value
+        self._rows = rows
+        self._tables = {table: with_items(self._tables[table], changes[table]) for table in TABLES}
+        self._plan = rows.get(WHOLE)
+        if self._plan is not None and len(rows) > 1:
+            self._plan = msgspec.structs.replace(self._plan, **self._tables)
+
+
+def _typed(key: str, row: Any) -> Any:
+    if isinstance(row, msgspec.Struct):
+        return row  # the server is this process
+    return msgspec.convert(row, Plan if key == WHOLE else TABLES[key.partition(SEPARATOR)[0]])

@@ -1,0 +1,36 @@
+"""Changes between two dictionaries. Pure.
+
+Most values are the same objects in both, and those are passed over without a step in Python.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import compress
+from operator import is_not
+from typing import TypeVar
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+def changed_items(before: Mapping[K, V], after: Mapping[K, V]) -> dict[K, V | None]:
+    """Return the items that are new or different, and None for each key that is gone."""
+    if before is after:
+        return {}
+    replaced = compress(after, map(is_not, map(before.get, after), after.values()))
+    found: dict[K, V | None] = {key: after[key] for key in replaced if before.get(key) != after[key]}
+    return found | dict.fromkeys(before.keys() - after.keys())
+
+
+def with_items(before: dict[K, V], changes: Mapping[K, V | None]) -> dict[K, V]:
+    """Return a dictionary after the changes; the same one if there are none."""
+    if not changes:
+        return before
+    after = before.copy()
+    for key, value in changes.items():
+        if value is None:
+            after.pop(key, None)
+        else:
+            after[key] = value
+    return after
