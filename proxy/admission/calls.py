@@ -39,6 +39,8 @@ class InboundCalls:
         self.service = AppService(config, metrics, tasks, poller)
         self.live = LiveCalls()
         self.draining = False
+        self.was_called = False
+        """Whether a stream has ever arrived; until then an external service has no traffic to report."""
         self.outside: dict[str, InboundCalls] = {}
         """For a terminating gateway: by name in lower case, the calls to services outside of the mesh."""
         self._config = config
@@ -75,6 +77,7 @@ class InboundCalls:
 
     def admit_stream(self, session: MuxSession, stream: MuxStream) -> None:
         """Admit a stream that a peer opened, or refuse it."""
+        self.was_called = True
         identity, service = session.identity, self.service
         tried = tried_service(stream.service)
         if self.outside and (found := self.outside.get((tried or stream.service).lower())) is not None:

@@ -36,6 +36,7 @@ from proxy.net.tcp import numeric, resolve
 from proxy.net.tls import TlsTransport
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.caller_name import caller_name
+from raftstate.model.sidecar import NextHop
 
 log = logging.getLogger("lictor.proxy.outbound")
 
@@ -233,7 +234,10 @@ class SessionPool:
             self._pending -= 1
 
     def _count_failure(self, key: Key, cause: str) -> None:
-        pair = {"source": self._material.identity.service if self._material else "", "destination": key.service}
+        pair = {
+            "source": self._material.identity.service if self._material else "",
+            "destination": key.destination.service,
+        }
         self._metrics.count("lictor_handshake_failures_total", direction="outbound", **pair, cause=cause)
 
     async def _handshake(self, key: Key, *, offer_mux: bool, http2: bool) -> MuxSession | ForeignChannel:
@@ -264,8 +268,9 @@ class SessionPool:
             raise ConnectFailed("not-ready", "certificate or revocations are not known yet")
         channel = ForeignChannel()
         context = material.client_for(mux=place is None, http2=http2)
-        address = numeric(key.address, key.port)
-        addresses = await resolve(key.address, key.port) if address is None else [address]
+        hop = key.next_hop
+        address = numeric(hop.address, hop.port)
+        addresses = await resolve(hop.address, hop.port) if address is None else [address]
         transport = TlsTransport(
             self.poller,
             channel,
@@ -280,8 +285,8 @@ class SessionPool:
             ssl_object = transport.get_extra_info("ssl_object")
             proof = proof_of(ssl_object, kept.origin.chain_der if kept is not None else ())
             if not proof.identity.instance:  # what is said of the instance at this address holds for whoever answers
-                proof = proof._replace(identity=msgspec.structs.replace(proof.identity, instance=key.instance))
-            window = self._check(proof, key)
+                proof = proof._replace(identity=msgspec.structs.replace(proof.identity, instance=hop.instance))
+            window = self._check(proof, hop)
             if key not in self._peers:
                 raise ConnectFailed("gone", f"{key.instance} left the catalog during the handshake")
         except (BadCertificate, ConnectFailed):
@@ -318,12 +323,12 @@ class SessionPool:
         self._metrics.count("lictor_sessions_opened_total", direction="outbound")
         return session
 
-    def _check(self, proof: PeerProof, key: Key) -> Window:
+    def _check(self, proof: PeerProof, hop: NextHop) -> Window:
         """Return the validity period of what the peer proved. Raise :class:`BadCertificate` unless the peer is the
-        dialed instance, not revoked, and trusted now: all of it may have changed during the handshake, and a resumed
-        one has verified nothing."""
+        expected next hop, not revoked, and trusted now: all of it may have changed during the handshake, and a
+        resumed one has verified nothing."""
         check_peer(proof.identity, self._trust_domain, self._revoked)
-        check_expected(proof.identity, key.answers, key.instance)
+        check_expected(proof.identity, hop.service, hop.instance)
         if self._material is None:
             raise BadCertificate("not-ready", "our own certificate was withdrawn during the handshake")
         return check_trusted(proof.chain_der, self._material.bundle, time.time())

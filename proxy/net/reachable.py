@@ -40,16 +40,21 @@ async def _shake_hands(family: int, address: Any) -> None:
         # The kernel delays the acknowledgement that completes the handshake, and closing sends a reset in its place.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
-        code = sock.connect_ex(address)
-        if code == errno.EINPROGRESS:
-            # On this host the answer is there at once; an event loop that is busy could take longer than the delay.
-            waiting = select.poll()
-            waiting.register(sock, select.POLLOUT)
-            if not waiting.poll(0):
-                await _writable(sock)
-            code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        if code:
-            raise OSError(code, os.strerror(code))
+        await connect_socket(sock, address)
+
+
+async def connect_socket(sock: socket.socket, address: Any) -> None:
+    """Connect a non-blocking socket. Raises OSError with the system's own text; has no timeout."""
+    code = sock.connect_ex(address)
+    if code == errno.EINPROGRESS:
+        # On this host the result is there at once; a busy event loop could take longer than a delayed ACK.
+        waiting = select.poll()
+        waiting.register(sock, select.POLLOUT)
+        if not waiting.poll(0):
+            await _writable(sock)
+        code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+    if code:
+        raise OSError(code, os.strerror(code))
 
 
 async def _writable(sock: socket.socket) -> None:

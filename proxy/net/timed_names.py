@@ -1,20 +1,27 @@
-"""Addresses of host names, with the time for which they are valid. The system's resolver does not say how long."""
+"""Name resolution with TTLs, which the system's resolver does not report."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
 from concurrent.futures import Future
+from contextlib import suppress
 
 from proxy.net.tcp import Address, resolve
 
 TRIES = 2
 
 
+class NameNotFound(OSError):
+    """The name does not exist (NXDOMAIN) or has no address. Unlike a timeout, this is an answer."""
+
+
 async def resolve_for(host: str, port: int) -> tuple[list[Address], float]:
-    """Return the addresses of a host name, and for how many seconds they are valid: 0 where nobody says so, as in
-    ``/etc/hosts``. Raises OSError, also for an invalid name."""
-    import pycares  # 4 MiB, and only gateways that lead to names need it
+    """Return the addresses of a hostname and their TTL in seconds; 0 if they have none, as in ``/etc/hosts``.
+
+    Raises :class:`NameNotFound`, or another OSError if the name is invalid or DNS does not respond.
+    """
+    import pycares  # 4 MiB, and only terminating gateways need it
 
     answer: Future[pycares.AddrInfoResult] = Future()
 
@@ -26,16 +33,24 @@ async def resolve_for(host: str, port: int) -> tuple[list[Address], float]:
                 answer.set_exception(pycares.AresError(error))
 
     try:
-        # A channel for each question: it keeps answers, also for a name that is asked for anew because nobody answers
-        # there, and the name servers of the time when it was made.
+        # A new channel for each query, because a channel caches answers and the list of name servers.
         channel = pycares.Channel(tries=TRIES)
         try:
             channel.getaddrinfo(host, port, type=socket.SOCK_STREAM, callback=take)
             found = await asyncio.wrap_future(answer)
         finally:
             channel.close()
-    except (pycares.AresError, ValueError):
-        # The system may know names by other ways than DNS and files, and says in words what is wrong.
-        return await resolve(host, port), 0.0
-    addresses: list[Address] = [(one.family, (one.addr[0].decode(), *one.addr[1:])) for one in found.nodes]
-    return addresses, min([one.ttl for one in found.nodes] + [one.ttl for one in found.cnames])
+    except (pycares.AresError, ValueError) as error:
+        # The system may have other sources than DNS and /etc/hosts, and has better error messages.
+        try:
+            return await resolve(host, port), 0.0
+        except socket.gaierror as failure:
+            if error.args and error.args[0] in (pycares.errno.ARES_ENOTFOUND, pycares.errno.ARES_ENODATA):
+                raise NameNotFound(failure.errno, f"DNS has no address for {host}") from None
+            raise
+    ttl_s = min([one.ttl for one in found.nodes] + [one.ttl for one in found.cnames])
+    if not ttl_s:
+        # Probably from /etc/hosts, where c-ares merges all lines that share an alias or address (its issue 1049).
+        with suppress(socket.gaierror):
+            return await resolve(host, port), 0.0
+    return [(one.family, (one.addr[0].decode(), *one.addr[1:])) for one in found.nodes], ttl_s

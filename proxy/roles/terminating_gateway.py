@@ -11,7 +11,8 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from proxy.admission.calls import InboundCalls
-from proxy.clusters.external.cluster import WayOut
+from proxy.clusters.external.cluster import ExternalCluster
+from proxy.clusters.external.endpoints import authority
 from proxy.config import configuration as sections
 from proxy.config.external import ExternalServiceConfiguration
 from proxy.limits.rate_limiter import RequestLimiter
@@ -26,15 +27,32 @@ _GATEWAY_SECTIONS = {sections.SELF, sections.TLS, sections.POLICY, sections.REVO
 """Sections of the gateway's own configuration that affect every external service."""
 
 
+class _Way:
+    """Adapts a cluster to the interface of :class:`proxy.admission.service.Way`."""
+
+    def __init__(self, cluster: ExternalCluster) -> None:
+        self.connect, self.trial, self.complaint = cluster.connect, cluster.probe, cluster.diagnose
+        self._cluster = cluster
+
+    @property
+    def host(self) -> bytes:
+        spec = self._cluster.spec
+        return authority(spec, spec.places[0].host, spec.places[0].port) if spec.places else b""
+
+    @property
+    def secure(self) -> bool:
+        return self._cluster.tls is not None
+
+
 class _ExternalService:
     """The admission and the cluster of one external service."""
 
-    def __init__(self, context: ProxyContext, spec: OutsideService, cluster: WayOut) -> None:
+    def __init__(self, context: ProxyContext, spec: OutsideService, cluster: ExternalCluster) -> None:
         self.spec = spec
         self.cluster = cluster
         self.config = ExternalServiceConfiguration()
         self.calls = context.new_admission(self.config)
-        self.calls.service.way = cluster
+        self.calls.service.way = _Way(cluster)  # type: ignore[assignment]
 
 
 class TerminatingGatewayRole(Role):
@@ -76,7 +94,7 @@ class TerminatingGatewayRole(Role):
 
     def _add(self, spec: OutsideService) -> _ExternalService:
         context = self._context
-        cluster = WayOut(spec.name, context.poller, context.tasks, lambda: self._mesh_addresses)
+        cluster = ExternalCluster(spec.name, context.poller, context.tasks, lambda: self._mesh_addresses)
         service = self._services[spec.name] = _ExternalService(context, spec, cluster)
         service.calls.draining = self._inbound.draining
         self._inbound.outside[spec.name.lower()] = service.calls
@@ -106,8 +124,11 @@ class TerminatingGatewayRole(Role):
             traffic=tuple(
                 msgspec.structs.replace(counts, destination=name)
                 for name, service in services
+                if service.calls.was_called
                 for counts in service.calls.service.traffic()
             ),
-            error="; ".join(f"{name}: {one.cluster.trouble}" for name, one in services if one.cluster.trouble),
-            external=tuple(service.cluster.state() for _, service in services),
+            error="; ".join(
+                f"{name}: {error}" for name, one in services if (error := one.cluster.status.config_error)
+            ),
+            external=tuple(service.cluster.status.state for _, service in services),
         )

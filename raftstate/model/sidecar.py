@@ -59,7 +59,7 @@ class SidecarSelf(Wire, frozen=True):
 
 
 class Endpoint(Wire, frozen=True):
-    """One instance of an upstream's service: where its sidecar's public listener is and who must answer there."""
+    """One instance of an upstream's service, as sent on the wire; see :class:`Key`."""
 
     node: str
     address: str
@@ -73,12 +73,33 @@ class Endpoint(Wire, frozen=True):
     """False when a check is critical; kept for panic routing."""
     meta: dict[str, str] = {}
     gateway: str = ""
-    """The terminating gateway that must answer for the service, which is outside of the mesh; ``service_id`` is an
-    instance of that. Empty: the service itself."""
+    """For an external service: the terminating gateway that is the next hop, of which ``service_id`` is then an
+    instance. Empty: the service's own sidecar."""
+
+
+class NextHop(NamedTuple):
+    """The proxy to which a connection is made, with the identity that it must present in the mTLS handshake."""
+
+    address: str
+    port: int
+    service: str
+    instance: str
+
+
+class Destination(NamedTuple):
+    """The service that a call is for. The next hop authorizes and routes the call by this name."""
+
+    service: str
+    instance: str
+    """Empty behind a gateway, which chooses the instance itself."""
 
 
 class Key(NamedTuple):
-    """What makes an endpoint the same one across updates."""
+    """Identifies an endpoint across updates.
+
+    For a mesh instance, the next hop is the destination's own sidecar. For an external service it is a gateway, which
+    has an identity of its own.
+    """
 
     address: str
     port: int
@@ -87,9 +108,14 @@ class Key(NamedTuple):
     gateway: str = ""
 
     @property
-    def answers(self) -> str:
-        """The service whose certificate is shown there."""
-        return self.gateway or self.service
+    def next_hop(self) -> NextHop:
+        """Where to connect, and whom to expect there."""
+        return NextHop(self.address, self.port, self.gateway or self.service, self.instance)
+
+    @property
+    def destination(self) -> Destination:
+        """What to request from the next hop."""
+        return Destination(self.service, "" if self.gateway else self.instance)
 
 
 def key_of(endpoint: Endpoint) -> Key:

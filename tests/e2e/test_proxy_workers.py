@@ -201,7 +201,7 @@ async def test_a_worker_ends_with_its_parent(mesh: Mesh) -> None:
     group = server.group
     assert group is not None
     (worker,) = group.pool.workers.values()
-    group.draining = True  # no replacement
+    group.pool.stopping = True  # no replacement
     worker.link.close()
     await until(lambda: worker.process.poll() is not None, 20)
     assert worker.process.returncode == 0

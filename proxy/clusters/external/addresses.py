@@ -1,99 +1,145 @@
-"""Addresses of hosts outside of the mesh. A name never leads to an address inside."""
+"""DNS resolution for one external endpoint. Hostnames that resolve to internal addresses are rejected (SSRF)."""
 
 from __future__ import annotations
 
 import asyncio
 import errno
 import logging
-from collections.abc import Awaitable, Callable, Container
-from typing import Any
+import socket
+from collections.abc import Callable, Container, Coroutine, Iterator
+from typing import Any, NamedTuple
 
 from proxy.logs.limited_log import LimitedLog
+from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address, numeric
-from proxy.net.timed_names import resolve_for
+from proxy.net.timed_names import NameNotFound, resolve_for
 from raftstate.model.inward import Ip, inward
 
 log = logging.getLogger("lictor.proxy.outside")
 
-KEPT_S_MIN, KEPT_S_MAX = 5.0, 300.0
-"""How long the addresses of a name are used at least and at most, whatever DNS says."""
-LOGGED_EVERY_S = 300.0
-ON_THIS_HOST = ("localhost", "localhost.localdomain", "ip6-localhost")
-"""Names that say that they lead to this host."""
-Resolve = Callable[[str, int], Awaitable[tuple[list[Address], float]]]
-"""Returns the addresses of a name, and for how many seconds they are valid. Raises OSError."""
+TTL_MIN_S, TTL_MAX_S = 5.0, 300.0
+"""Bounds on the TTL of a DNS answer."""
+AVOID_S = 10.0
+"""How long an address that did not accept a connection is tried last."""
+LOG_INTERVAL_S = 300.0
+LOCAL_NAMES = ("localhost", "localhost.localdomain", "ip6-localhost")
+"""Names that explicitly mean this host, and so may resolve to loopback."""
+
+MeshAddresses = Callable[[], Container[Ip]]
+"""Returns the addresses of the mesh's hosts."""
+
+
+class Connected(NamedTuple):
+    """A connected socket, and the address that accepted it."""
+
+    sock: socket.socket
+    address: Address
+
+    def close(self) -> None:
+        """Close the socket."""
+        self.sock.close()
+
+
+class InternalAddress(OSError):
+    """A hostname resolves to internal addresses only."""
 
 
 class HostAddresses:
-    """The addresses of one host and port. A name is resolved again in the background: no call waits for it."""
+    """The addresses of one host and port. They are refreshed in the background, so only the first call waits."""
 
-    def __init__(self, host: str, port: int, tasks: Tasks, own: Callable[[], Container[Ip]]) -> None:
-        """``own`` returns the addresses of the mesh's hosts."""
+    def __init__(self, host: str, port: int, tasks: Tasks, mesh_addresses: MeshAddresses) -> None:
         self.host, self.port = host, port
-        self.known: list[Address] = []
-        """Empty until the name was resolved."""
-        fixed = numeric(host, port)
-        if fixed is not None:
-            self.known = [fixed]
-        self.is_fixed = fixed is not None
-        """Whether it is an address itself."""
-        self.avoid_until = 0.0
-        """By ``time.monotonic``: other places come first until then, as this one took no connection."""
-        self._tasks, self._own = tasks, own
-        self._resolve: Resolve = resolve_for
-        self._due = float("-inf")
-        self._log = LimitedLog(log, interval_s=LOGGED_EVERY_S)
-        self._asking: asyncio.Task[Any] | None = None
+        literal = numeric(host, port)
+        self.is_literal = literal is not None
+        """Whether ``host`` is an IP address."""
+        self.known: list[Address] = [] if literal is None else [literal]
+        """Empty while the name is unresolved, or does not exist."""
+        self._tasks, self._mesh_addresses = tasks, mesh_addresses
+        self._expires_at = float("-inf")
+        self._turn = 0
+        self._avoid_until: dict[Address, float] = {}
+        self._log = LimitedLog(log, interval_s=LOG_INTERVAL_S)
+        self._query: asyncio.Task[OSError | None] | None = None
 
     @property
-    def is_valid(self) -> bool:
-        """Whether the addresses are known, and their time is not over."""
-        return bool(self.known) and asyncio.get_running_loop().time() < self._due
+    def is_fresh(self) -> bool:
+        """Whether addresses are known and their TTL has not expired."""
+        return bool(self.known) and asyncio.get_running_loop().time() < self._expires_at
 
     def tick(self, now: float) -> None:
-        """Resolve a name that is used again when its time is over. Called every second."""
-        if not self.is_fixed and self.known and now >= self._due:
-            self._ask()
+        """Refresh the addresses when their TTL has expired. Called every second."""
+        if not self.is_literal and self.known and now >= self._expires_at:
+            self._start_query()
 
-    def _ask(self) -> asyncio.Task[Any]:
-        if self._asking is None or self._asking.done():
-            self._asking = self._tasks.spawn(self._refresh())
-        return self._asking
+    async def resolve(self, *, refresh: bool = False) -> list[Address]:
+        """Return the addresses; ``refresh``: ignore the cached ones. Raises OSError."""
+        queries = not self.is_literal and (refresh or not self.known)
+        if queries and (error := await asyncio.shield(self._start_query())) is not None:
+            raise OSError(error.errno or errno.EIO, error.strerror or str(error))
+        return self.known
+
+    def _start_query(self) -> asyncio.Task[OSError | None]:
+        if self._query is None or self._query.done():
+            self._query = self._tasks.spawn(self._refresh())
+        return self._query
 
     async def _refresh(self) -> OSError | None:
-        valid_s = 0.0
+        """Query DNS, and return the error if there is one. Cached addresses outlive an outage, but not an answer."""
+        ttl_s = 0.0
         try:
-            found, valid_s = await self._resolve(self.host, self.port)
-            self.known = self._outside(found)
+            found, ttl_s = await resolve_for(self.host, self.port)
+            self.known = self._external_only(found)
+        except (NameNotFound, InternalAddress) as error:
+            self.known = []
+            return error
         except OSError as error:
             if self.known:
-                self._log.warning("", f"{self.host} can't be resolved, its last addresses stay: {error}")
+                self._log.warning("", f"cannot resolve {self.host}, keeping its last addresses: {error}")
             return error
         finally:
-            self._due = asyncio.get_running_loop().time() + min(max(valid_s, KEPT_S_MIN), KEPT_S_MAX)
+            self._expires_at = asyncio.get_running_loop().time() + min(max(ttl_s, TTL_MIN_S), TTL_MAX_S)
         return None
 
-    def _outside(self, found: list[Address]) -> list[Address]:
-        """Return those addresses that are outside. Raises OSError if none is."""
-        if self.host.lower().rstrip(".") in ON_THIS_HOST:
+    def _external_only(self, found: list[Address]) -> list[Address]:
+        """Return the addresses that are not internal. Raises :class:`InternalAddress` if there is none."""
+        if self.host.lower().rstrip(".") in LOCAL_NAMES:
             return found
-        own, kept, refused = self._own(), [], ""
-        for family, address in found:
-            if what := inward(str(address[0]), own):
-                refused = refused or f"{address[0]}, {what}"
-            else:
-                kept.append((family, address))
-        if refused and not kept:
-            text = f"{self.host} leads to {refused}: if that is meant, register the address in place of the name"
-            raise OSError(errno.EACCES, text)
-        return kept
+        mesh = self._mesh_addresses()
+        kinds = [inward(str(address[0]), mesh) for _, address in found]
+        if kinds and all(kinds):
+            advice = "if that is intended, register the address instead of the name"
+            raise InternalAddress(errno.EACCES, f"{self.host} resolves to {found[0][1][0]}, {kinds[0]}: {advice}")
+        return [address for address, kind in zip(found, kinds, strict=True) if not kind]
 
-    async def addresses(self, *, again: bool = False) -> list[Address]:
-        """Return the addresses, each call beginning with the next one. ``again``: resolve the name anew. Raises
-        OSError."""
-        asks = not self.is_fixed and (again or not self.known)
-        if asks and (failure := await asyncio.shield(self._ask())) is not None:
-            raise OSError(failure.errno or errno.EIO, failure.strerror or str(failure))
-        self.known = self.known[1:] + self.known[:1]
-        return self.known
+    async def connect(self) -> Connected:
+        """Connect to the first address that accepts. Raises OSError; has no timeout."""
+        if self.is_literal:
+            return await _connect(self.known[0])
+        addresses = self._in_order(await self.resolve())
+        connected = await race(self._attempts(addresses), ATTEMPT_DELAY_S, Connected.close)
+        if connected.address in addresses:
+            until = asyncio.get_running_loop().time() + AVOID_S
+            self._avoid_until.update(dict.fromkeys(addresses[: addresses.index(connected.address)], until))
+        return connected
+
+    def _in_order(self, addresses: list[Address]) -> list[Address]:
+        """Return the addresses in the order to try them: round robin, with those that failed recently last."""
+        now = asyncio.get_running_loop().time()
+        self._avoid_until = {address: until for address, until in self._avoid_until.items() if until > now}
+        self._turn = (self._turn + 1) % max(len(addresses), 1)
+        rotated = interleave(addresses[self._turn :] + addresses[: self._turn])
+        return sorted(rotated, key=self._avoid_until.__contains__)
+
+    def _attempts(self, addresses: list[Address]) -> Iterator[Coroutine[Any, Any, Connected]]:
+        yield from map(_connect, addresses)
+        yield self._connect_to_new(addresses)
+
+    async def _connect_to_new(self, tried: list[Address]) -> Connected:
+        """Resolve the name again and try its new addresses: the server may have failed over within the TTL."""
+        new = [address for address in await self.resolve(refresh=True) if address not in tried]
+        return await race(map(_connect, interleave(new)), ATTEMPT_DELAY_S, Connected.close)
+
+
+async def _connect(address: Address) -> Connected:
+    return Connected(await dial(address), address)

@@ -1,313 +1,258 @@
-"""How a terminating gateway reaches one service outside of the mesh: addresses, TLS, and what hinders it."""
+"""The cluster of one external service: load balancing, connection attempts and TLS origination."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import ssl
-import time
-from collections import deque
-from collections.abc import Callable, Container, Mapping, Sequence
-from typing import Any
+from collections.abc import Coroutine, Iterator, Mapping
+from typing import Any, NamedTuple
 
 from proxy.clusters.app_channel import AppChannel
-from proxy.clusters.external.addresses import HostAddresses
-from proxy.clusters.external.connection import OutsideConnection
-from proxy.clusters.external.probe import shake_hands, shown_at
-from proxy.clusters.external.tls import NoTls, application_protocols, context_for, described, stamps_of, trouble_with
-from proxy.clusters.external.tls_sessions import OutsideSessions
+from proxy.clusters.balancer import Instance
+from proxy.clusters.external.addresses import Connected, HostAddresses, MeshAddresses
+from proxy.clusters.external.connection import PendingConnection
+from proxy.clusters.external.endpoints import NO_ENDPOINTS, ExternalEndpoints, authority
+from proxy.clusters.external.origination import TlsOrigination
+from proxy.clusters.external.probe import diagnose_responses, probe_host
+from proxy.clusters.external.status import ExternalStatus
+from proxy.clusters.external.tls import explain_failure
 from proxy.logs.limited_log import LimitedLog
+from proxy.net.happy_eyeballs import race
 from proxy.net.poller import Poller
-from proxy.net.reachable import try_port
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address
-from raftstate.model.address import host_port, is_ip
-from raftstate.model.inward import Ip
-from raftstate.model.outside import OutsideService, OutsideState, OutsideTls
+from raftstate.model.address import host_port
+from raftstate.model.outside import OutsideService
+from raftstate.model.sidecar import Key
 
 log = logging.getLogger("lictor.proxy.outside")
 
-NOWHERE = "the catalog has no instance of it, and its service-defaults no Destination"
-SUSPECT_S = 10.0
-"""How long a place that took no connection comes after the others."""
-ATTEMPT_S = 1.5
-"""How long one place is awaited where there may be another."""
-NAMED_MAX = 1000
-"""Hosts below a domain whose addresses are kept."""
-UNKNOWN_HOST = frozenset((400, 404, 421))
-"""What servers answer to requests for a host that they do not know."""
-LOOK_EVERY_S, LOOK_AGAIN_S = 600.0, 15.0
-"""How often a certificate is looked at, and how soon a service is tried again that was not reached."""
+NEXT_ENDPOINT_S = 0.5
+"""How long an endpoint may take to accept a connection before the next one is tried in parallel."""
+HANDSHAKE_TIMEOUT_S = 1.5
+"""How long a TLS handshake may take while other endpoints remain to be tried."""
+PROBE_TIMEOUT_S = 15.0
 
 
-class WayOut:
-    """Connects to one service outside."""
+class ExternalCluster:
+    """Connects calls to one external service."""
 
-    def __init__(self, name: str, poller: Poller, tasks: Tasks, own: Callable[[], Container[Ip]]) -> None:
-        """``own`` returns the addresses of the mesh's hosts."""
-        self.name = name
-        self.host = b""
-        """What requests get as their ``Host``; empty: that of their caller."""
-        self.secure = False
-        self.certificate: tuple[tuple[str, ...], float] | None = None
-        """The names in the certificate that was shown last, and when it expires."""
-        self.trouble = ""
-        """Why nothing can be reached; empty: nothing is known that hinders calls."""
-        self._spec = OutsideService(name)
-        self._poller, self._tasks, self._own = poller, tasks, own
-        self._places: deque[HostAddresses] = deque()
-        self._named: dict[tuple[str, int], HostAddresses] = {}
-        """Hosts that patterns stand for; the last one called comes last."""
-        self._context: ssl.SSLContext | None = None
-        self._sessions = OutsideSessions()
-        self._stamps: tuple[object, ...] = ()
-        self._renewing: asyncio.Task[None] | None = None
-        self._loading: asyncio.Task[None] | None = None
+    in_mesh = False
+
+    def __init__(self, name: str, poller: Poller, tasks: Tasks, mesh_addresses: MeshAddresses) -> None:
+        self.spec = OutsideService(name)
+        self.endpoints = ExternalEndpoints(name, tasks, mesh_addresses)
+        self.tls: TlsOrigination | None = None
+        self.status = ExternalStatus(name)
+        self.poller = poller
+        self._tasks = tasks
         self._log = LimitedLog(log)
-        self._look_at = 0.0
-        self._refused = ""
-        """Why the last connection failed."""
 
     def update(self, spec: OutsideService) -> None:
-        """Take the configuration, before any call by it."""
-        before = self._spec
+        """Apply the service's configuration."""
+        before, self.spec = self.spec, spec
         if (spec.tls, spec.protocol) != (before.tls, before.protocol):
-            self._loading = self._renewing = self._tasks.spawn(self._renew())
-            self.certificate, self._look_at, self._refused = None, 0.0, ""
-        self._spec = spec
+            self.tls = None
+            if spec.tls is not None:
+                self.tls = TlsOrigination(spec.name, spec.tls, spec.protocol, self._tasks, self._tls_loaded)
+            self.status.reset(tls=spec.tls is not None)
         if spec.places != before.places:
-            known = {(one.host, one.port): one for one in self._places}
-            self._places = deque(
-                known.get((one.host, one.port)) or HostAddresses(one.host, one.port, self._tasks, self._own)
-                for one in spec.places
-            )
-        self.secure = spec.tls is not None
-        self.host = b"" if spec.keeps_host else _host_of(spec)
+            self.endpoints.update(spec.places, self.poller.now())
+            self.status.set_endpoints(spec.places)
 
-    async def _tls_of(self, spec: OutsideService) -> tuple[ssl.SSLContext | None, tuple[object, ...], str]:
-        """Return the context of connections, what differs when its files change, and why there is no context."""
-        if spec.tls is None:
-            return None, (), ""
-        stamps = stamps_of(spec.tls)
-        try:
-            return await asyncio.to_thread(context_for, spec.tls, application_protocols(spec.protocol)), stamps, ""
-        except NoTls as error:
-            log.warning("%s cannot be called: %s", self.name, error)
-            return None, stamps, str(error)
-
-    async def _renew(self) -> None:
-        """Read the files of TLS again; connections go on with what was read before until that is done."""
-        spec = self._spec
-        found = await self._tls_of(spec)
-        if (spec.tls, spec.protocol) == (self._spec.tls, self._spec.protocol):
-            self._context, self._stamps, self.trouble = found
-            self._sessions = OutsideSessions()
-
-    async def _loaded(self) -> None:
-        while self._loading is not None and not self._loading.done():
-            await asyncio.wait([self._loading])
-
-    def state(self) -> OutsideState:
-        """Return what is known of the service."""
-        names, expires = self.certificate or ((), 0.0)
-        places = tuple(host_port(one.host, one.port) for one in self._places)
-        return OutsideState(self.name, places, self.secure, names, expires, self.trouble or self._refused)
-
-    async def _look(self) -> None:
-        """Try the service, so that its certificate is known before somebody calls, and that it is reached again."""
-        try:
-            async with asyncio.timeout(LOOK_AGAIN_S):
-                await self.trial()
-        except OSError as error:  # also when the time has passed
-            self._failed(OSError(str(error) or "no answer"))
-        else:
-            self._refused = ""
-
-    def _failed(self, error: OSError) -> None:
-        self._refused = str(error)
-        self._look_at = min(self._look_at, self._poller.now() + LOOK_AGAIN_S)
+    def _tls_loaded(self) -> None:
+        self.status.set_config_error(self.tls.error if self.tls is not None else "")
 
     def tick(self, now: float) -> None:
-        """Resolve names again, read changed files, and try the service from time to time. Called every second."""
-        for place in self._places:
-            place.tick(now)
-        tls = self._spec.tls
-        idle = self._renewing is None or self._renewing.done()
-        if tls is not None and idle and stamps_of(tls) != self._stamps:
-            self._renewing = self._tasks.spawn(self._renew())
-        if now >= self._look_at and (self._refused or self._context is not None):
-            self._look_at = now + LOOK_EVERY_S
-            self._tasks.spawn(self._look())
+        """Refresh DNS answers and TLS files, and probe the service when that is due. Called every second."""
+        self.endpoints.tick(now)
+        if self.tls is not None:
+            self.tls.tick()
+        if self.status.start_probe(now):
+            self._tasks.spawn(self._probe_for_status())
 
     # Connections
 
-    def connect(self, app: AppChannel) -> None:
-        """Start to connect; ``app`` gets the outcome."""
-        connection = OutsideConnection(app, self._poller)
-        connection.task = self._tasks.spawn(self._connect(connection))
+    def unavailable(self) -> str:
+        """Return nothing: calls are admitted, and a failed connection reports the reason."""
+        return ""
 
-    async def _connect(self, connection: OutsideConnection) -> None:
+    def connect(self, channel: AppChannel) -> None:
+        """Start connecting; ``channel`` gets the outcome."""
+        pending = PendingConnection(channel, self.poller)
+        pending.task = self._tasks.spawn(self._connect(pending))
+
+    async def _connect(self, pending: PendingConnection) -> None:
         try:
-            await self._loaded()
-            if self.trouble:
-                raise OSError(self.trouble)
-            name = ""
-            if self._spec.by_name:
-                name = await connection.name_asked_for(needed=all(map(_is_pattern, self._places)))
-            await self._reach(connection, self._in_turn(name))
+            if self.tls is not None:
+                await self.tls.context()
+            sni = await pending.read_sni(required=not self.endpoints.hosts) if self.spec.by_name else ""
+            selected = self.endpoints.match(sni) if sni else None
+            if selected is None and not self.endpoints.hosts:
+                raise OSError(self.endpoints.why_none(sni))
+            await self._connect_to(pending, selected)
         except OSError as error:
-            self._log.warning("call", f"{self.name} cannot be reached: {error}")
-            connection.fail(error)
-        except asyncio.CancelledError:  # the call has ended, perhaps as it took too long
-            connection.fail(ConnectionAbortedError("the call has ended"))
+            self._log.warning("call", f"{self.spec.name} cannot be reached: {error}")
+            pending.fail(error)
+        except asyncio.CancelledError:  # the call has ended or timed out
+            pending.fail(ConnectionAbortedError("the call has ended"))
             raise
 
-    async def _reach(self, connection: OutsideConnection, places: Sequence[HostAddresses]) -> None:
-        """Connect to the first place that answers. If none does, resolve names anew, and try what they lead to now.
-        Raises OSError."""
-        refused: set[Address] = set()
-        failure = OSError("no answer")
-        for again in (False, True):
-            for place in places:
-                has_choice = not again and (len(places) > 1 or not place.is_fixed)
-                place.avoid_until = time.monotonic() + SUSPECT_S
-                try:
-                    addresses = await place.addresses(again=again)
-                    if refused.issuperset(addresses):
-                        continue
-                    async with asyncio.timeout(ATTEMPT_S if has_choice else None):
-                        await self._connect_to(place, addresses, connection)
-                except TimeoutError:
-                    failure = OSError(f"{host_port(place.host, place.port)}: no answer")
-                except OSError as error:
-                    refused.update(place.known)
-                    failure = OSError(self.explain(error, place))
-                else:
-                    place.avoid_until, self._refused = 0.0, ""
-                    return
-        self._failed(failure)
+    async def _connect_to(self, pending: PendingConnection, selected: HostAddresses | None) -> None:
+        """Connect to the host that the caller selected, or else to any endpoint. Raises OSError."""
         try:
-            raise failure
-        finally:
-            del failure  # it refers to this frame
+            if selected is not None:
+                await self._establish(pending, await self._dial(selected, None), None)
+            else:
+                await self._connect_to_any(pending)
+        except OSError as error:
+            self.status.failed(str(error), self.poller.now())
+            raise
+        self.status.succeeded()
 
-    async def _connect_to(
-        self, place: HostAddresses, addresses: Sequence[Address], connection: OutsideConnection
-    ) -> None:
-        """Connect to one place. Raises OSError."""
-        context, sessions = self._context, self._sessions
-        if context is None:
-            await connection.connect(addresses)
-            return
-        name, server = self._name_at(place), host_port(place.host, place.port)
+    async def _connect_to_any(self, pending: PendingConnection) -> None:
+        """Race TCP connections to the endpoints; if TLS fails with the winner, repeat without it."""
+        excluded: set[Key] = set()
+        while True:
+            started: list[Instance] = []
+            dialed = await race(self._attempts(excluded, started), NEXT_ENDPOINT_S, _Dialed.close)
+            instance = dialed.instance
+            assert instance is not None
+            for overtaken in started[: started.index(instance)]:
+                self.endpoints.balancer.failed(overtaken, self.poller.now())
+            excluded.add(instance.key)
+            is_last = excluded.issuperset(self.endpoints.hosts)
+            try:
+                await self._establish(pending, dialed, None if is_last else HANDSHAKE_TIMEOUT_S)
+            except OSError:
+                self.endpoints.balancer.failed(instance, self.poller.now())
+                if is_last:
+                    raise
+            else:
+                self.endpoints.balancer.succeeded(instance)
+                return
+
+    def _attempts(self, excluded: set[Key], started: list[Instance]) -> Iterator[Coroutine[Any, Any, _Dialed]]:
+        """Yield an attempt for each endpoint in the balancer's order, and append its instance to ``started``."""
+        tried = set(excluded)
+        while (instance := self.endpoints.balancer.pick(self.poller.now(), tried)) is not None:
+            tried.add(instance.key)
+            started.append(instance)
+            yield self._dial(self.endpoints.hosts[instance.key], instance)
+
+    async def _dial(self, host: HostAddresses, instance: Instance | None) -> _Dialed:
+        try:
+            return _Dialed(host, instance, await host.connect())
+        except OSError as error:
+            if instance is not None:
+                self.endpoints.balancer.failed(instance, self.poller.now())
+            raise self._explained(error, host) from None
+
+    async def _establish(self, pending: PendingConnection, dialed: _Dialed, timeout_s: float | None) -> None:
+        """Give the call its connection, after a TLS handshake if the service has TLS. Raises OSError."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                if self.tls is None:
+                    pending.use_plain(dialed.connected, _Lease(self, dialed))
+                else:
+                    await self._handshake(pending, dialed, self.tls)
+        except OSError as error:
+            raise self._explained(error, dialed.host) from None
+        finally:
+            dialed.close()  # does nothing once a transport owns the socket
+
+    async def _handshake(self, pending: PendingConnection, dialed: _Dialed, tls: TlsOrigination) -> None:
+        context, sessions, host = await tls.context(), tls.sessions, dialed.host
+        name, server = tls.server_name(host.host), host_port(host.host, host.port)
         session = sessions.session(server)
         try:
-            tls = await connection.connect_by_tls(addresses, context, name, session)
+            established = await pending.use_tls(dialed.connected, _Lease(self, dialed), context, name, session)
         except ssl.SSLError:
             if session is None:
                 raise
-            sessions.forget(server)  # the server may not be able to resume
-            tls = await connection.connect_by_tls(addresses, context, name, None)
-        sessions.connected(server, tls)
+            sessions.forget(server)  # the server may not support resumption
+            dialed = dialed._replace(connected=await host.connect())
+            established = await pending.use_tls(dialed.connected, _Lease(self, dialed), context, name, None)
+        sessions.connected(server, established)
 
-    def _in_turn(self, name: str) -> Sequence[HostAddresses]:
-        """Return the places to try, in this order: calls are shared out, and places that took no connection lately
-        come last. ``name``: the host that the caller asks for, if it has. Raises OSError if there is none."""
-        hosts = [place for place in self._places if not _is_pattern(place)]
-        for place in self._places if name else ():
-            if place.host.rstrip(".").lower() == name:
-                return (place,)
-            if _is_pattern(place) and name.endswith(place.host[1:].rstrip(".").lower()):
-                return (self._below(name, place.port),)
-        if not self._places:
-            raise OSError(NOWHERE)
-        if not hosts:
-            known = ", ".join(place.host for place in self._places)
-            raise OSError(f"callers say by TLS which of {known} they call, and this one named {name or 'none'}")
-        self._places.rotate(-1)
-        now = time.monotonic()
-        return sorted(hosts, key=lambda place: max(place.avoid_until - now, 0.0))
+    def _explained(self, error: OSError, host: HostAddresses) -> OSError:
+        tls = self.tls
+        reason = explain_failure(error, tls.server_name(host.host) if tls else "", tls.settings if tls else None)
+        return OSError(f"{host_port(host.host, host.port)}: {reason}")
 
-    def _below(self, name: str, port: int) -> HostAddresses:
-        """Return a host that only a pattern names. It is resolved when it is called, if its time is over."""
-        known = self._named.pop((name, port), None)
-        found = known if known is not None and known.is_valid else HostAddresses(name, port, self._tasks, self._own)
-        self._named[name, port] = found
-        if len(self._named) > NAMED_MAX:
-            del self._named[next(iter(self._named))]
-        return found
+    # Diagnostics
 
-    def _name_at(self, place: HostAddresses) -> str:
-        """Return the name that a certificate must be for."""
-        return (self._spec.tls.sni if self._spec.tls is not None else "") or place.host.rstrip(".")
+    async def probe(self) -> None:
+        """Return if an endpoint accepts connections and, with TLS, completes a handshake. Raises OSError."""
+        tls = self.tls
+        if tls is not None:
+            await tls.context()
+        if not self.spec.places:
+            raise OSError(NO_ENDPOINTS)
+        probes = (probe_host(host, tls, self.poller) for host in list(self.endpoints.hosts.values()))
+        if self.endpoints.hosts:
+            certificate = await race(probes, HANDSHAKE_TIMEOUT_S, lambda _: None)
+            if certificate is not None and tls is self.tls:
+                self.status.set_certificate(*certificate)
 
-    def explain(self, error: Exception, place: HostAddresses) -> str:
-        """Return in words why a place was not reached."""
-        why = trouble_with(error, self._name_at(place), self._spec.tls or OutsideTls())
-        return f"{host_port(place.host, place.port)}: {why}"
-
-    # Trials
-
-    async def trial(self) -> None:
-        """Return if a place takes connections and, with TLS, the handshake succeeds. Raises OSError that says what is
-        wrong."""
-        await self._loaded()
-        if self.trouble:
-            raise OSError(self.trouble)
-        if not self._places:
-            raise OSError(NOWHERE)
-        failure: OSError | None = None
-        for place in [one for one in self._places if not _is_pattern(one)]:
-            try:
-                await self._try(place)
-            except OSError as error:
-                failure = failure or error
-            else:
-                return
-        if failure is not None:
-            raise failure
-
-    def complaint(self, requests: Mapping[tuple[str, int, str], int]) -> str:
-        """Return that TLS is spoken there, or the rewritten ``Host`` not known, if no answer says anything else."""
-        answers = {code for _, code, origin in requests if origin == "app"}
-        unusable = any(origin == "app-down" and code != 503 for _, code, origin in requests)
-        if not self.secure and not answers and unusable:
-            return "gives no usable answer to plain HTTP: if it speaks TLS, give its part of the entry an SNI"
-        if not self.host or not answers or not answers <= UNKNOWN_HOST:
-            return ""
-        return (
-            f"answers {', '.join(map(str, sorted(answers)))} to every request, which has the Host"
-            f" {self.host.decode()}: DisableAutoHostRewrite leaves them that of their caller"
-        )
-
-    async def _try(self, place: HostAddresses) -> None:
-        name, addresses = self._name_at(place), place.known
-        shown: Mapping[str, Any] | None = None
+    async def _probe_for_status(self) -> None:
+        """Learn the certificate before the first call, and notice when the service is reachable again."""
         try:
-            addresses = await place.addresses(again=True)
-            if self._context is None:
-                await try_port(str(addresses[0][1][0]), place.port)
-                return
-            shown = await shake_hands(self._poller, addresses, self._context, name)
-        except OSError as error:
-            text = self.explain(error, place)
-            if isinstance(error, ssl.SSLCertVerificationError):
-                text += f" ({await shown_at(self._poller, addresses, name)})"
-            raise OSError(text) from None
-        if shown is None:
-            why = "see its log"
-            if self._spec.tls is not None and not self._spec.tls.cert_file:
-                why = "as one does that wants a client certificate: name one by CertFile and KeyFile"
-            raise OSError(f"{host_port(place.host, place.port)}: it ends each connection after the handshake, {why}")
-        self.certificate = described(shown)
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
+                await self.probe()
+        except OSError as error:  # includes the timeout
+            self.status.failed(str(error) or "timed out", self.poller.now())
+        else:
+            self.status.succeeded()
+
+    def diagnose(self, responses: Mapping[tuple[str, int, str], int]) -> str:
+        """Return the likely misconfiguration, given one caller's responses by method, status and origin."""
+        hosts = {authority(self.spec, host.host, host.port).decode() for host in self.endpoints.hosts.values()}
+        return diagnose_responses(responses, sorted(hosts - {""}), tls=self.tls is not None)
 
 
-def _is_pattern(place: HostAddresses) -> bool:
-    """Whether a place stands for all hosts below a domain."""
-    return place.host.startswith("*.")
+class _Dialed(NamedTuple):
+    """A TCP connection to an endpoint. ``instance`` is None for a host that the caller selected by SNI."""
+
+    host: HostAddresses
+    instance: Instance | None
+    connected: Connected
+
+    def close(self) -> None:
+        self.connected.close()
 
 
-def _host_of(spec: OutsideService) -> bytes:
-    """Return the name of a service outside, as requests have it; empty if only addresses are known."""
-    named = next((one.host for one in spec.places if not is_ip(one.host)), "")
-    return (named.rstrip(".") or (spec.tls.sni if spec.tls is not None else "")).encode("idna" if named else "ascii")
+class _Lease:
+    """The :class:`~proxy.clusters.app_channel.EndpointLease` of one connection to an external service."""
+
+    def __init__(self, cluster: ExternalCluster, dialed: _Dialed) -> None:
+        self._cluster, self._host, self._instance = cluster, dialed.host, dialed.instance
+        self._address: Address = dialed.connected.address
+        self._sessions = cluster.tls.sessions if cluster.tls is not None else None
+        """Identifies the TLS context that verified the server."""
+        self._spec: OutsideService | None = None
+        self._authority = b""
+        self.secure = cluster.tls is not None
+
+    @property
+    def authority(self) -> bytes:
+        spec = self._cluster.spec
+        if spec is not self._spec:
+            self._spec, self._authority = spec, authority(spec, self._host.host, self._host.port)
+        return self._authority
+
+    def is_current(self) -> bool:
+        cluster, instance = self._cluster, self._instance
+        if self._sessions is not (cluster.tls.sessions if cluster.tls is not None else None):
+            return False
+        if self._address not in self._host.known:
+            return False
+        if instance is None:
+            return True
+        balancer, now = cluster.endpoints.balancer, cluster.poller.now()
+        return balancer.find(instance.key) is instance and not (instance.ejected_until > now and balancer.able(now))
+
+    def responded(self, status: int) -> None:
+        if self._instance is not None:
+            self._cluster.endpoints.balancer.answered(self._instance, status, self._cluster.poller.now())

@@ -1,57 +1,103 @@
-"""Trials of services outside of the mesh: which certificate they show, and what is wrong with it."""
+"""Diagnostics for external services: whether they can be reached, and what is wrong if not."""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Mapping, Sequence
 
-from proxy.clusters.external.tls import names_shown, peeking_context
+from proxy.clusters.external.addresses import HostAddresses
+from proxy.clusters.external.origination import TlsOrigination
+from proxy.clusters.external.tls import describe_certificate, explain_failure, names_and_expiry, unverified_context
+from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, interleave, race
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
-from proxy.net.tcp import Address
+from proxy.net.reachable import try_port
 from proxy.net.tls import TlsTransport
+from raftstate.model.address import host_port
 
 ALERT_S = 0.5
-"""How long a trial waits for a server that ends the connection, as it has not got the certificate that it wants."""
-LOOK_S = 1.0
-"""How long a look at a certificate that was refused may take."""
+"""How long a probe waits for the server to reject it after the handshake."""
+INSPECT_S = 1.0
+"""How long fetching a rejected certificate may take."""
+UNKNOWN_HOST_STATUSES = frozenset((400, 404, 421))
+"""What servers respond with to a ``Host`` that they do not serve."""
 
 
-async def shake_hands(
-    poller: Poller, addresses: list[Address], context: ssl.SSLContext, name: str
-) -> Mapping[str, Any] | None:
-    """Return the certificate that is shown; None if the server ends the connection after the handshake, as one may in
-    TLS 1.3 that wants a client certificate. Raises OSError.
-    """
+async def probe_host(
+    host: HostAddresses, tls: TlsOrigination | None, poller: Poller
+) -> tuple[tuple[str, ...], float] | None:
+    """Return the names and expiry of the host's certificate; None without TLS. Raises OSError with the reason."""
+    name = tls.server_name(host.host) if tls is not None else ""
+    try:
+        addresses = await host.resolve(refresh=True)
+        if tls is not None:
+            return await _probe_tls(host, tls, poller)
+        attempts = (try_port(str(address[0]), host.port) for _, address in interleave(addresses))
+        await race(attempts, ATTEMPT_DELAY_S, lambda _: None)
+    except OSError as error:
+        reason = explain_failure(error, name, tls.settings if tls is not None else None)
+        if isinstance(error, ssl.SSLCertVerificationError):
+            reason += f" ({await _describe_rejected(host, name, poller)})"
+        raise OSError(f"{host_port(host.host, host.port)}: {reason}") from None
+    return None
+
+
+async def _probe_tls(host: HostAddresses, tls: TlsOrigination, poller: Poller) -> tuple[tuple[str, ...], float]:
+    """Complete a handshake. In TLS 1.3 a server rejects a missing client certificate only afterwards."""
     silent = _Silent()
-    transport = TlsTransport(poller, silent, context, server=False, server_name=name)
-    transport.connect(addresses)
-    await transport.handshake()
-    shown: Mapping[str, Any] = transport.get_extra_info("ssl_object").getpeercert()
+    transport = await _handshake(host, silent, await tls.context(), tls.server_name(host.host), poller)
+    certificate = transport.get_extra_info("ssl_object").getpeercert()
     try:
         async with asyncio.timeout(ALERT_S):
             await silent.ended
     except TimeoutError:
-        return shown  # it waits for us to speak, as most do
+        return names_and_expiry(certificate)
     finally:
         transport.abort()
-    return None
+    hint = (
+        "see its log" if tls.settings.cert_file else "perhaps it wants a client certificate: set CertFile and KeyFile"
+    )
+    raise OSError(f"it closes the connection after the handshake; {hint}")
 
 
-async def shown_at(poller: Poller, addresses: list[Address], name: str) -> str:
-    """Return in words what is in a certificate that was refused."""
-    transport = TlsTransport(poller, _Silent(), peeking_context(), server=False, server_name=name)
-    transport.connect(addresses)
+async def _describe_rejected(host: HostAddresses, name: str, poller: Poller) -> str:
+    """Fetch a certificate that failed verification, and describe it."""
     try:
-        async with asyncio.timeout(LOOK_S):
-            await transport.handshake()
-    except (OSError, TimeoutError):
-        return "it is shown no more"
+        async with asyncio.timeout(INSPECT_S):
+            transport = await _handshake(host, _Silent(), unverified_context(), name, poller)
+    except OSError:
+        return "the certificate could not be fetched again"
     der = transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
     transport.abort()
-    return names_shown(der) if der else "it shows none"
+    return describe_certificate(der) if der else "it presents no certificate"
+
+
+async def _handshake(
+    host: HostAddresses, protocol: TransportProtocol, context: ssl.SSLContext, name: str, poller: Poller
+) -> TlsTransport:
+    transport = TlsTransport(poller, protocol, context, server=False, server_name=name)
+    sock, address = await host.connect()
+    transport.accepted(sock.detach(), address[1])
+    await transport.handshake()
+    return transport
+
+
+def diagnose_responses(responses: Mapping[tuple[str, int, str], int], hosts: Sequence[str], *, tls: bool) -> str:
+    """Return a hint if all responses suggest that the server expects TLS, or does not serve the rewritten ``hosts``.
+
+    ``responses``: counts by method, status and origin.
+    """
+    statuses = {status for _, status, origin in responses if origin == "app"}
+    invalid = any(origin == "app-down" and status != 503 for _, status, origin in responses)
+    if not tls and not statuses and invalid:
+        return "sends no valid response to plain HTTP: if it expects TLS, set SNI for it in the gateway's entry"
+    if not hosts or not statuses or not statuses <= UNKNOWN_HOST_STATUSES:
+        return ""
+    return (
+        f"responds with {', '.join(map(str, sorted(statuses)))} to every request with the Host {' or '.join(hosts)}:"
+        " set DisableAutoHostRewrite to keep the caller's Host"
+    )
 
 
 class _Silent(TransportProtocol):
@@ -59,7 +105,7 @@ class _Silent(TransportProtocol):
 
     def __init__(self) -> None:
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Done once the other side has ended it; an error is why."""
+        """Done when the server has closed the connection, with the TLS error if there is one."""
 
     def eof_received(self) -> bool:
         if not self.ended.done():
@@ -71,6 +117,6 @@ class _Silent(TransportProtocol):
             return
         if isinstance(exc, ssl.SSLError):
             self.ended.set_exception(exc)
-            self.ended.exception()  # perhaps nobody waits for it
+            self.ended.exception()  # marks it as retrieved, since nobody may be waiting
         else:
             self.ended.set_result(None)

@@ -1,4 +1,4 @@
-"""TLS to services outside of the mesh: whom a gateway trusts there, and in words what is wrong with a handshake."""
+"""TLS for external services: client contexts, and explanations of failed handshakes."""
 
 from __future__ import annotations
 
@@ -14,103 +14,103 @@ from raftstate.model.outside import OutsideTls
 from raftstate.model.plan import HTTP_PROTOCOLS
 
 _EXPIRED, _NOT_YET = 10, 9
-_NO_AUTHORITY = (2, 18, 19, 20, 21)
-_OTHER_NAME = (62, 64)
+_UNKNOWN_CA = (2, 18, 19, 20, 21)
+_NAME_MISMATCH = (62, 64)
 """OpenSSL's codes of failed verifications (``X509_V_ERR_…``)."""
 
 
-class NoTls(OSError):
-    """The gateway cannot speak TLS as its entry says."""
+class TlsConfigError(OSError):
+    """The TLS files in the gateway's entry cannot be used."""
 
 
-def application_protocols(protocol: str) -> tuple[str, ...]:
-    """Return what is offered to a service that speaks this protocol."""
+def alpn_protocols(protocol: str) -> tuple[str, ...]:
+    """Return the ALPN protocols to offer to a service with this protocol."""
     if protocol not in HTTP_PROTOCOLS:
         return ()
     return ("http/1.1",) if protocol == "http" else ("h2",)
 
 
-def files_of(tls: OutsideTls) -> tuple[str, ...]:
-    """Return the paths that an entry names."""
-    return tuple(path for path in (tls.ca_file, tls.cert_file, tls.key_file) if path)
+def file_stamps(tls: OutsideTls) -> tuple[object, ...]:
+    """Return a value that changes when one of the files is written or replaced."""
+    return tuple(file_stamp(path) for path in (tls.ca_file, tls.cert_file, tls.key_file) if path)
 
 
-def stamps_of(tls: OutsideTls) -> tuple[object, ...]:
-    """Return what differs after one of the files was written or replaced."""
-    return tuple(map(file_stamp, files_of(tls)))
-
-
-def context_for(tls: OutsideTls, protocols: tuple[str, ...]) -> ssl.SSLContext:
-    """Return the context of connections. It takes a while: it may read all authorities of the system. Raises
-    :class:`NoTls`."""
+def client_context(tls: OutsideTls, protocols: tuple[str, ...]) -> ssl.SSLContext:
+    """Return the context for connections. Blocks while it reads files, perhaps all system CAs. Raises
+    :class:`TlsConfigError`."""
     context = untrusting_context() if tls.ca_file else tls_client_context()
     if tls.ca_file:
         try:
             context.load_verify_locations(cafile=tls.ca_file)
         except ssl.SSLError:
-            raise NoTls(f"CAFile {tls.ca_file} has no certificate in the form PEM") from None
+            raise TlsConfigError(f"CAFile {tls.ca_file} contains no PEM certificate") from None
         except OSError as error:
-            raise NoTls(f"CAFile {tls.ca_file} can't be read on the gateway's host: {error.strerror}") from None
+            raise TlsConfigError(
+                f"CAFile {tls.ca_file} cannot be read on the gateway's host: {error.strerror}"
+            ) from None
     if tls.cert_file:
-        _show(context, tls)
+        _load_client_certificate(context, tls)
     if protocols:
         context.set_alpn_protocols(list(protocols))
     return context
 
 
-def _show(context: ssl.SSLContext, tls: OutsideTls) -> None:
+def _load_client_certificate(context: ssl.SSLContext, tls: OutsideTls) -> None:
     for field, path in (("CertFile", tls.cert_file), ("KeyFile", tls.key_file)):
         try:
             with open(path, "rb"):
                 pass
         except OSError as error:
-            raise NoTls(f"{field} {path} can't be read on the gateway's host: {error.strerror}") from None
+            raise TlsConfigError(f"{field} {path} cannot be read on the gateway's host: {error.strerror}") from None
     try:
         context.load_cert_chain(tls.cert_file, tls.key_file, password=no_password)
     except (OSError, ValueError) as error:
         why = getattr(error, "reason", None) or str(error)
-        raise NoTls(f"CertFile {tls.cert_file} can't be shown with KeyFile {tls.key_file}: {why}") from None
+        raise TlsConfigError(f"cannot load CertFile {tls.cert_file} with KeyFile {tls.key_file}: {why}") from None
 
 
-def trouble_with(error: BaseException, name: str, tls: OutsideTls) -> str:
-    """Return what is wrong with a handshake, and what to do. ``name``: that the certificate must have."""
+def explain_failure(error: OSError, name: str, tls: OutsideTls | None) -> str:
+    """Return why a connection failed, and what to do. ``name``: what the certificate must match."""
+    if tls is None or not isinstance(error, ssl.SSLError):
+        return error.strerror or str(error) or "timed out"
     if isinstance(error, ssl.SSLCertVerificationError):
-        return _refused(error, name, tls)
-    if isinstance(error, ssl.SSLError):
-        reason = str(error.reason or error).upper()
-        if "CERTIFICATE_REQUIRED" in reason or "BAD_CERTIFICATE" in reason or "HANDSHAKE_FAILURE" in reason:
-            shown = f"it does not take {tls.cert_file}" if tls.cert_file else "name one by CertFile and KeyFile"
-            return f"it wants a client certificate: {shown} ({error.reason or error})"
-        if "WRONG_VERSION" in reason or "HTTP_REQUEST" in reason or "RECORD" in reason:
-            return f"it does not speak TLS at this port ({error.reason or error})"
-        if "UNRECOGNIZED_NAME" in reason:
-            return f"it knows no host {name}: name one that it knows as SNI"
-        return f"TLS failed: {error.reason or error}"
-    return str(getattr(error, "strerror", "") or error) or type(error).__name__
+        return _explain_verification(error, name, tls)
+    reason = str(getattr(error, "reason", None) or error)
+    code = reason.upper()
+    advice = f"it rejects {tls.cert_file}" if tls.cert_file else "set CertFile and KeyFile"
+    if "CERTIFICATE_REQUIRED" in code or "BAD_CERTIFICATE" in code:
+        return f"it wants a client certificate: {advice} ({reason})"
+    if "HANDSHAKE_FAILURE" in code:  # TLS 1.2 has this one alert for both
+        return f"it shares no cipher or TLS version with the gateway, or wants a client certificate ({reason})"
+    if "WRONG_VERSION" in code or "HTTP_REQUEST" in code or "RECORD" in code:
+        return f"it does not speak TLS at this port ({reason})"
+    if "UNRECOGNIZED_NAME" in code:
+        return f"it does not serve {name}: set SNI to a name that it serves"
+    return f"TLS failed: {reason}"
 
 
-def _refused(error: ssl.SSLCertVerificationError, name: str, tls: OutsideTls) -> str:
+def _explain_verification(error: ssl.SSLCertVerificationError, name: str, tls: OutsideTls) -> str:
     code = error.verify_code
     if code == _EXPIRED:
         return "its certificate has expired: it must be renewed there"
     if code == _NOT_YET:
         return "its certificate is not valid yet: compare the clocks"
-    if code in _OTHER_NAME:
-        return f"its certificate is not for {name}: name one of its names as SNI"
-    if code in _NO_AUTHORITY:
-        whom = f"CAFile {tls.ca_file} has" if tls.ca_file else "the gateway's host knows"
-        return f"{whom} no authority that signed its certificate: name the file of that authority as CAFile"
+    if code in _NAME_MISMATCH:
+        return f"its certificate is not for {name}: set SNI to one of its names"
+    if code in _UNKNOWN_CA:
+        store = f"CAFile {tls.ca_file}" if tls.ca_file else "the trust store of the gateway's host"
+        return f"the CA that signed its certificate is not in {store}: set CAFile to that CA's certificate"
     return f"its certificate is not acceptable: {error.verify_message}"
 
 
-def described(certificate: Mapping[str, Any]) -> tuple[tuple[str, ...], float]:
+def names_and_expiry(certificate: Mapping[str, Any]) -> tuple[tuple[str, ...], float]:
     """Return the names in a verified certificate, as Python's ``ssl`` gives it, and when it expires."""
     names = tuple(str(value) for _, value in certificate.get("subjectAltName", ()))
     return names, float(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
 
 
-def names_shown(der: bytes) -> str:
-    """Return the names in a certificate that was not verified, and its end, in words."""
+def describe_certificate(der: bytes) -> str:
+    """Return the names and expiry of an unverified certificate, as text."""
     from cryptography import x509
 
     from proxy.identity.ingress_tls import names_of
@@ -120,9 +120,9 @@ def names_shown(der: bytes) -> str:
     return f"it is for {', '.join(sorted(names_of(certificate))[:5]) or 'no name'}, until {until:%Y-%m-%d %H:%M} UTC"
 
 
-def name_asked_for(hello: bytes) -> str | None:
-    """Return the host that a client names in the first bytes of its TLS handshake, in lower case; empty if it names
-    none or speaks another protocol, None if more bytes are needed."""
+def sni_of(hello: bytes) -> str | None:
+    """Return the lowercase SNI in the first bytes of a connection; empty if there is none or they are not TLS,
+    None if more bytes are needed."""
     wanted = bytes_wanted(hello)
     if len(hello) < wanted:
         return None  # a caller that sends single bytes costs no more than others
@@ -143,12 +143,12 @@ def name_asked_for(hello: bytes) -> str | None:
     except ssl.SSLWantReadError:
         return None
     except ssl.SSLError:
-        pass  # nobody shakes hands here
+        pass  # expected: the callback aborts the handshake
     return found[0]
 
 
-def peeking_context() -> ssl.SSLContext:
-    """Return a context that takes any certificate, to look at one that was refused. Nothing is sent by it."""
+def unverified_context() -> ssl.SSLContext:
+    """Return a context that accepts any certificate, only to inspect one that was rejected."""
     context = untrusting_context()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

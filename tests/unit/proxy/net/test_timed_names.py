@@ -9,13 +9,14 @@ from functools import partial
 
 import pycares
 import pytest
-from dnslib import AAAA, CNAME, QTYPE, RR, A, DNSRecord
+from dnslib import AAAA, CNAME, QTYPE, RCODE, RR, A, DNSRecord
 
-from proxy.clusters.external import addresses as outside_names
-from proxy.clusters.external.addresses import KEPT_S_MAX, KEPT_S_MIN, HostAddresses
+from proxy.clusters.external import addresses as host_addresses
+from proxy.clusters.external.addresses import TTL_MAX_S, TTL_MIN_S, HostAddresses
+from proxy.net import timed_names
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address
-from proxy.net.timed_names import resolve_for
+from proxy.net.timed_names import NameNotFound, resolve_for
 
 
 class NameServer(asyncio.DatagramProtocol):
@@ -24,6 +25,7 @@ class NameServer(asyncio.DatagramProtocol):
     def __init__(self) -> None:
         self.ttl = 20
         self.questions = 0
+        self.error = RCODE.NXDOMAIN
 
     def connection_made(self, transport: asyncio.DatagramTransport) -> None:  # type: ignore[override]
         self.transport = transport
@@ -37,7 +39,7 @@ class NameServer(asyncio.DatagramProtocol):
             data_of = {QTYPE.A: A("192.0.2.7"), QTYPE.AAAA: AAAA("2001:db8::7")}[asked.q.qtype]
             reply.add_answer(RR("db-1.example", asked.q.qtype, ttl=self.ttl, rdata=data_of))
         else:
-            reply.header.rcode = 3
+            reply.header.rcode = self.error
         self.transport.sendto(reply.pack(), addr)
 
 
@@ -73,20 +75,46 @@ async def test_names_that_no_name_server_knows_are_asked_of_the_system(server: N
             await resolve_for(unknown, 80)
 
 
-@pytest.mark.parametrize(("valid_s", "kept_s"), [(0.0, KEPT_S_MIN), (20.0, 20.0), (86400.0, KEPT_S_MAX)])
+@pytest.mark.parametrize(("valid_s", "kept_s"), [(0.0, TTL_MIN_S), (20.0, 20.0), (86400.0, TTL_MAX_S)])
 async def test_a_name_that_is_used_is_resolved_again_when_its_time_is_over(
     monkeypatch: pytest.MonkeyPatch, valid_s: float, kept_s: float
 ) -> None:
     async def where(_: str, port: int) -> tuple[list[Address], float]:
         return [(socket.AF_INET, ("192.0.2.7", port))], valid_s
 
-    monkeypatch.setattr(outside_names, "resolve_for", where)
+    monkeypatch.setattr(host_addresses, "resolve_for", where)
     tasks, loop = Tasks("test"), asyncio.get_running_loop()
     place = HostAddresses("db.example", 5432, tasks, frozenset)
-    await place.addresses()
+    await place.resolve()
     await asyncio.sleep(0)
     place.tick(loop.time() + kept_s - 1)
     assert not len(tasks)
     place.tick(loop.time() + kept_s)
     assert len(tasks)
     await tasks.close()
+
+
+async def test_nxdomain_is_told_apart_from_an_outage(server: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def unknown(host: str, port: int) -> list[Address]:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(timed_names, "resolve", unknown)
+    with pytest.raises(NameNotFound):
+        await resolve_for("gone.example", 80)
+    server.error = RCODE.SERVFAIL
+    with pytest.raises(socket.gaierror):
+        await resolve_for("gone.example", 80)
+
+
+async def test_the_system_decides_on_addresses_without_a_ttl(
+    server: NameServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Those of /etc/hosts have none, and c-ares merges the lines there."""
+    own: list[Address] = [(socket.AF_INET, ("192.0.2.1", 80))]
+
+    async def system(host: str, port: int) -> list[Address]:
+        return own
+
+    monkeypatch.setattr(timed_names, "resolve", system)
+    server.ttl = 0
+    assert await resolve_for("db.example", 80) == (own, 0.0)

@@ -1,4 +1,4 @@
-"""TLS sessions with servers outside of the mesh, whose resumption spares later connections most of the handshake."""
+"""TLS session resumption with external servers."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ import time
 from typing import Any
 
 RESUMED_S = 600.0
-"""How long after a full handshake its session is resumed. Then the server shows its certificate again."""
+"""How long after a full handshake its session is resumed. Then the certificate is verified again."""
 TICKET_S = 1.0
-"""How long a connection is awaited to have a ticket, which comes with the first answer."""
+"""How long to wait for a connection's session ticket, which arrives with the first response."""
 SERVERS_MAX = 64
-"""Servers whose sessions are kept, those met last."""
+"""Number of servers whose sessions are kept."""
 
 
-class _Known:
+class _Handshake:
     """A full handshake with a server."""
 
     __slots__ = ("at_s", "session", "tls", "until_s")
@@ -25,12 +25,12 @@ class _Known:
         self.until_s = min(now_s + RESUMED_S, float(ssl.cert_time_to_seconds(tls.getpeercert()["notAfter"])))
 
 
-class OutsideSessions:
-    """The sessions of one TLS context, one for each server. A resumed handshake shows no certificate: what counts is
-    that of the full one before it, until it expires."""
+class TlsSessions:
+    """The sessions of one TLS context, one for each server. A resumed handshake presents no certificate,
+    so a session ends no later than the certificate of its full handshake."""
 
     def __init__(self) -> None:
-        self._known: dict[str, _Known] = {}
+        self._known: dict[str, _Handshake] = {}
 
     def session(self, server: str) -> ssl.SSLSession | None:
         """Return what a new connection to the server may resume."""
@@ -49,10 +49,10 @@ class OutsideSessions:
         waits = known is not None and known.session is None and 0 <= now_s - known.at_s < TICKET_S
         if not tls.session_reused and not waits:
             self.forget(server)
-            self._known[server] = _Known(tls, now_s)
+            self._known[server] = _Handshake(tls, now_s)
             if len(self._known) > SERVERS_MAX:
                 del self._known[next(iter(self._known))]
 
     def forget(self, server: str) -> None:
-        """Drop what a server's handshake failed with."""
+        """Drop a server's session."""
         self._known.pop(server, None)

@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from proxy.clusters.external import addresses as outside_names
+from proxy.clusters.external import addresses as host_addresses
 from proxy.net.tcp import Address
 from raftstate.model.outside import OutsideTls, Place
 from raftstate.model.plan import Match
@@ -70,8 +70,8 @@ async def test_a_database_that_moves_is_followed_without_a_lost_call(monkeypatch
     async def where(_: str, __: int) -> tuple[list[Address], float]:
         return [(socket.AF_INET, ("127.0.0.1", now_at))], 60.0
 
-    monkeypatch.setattr(outside_names, "resolve_for", where)
-    monkeypatch.setattr(outside_names, "inward", lambda *_: "")
+    monkeypatch.setattr(host_addresses, "resolve_for", where)
+    monkeypatch.setattr(host_addresses, "inward", lambda *_: "")
     async with Mesh() as mesh, egress(mesh) as way:
         async with serving_tls(None, naming("old")) as now_at:
             await way.lead(outside("db", 5432, host="db.example"))
@@ -89,8 +89,8 @@ async def test_callers_that_speak_tls_get_the_host_that_they_ask_for(
         asked.append(name)
         return [(socket.AF_INET, ("127.0.0.1", port))], 60.0
 
-    monkeypatch.setattr(outside_names, "resolve_for", here)
-    monkeypatch.setattr(outside_names, "inward", lambda *_: "")
+    monkeypatch.setattr(host_addresses, "resolve_for", here)
+    monkeypatch.setattr(host_addresses, "inward", lambda *_: "")
     one, trusted = trusting(tmp_path, "localhost")
     two, _ = trusting(tmp_path / "two", "db.localhost")
     tls = ssl.create_default_context(cafile=trusted.ca_file)
@@ -153,8 +153,8 @@ async def test_a_trial_says_which_of_the_usual_troubles_it_is(tmp_path: Path) ->
         await way.lead(db)
         assert await trouble(way, at) == ""
         for spec, said in (
-            (outside("db", port, tls=OutsideTls(ca_file="/no/ca.pem")), "CAFile /no/ca.pem can't be read"),
-            (outside("db", port, tls=OutsideTls()), "knows no authority that signed"),
+            (outside("db", port, tls=OutsideTls(ca_file="/no/ca.pem")), "CAFile /no/ca.pem cannot be read"),
+            (outside("db", port, tls=OutsideTls()), "is not in the trust store"),
             (outside("db", port, tls=msgspec.structs.replace(tls, sni="x.example")), "is not for x.example"),
             (outside("db", expired, tls=old_tls), "has expired"),
             (outside("db", strict, tls=tls), "wants a client certificate"),
@@ -198,7 +198,7 @@ async def test_requests_have_the_name_of_the_outside_and_no_identity_of_the_mesh
         async with Mesh() as mesh, egress(mesh) as way:
             site = outside("site", port, host="localhost", protocol="http")
             await way.lead(site)
-            assert await asked_for(way) == "localhost"
+            assert await asked_for(way) == f"localhost:{port}"
             await way.lead(msgspec.structs.replace(site, keeps_host=True))
             assert await asked_for(way) == "shop"
 
@@ -257,7 +257,7 @@ async def test_a_server_that_speaks_tls_is_named_where_plain_requests_are_sent(t
         await way.lead(outside("site", port, protocol="http"))
         await way.caller.route("backend", way.endpoint("site"), protocol="http")
         assert b" 502 " in await way.caller.ask(b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n")
-        assert "if it speaks TLS, give its part of the entry an SNI" in await trouble(way, way.endpoint("site"))
+        assert "if it expects TLS, set SNI" in await trouble(way, way.endpoint("site"))
 
 
 async def test_requests_to_a_service_outside_have_limits_and_faults_of_their_own() -> None:
@@ -275,3 +275,26 @@ async def test_requests_to_a_service_outside_have_limits_and_faults_of_their_own
             assert [await ask("/broken"), await ask("/"), await ask("/")] == [b"503", b"200", b"429"]
             (demand,) = way.gateway.sidecar.take_demands()
             assert (demand.limit, demand.key) == ("request-limits 'shop' 0", "web")
+
+
+async def test_a_changed_ca_file_is_read_again(tmp_path: Path) -> None:
+    certificate, _ = trusting(tmp_path / "server", "127.0.0.1")
+    _, tls = trusting(tmp_path, "127.0.0.1")
+    context = server_tls(tmp_path / "server", certificate)
+    async with serving_tls(context) as port, Mesh() as mesh, egress(mesh) as way:
+        await way.lead(outside("db", port, tls=tls))
+        assert await way.caller.ask() == b""
+        (tmp_path / "ca.pem").write_text(certificate.certificate)
+        await until(lambda: not way.gateway.sidecar.report().external[0].trouble)
+        assert await way.caller.ask() == b"hi\n"
+
+
+async def test_a_name_that_resolves_to_this_host_is_not_dialed(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def loopback(_: str, port: int) -> tuple[list[Address], float]:
+        return [(socket.AF_INET, ("127.0.0.1", port))], 60.0
+
+    monkeypatch.setattr(host_addresses, "resolve_for", loopback)
+    async with serving_tls(None) as port, Mesh() as mesh, egress(mesh) as way:
+        await way.lead(outside("db", port, host="db.example"))
+        assert await way.caller.ask() == b""
+        assert "a loopback address" in await trouble(way, way.endpoint("db"))

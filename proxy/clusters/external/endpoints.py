@@ -1,0 +1,99 @@
+"""The endpoints of one external service, and the choice among them."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+
+from proxy.clusters.balancer import ROUND_ROBIN, Balancer, BalancerOptions
+from proxy.clusters.external.addresses import HostAddresses, MeshAddresses
+from proxy.net.tasks import Tasks
+from raftstate.model.address import host_port, is_ip
+from raftstate.model.outside import OutsideService, Place
+from raftstate.model.sidecar import Endpoint, Key, key_of
+
+NO_ENDPOINTS = "the catalog has no instance of it, and its service-defaults no Destination"
+WILDCARD_HOSTS_MAX = 1000
+"""Hosts that matched a wildcard, whose addresses are cached."""
+
+
+class ExternalEndpoints:
+    """Hosts, balanced and ejected like mesh instances, and wildcards, which callers select by TLS SNI."""
+
+    def __init__(self, service: str, tasks: Tasks, mesh_addresses: MeshAddresses) -> None:
+        self.balancer = Balancer(random.random, BalancerOptions(policy=ROUND_ROBIN))
+        self.hosts: dict[Key, HostAddresses] = {}
+        self._service, self._tasks, self._mesh_addresses = service, tasks, mesh_addresses
+        self._wildcards: list[Place] = []
+        self._matched: dict[tuple[str, int], HostAddresses] = {}
+        """Hosts that matched a wildcard, least recently used first."""
+
+    def update(self, places: Sequence[Place], now: float) -> None:
+        """Apply a new list of endpoints, keeping the addresses and health of those that stay."""
+        self._wildcards = [place for place in places if _is_wildcard(place.host)]
+        endpoints = [
+            Endpoint("", place.host, place.port, self._service, host_port(place.host, place.port))
+            for place in places
+            if not _is_wildcard(place.host)
+        ]
+        self.balancer.update(endpoints, now)
+        self.hosts = {
+            key: self.hosts.get(key) or HostAddresses(key.address, key.port, self._tasks, self._mesh_addresses)
+            for key in map(key_of, endpoints)
+        }
+
+    def tick(self, now: float) -> None:
+        """Refresh expired DNS answers. Called every second."""
+        for host in self.hosts.values():
+            host.tick(now)
+
+    def match(self, sni: str) -> HostAddresses | None:
+        """Return the host that a caller's SNI selects: an exact match, else one below a wildcard."""
+        for host in self.hosts.values():
+            if _normalized(host.host) == sni:
+                return host
+        for wildcard in self._wildcards:
+            if sni.endswith(_normalized(wildcard.host).removeprefix("*")):
+                return self._wildcard_host(sni, wildcard.port)
+        return None
+
+    def _wildcard_host(self, name: str, port: int) -> HostAddresses:
+        """Return a host below a wildcard. It is resolved on demand, not in the background."""
+        host = self._matched.pop((name, port), None)
+        if host is None or not host.is_fresh:
+            host = HostAddresses(name, port, self._tasks, self._mesh_addresses)
+        self._matched[name, port] = host
+        if len(self._matched) > WILDCARD_HOSTS_MAX:
+            del self._matched[next(iter(self._matched))]
+        return host
+
+    def why_none(self, sni: str) -> str:
+        """Return why no host can be selected for a caller that sent ``sni``."""
+        if not self._wildcards:
+            return NO_ENDPOINTS
+        names = ", ".join(wildcard.host for wildcard in self._wildcards)
+        return f"the TLS SNI must match one of {names}; the caller sent {sni or 'none'}"
+
+
+def authority(spec: OutsideService, host: str, port: int) -> bytes:
+    """Return the ``Host`` of requests to one endpoint; empty: the caller's.
+
+    The port is included unless it is the scheme's default (RFC 9110, section 7.2).
+    """
+    if spec.keeps_host:
+        return b""
+    if not is_ip(host):
+        host = host.rstrip(".").encode("idna").decode()
+    elif spec.tls is not None and spec.tls.sni:
+        host = spec.tls.sni
+    elif all(is_ip(place.host) for place in spec.places):
+        return b""  # no name is known, and the caller's may be the right one
+    return host_port(host, port).removesuffix(":80" if spec.tls is None else ":443").encode()
+
+
+def _is_wildcard(host: str) -> bool:
+    return host.startswith("*.")
+
+
+def _normalized(host: str) -> str:
+    return host.rstrip(".").lower()

@@ -1,0 +1,66 @@
+"""What a terminating gateway reports about one external service, and when it probes it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from raftstate.model.address import host_port
+from raftstate.model.outside import OutsideState, Place
+
+PROBE_INTERVAL_S = 600.0
+"""How often the certificate of a service with TLS is inspected."""
+RETRY_INTERVAL_S = 15.0
+"""How soon a service that was unreachable is probed again."""
+
+
+class ExternalStatus:
+    """Keeps :attr:`state` up to date, so that reporting an unchanged service costs nothing."""
+
+    def __init__(self, service: str) -> None:
+        self.state = OutsideState(service)
+        self.config_error = ""
+        """Why the TLS settings cannot be used; empty if they can."""
+        self._connect_error = ""
+        self._probe_at = 0.0
+
+    def reset(self, *, tls: bool) -> None:
+        """Forget what was learned under the previous TLS settings."""
+        self.state = OutsideState(self.state.service, self.state.places, tls)
+        self.config_error = self._connect_error = ""
+        self._probe_at = 0.0
+
+    def set_endpoints(self, places: Sequence[Place]) -> None:
+        """Record the configured endpoints."""
+        self.state = replace(self.state, places=tuple(host_port(place.host, place.port) for place in places))
+
+    def set_certificate(self, names: tuple[str, ...], expires: float) -> None:
+        """Record the server's certificate; ``expires`` is Unix time."""
+        self.state = replace(self.state, names=names, expires=expires)
+
+    def set_config_error(self, error: str) -> None:
+        """Record the outcome of loading the TLS files, and probe with them soon."""
+        self.config_error, self._probe_at = error, 0.0
+        self._set_connect_error("")
+
+    def failed(self, error: str, now: float) -> None:
+        """Record that no endpoint could be reached."""
+        self._set_connect_error(error)
+        self._probe_at = min(self._probe_at, now + RETRY_INTERVAL_S)
+
+    def succeeded(self) -> None:
+        """Record that an endpoint was reached."""
+        if self._connect_error:
+            self._set_connect_error("")
+
+    def _set_connect_error(self, error: str) -> None:
+        self._connect_error = error
+        self.state = replace(self.state, trouble=self.config_error or error)
+
+    def start_probe(self, now: float) -> bool:
+        """Return whether a probe is due, and if so, schedule the next."""
+        if now < self._probe_at or self.config_error or not (self._connect_error or self.state.tls):
+            return False
+        self._probe_at = now + PROBE_INTERVAL_S
+        return True

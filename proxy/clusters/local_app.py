@@ -1,0 +1,86 @@
+"""The cluster of the local app, and the interface that it shares with external services."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Protocol
+
+from proxy.clusters.app_channel import AppChannel
+from proxy.config.configuration import Configuration
+from proxy.net.poller import Poller
+from proxy.net.reachable import try_port
+from proxy.net.tasks import Tasks
+from proxy.net.tcp import TcpTransport, numeric, resolve
+from raftstate.model.address import LOOPBACK
+
+
+class ServiceCluster(Protocol):
+    """Where the calls go that were admitted from the mesh."""
+
+    @property
+    def in_mesh(self) -> bool:
+        """Whether the service is part of the mesh, and so may learn its callers' identities."""
+
+    def unavailable(self) -> str:
+        """Return why no call should be admitted; empty if calls may be."""
+
+    def connect(self, channel: AppChannel) -> None:
+        """Start connecting; ``channel`` gets the outcome."""
+
+    async def probe(self) -> None:
+        """Return if the service accepts connections. Raises OSError with the reason if not."""
+
+    def diagnose(self, responses: Mapping[tuple[str, int, str], int]) -> str:
+        """Return the likely misconfiguration, given one caller's responses by method, status and origin."""
+
+
+class LocalAppCluster:
+    """The app next to this sidecar, at the address in its registration."""
+
+    def __init__(self, config: Configuration, poller: Poller, tasks: Tasks, port: int = 0) -> None:
+        """``port``: overrides the registered port."""
+        self.in_mesh = True
+        self._config, self._poller, self._tasks, self._port = config, poller, tasks, port
+
+    def _address(self) -> tuple[str, int]:
+        """Return the app's host and port. Raises ConnectionRefusedError if it has none."""
+        me = self._config.self
+        if me is None or not (self._port or me.local_port):
+            raise ConnectionRefusedError("no app is registered")
+        return me.local_address or LOOPBACK, self._port or me.local_port
+
+    def unavailable(self) -> str:
+        """Return a reason if the app is registered without a port."""
+        me = self._config.self
+        return f"{me.service_id} takes no calls (registered with port 0)" if me and not me.local_port else ""
+
+    def connect(self, channel: AppChannel) -> None:
+        """Start connecting; ``channel`` gets the outcome."""
+        transport = channel.transport = TcpTransport(self._poller, channel)
+        try:
+            host, port = self._address()
+        except OSError as error:
+            transport.cannot_connect(error)
+            return
+        address = numeric(host, port)
+        if address is not None:
+            transport.connect((address,))
+        else:
+            self._tasks.spawn(_resolve_and_connect(transport, host, port))
+
+    async def probe(self) -> None:
+        """Return if the app accepts connections; it does not see this one. Raises OSError."""
+        await try_port(*self._address())
+
+    def diagnose(self, responses: Mapping[tuple[str, int, str], int]) -> str:
+        """Return nothing: requests reach the app unchanged, so its statuses imply no misconfiguration."""
+        return ""
+
+
+async def _resolve_and_connect(transport: TcpTransport, host: str, port: int) -> None:
+    try:
+        addresses = await resolve(host, port)
+    except OSError as error:
+        transport.cannot_connect(error)
+    else:
+        transport.connect(addresses)
