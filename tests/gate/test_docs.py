@@ -1,4 +1,4 @@
-"""The documents: links lead somewhere, the index is complete, and named files, commands and flags exist."""
+"""The documentation: links resolve, the files, commands and metrics it names exist, and it uses standard terms."""
 
 from __future__ import annotations
 
@@ -12,9 +12,15 @@ import pytest
 from cli.errors import UsageError
 from cli.flags import HelpWanted
 from cli.main import ALIASES, FAMILIES, find, load
+from proxy.clusters import settings as upstream_settings
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+DOCS = ROOT / "docs"
+GENERATED = (DOCS / "reference/commands.md", DOCS / "reference/metrics.md")
+NOT_YET_REWRITTEN = tuple(
+    DOCS / name for name in ("architecture.md", "performance.md", "design/data-plane.md", "design/http.md")
+)
 FENCE = re.compile(r"^(```|~~~).*?^\1$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"!?\[[^\]]*\]\(([^)\s]+)\)")
 CODE_SPAN = re.compile(r"`([^`\n]+)`")
@@ -97,3 +103,81 @@ def _problem(line: str) -> str | None:
 def test_commands_and_flags_exist(page: Path) -> None:
     problems = {line: problem for line in _commands(page.read_text()) if (problem := _problem(line)) is not None}
     assert problems == {}
+
+
+def test_every_upstream_setting_is_documented() -> None:
+    first_cells = re.findall(r"^\| ([^|]+)", (DOCS / "tasks/load-balancing.md").read_text(), re.MULTILINE)
+    assert upstream_settings._KNOWN - {"protocol"} <= set(CODE_SPAN.findall(" ".join(first_cells)))
+
+
+def test_named_metrics_exist() -> None:
+    metric = re.compile(r"\blictor_[a-z][a-z_]+")
+    declared = set(metric.findall((DOCS / "reference/metrics.md").read_text()))
+    assert {name for page in PAGES for name in metric.findall(page.read_text())} <= declared
+
+
+@pytest.mark.parametrize("page", sorted((DOCS / "tasks").glob("*.md")), ids=lambda page: page.name)
+def test_task_pages_open_with_an_example_and_cover_troubleshooting(page: Path) -> None:
+    introduction = page.read_text().partition("\n## ")[0]
+    assert re.search(r"^(```|    \S)", introduction, re.MULTILINE)
+    assert "troubleshooting" in _anchors(page)
+
+
+SEARCH_TERMS = {
+    "concepts/mtls.md": ("mTLS", "SPIFFE"),
+    "concepts/service-discovery.md": ("service discovery", "health checks", "DNS"),
+    "concepts/sidecars.md": ("graceful shutdown",),
+    "getting-started/migrate-from-consul.md": ("migrate",),
+    "reference/limitations.md": ("multi-datacenter", "transparent proxy", "Kubernetes"),
+    "tasks/automatic-https.md": ("automatic HTTPS", "ACME", "Let's Encrypt"),
+    "tasks/backup-and-restore.md": ("backup", "disaster recovery"),
+    "tasks/circuit-breaking.md": ("circuit breaking", "retries", "outlier detection"),
+    "tasks/egress.md": ("egress", "external service", "TLS origination"),
+    "tasks/ingress.md": ("ingress", "API gateway", "TLS termination", "wildcard", "CORS"),
+    "tasks/jwt.md": ("JWT", "JWKS"),
+    "tasks/rate-limiting.md": ("rate limiting",),
+    "tasks/rolling-upgrade.md": ("rolling upgrade", "rollback", "downtime"),
+    "tasks/traffic-routing.md": ("canary", "failover"),
+    "tasks/web-ui.md": ("web UI",),
+}
+
+
+@pytest.mark.parametrize("page", SEARCH_TERMS)
+def test_search_terms_find_their_page(page: str) -> None:
+    """Each term is on its page, and next to the link to that page in the index."""
+    (index_row,) = (row for row in (DOCS / "README.md").read_text().splitlines() if f"]({page}) |" in row)
+    for text in (index_row, (DOCS / page).read_text()):
+        assert [term for term in SEARCH_TERMS[page] if term.lower() not in text.lower()] == []
+
+
+STANDARD_TERMS = {
+    r"the way (in|out|back)\b": "ingress, egress, rollback",
+    r"services? outside\b": "external service",
+    r"under way": "in flight",
+    r"(is|are) well\b(?!-)": "healthy",
+    r"by (itself|themselves)": "automatically",
+    r"shows? (a|its|this|no) certificate": "present",
+    r"stands? in (its|the|a)\b": "appears in",
+    r"in force": "applied",
+    r"anew": "again",
+    r"mend(s|ed)?\b": "fix",
+    r"withdrawals?": "revocation, removal",
+    r"the web page": "the web UI",
+    r"trial calls?": "probe",
+    r"normal form": "normalized",
+}
+
+
+@pytest.mark.parametrize(
+    "page",
+    [*(page for page in PAGES if page not in GENERATED + NOT_YET_REWRITTEN), ROOT / "cluster.toml"],
+    ids=lambda page: str(page.relative_to(ROOT)),
+)
+def test_pages_use_standard_terms(page: Path) -> None:
+    prose = " ".join(CODE_SPAN.sub("", page.read_text()).split())
+    found = {
+        match[0]: f"write: {term}"
+        for phrase, term in STANDARD_TERMS.items()
+        if (match := re.search(rf"\b{phrase}", prose, re.IGNORECASE))
+    }
+    assert found == {}

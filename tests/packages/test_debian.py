@@ -43,6 +43,7 @@ def steps(page: str) -> list[Step]:
         title = block["title"] or title
         if block["script"]:
             found.append(Step(title, block["where"], block["script"]))
+    assert found, f"{page} has no commands"
     return found
 
 
@@ -150,7 +151,8 @@ def test_the_cluster_is_operated_as_the_page_says(machines: Machines) -> None:
         "Lost quorum": lambda: machines.type("server-2, server-3", "systemctl stop lictor-agent"),
         "Replace the host of a client agent": lambda: machines.add("web"),
     }
-    for step in steps("tasks/operations.md"):
+    pages = ("monitoring", "backup-and-restore", "rolling-upgrade", "operations")
+    for step in (step for page in pages for step in steps(f"tasks/{page}.md")):
         happens.pop(step.title, lambda: None)()
         machines.type(step.where, step.script)
     assert not happens, "titles that the page no longer has"
