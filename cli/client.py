@@ -47,6 +47,8 @@ REQUEST_ID_HEADER = "X-Lictor-Request-Id"
 Params = Mapping[str, str] | Sequence[tuple[str, str]]
 """A request's parameters; as pairs where a name may come several times."""
 FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
+RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
+"""Sent instead to requests without a token: whether ACLs would hide ``all`` or ``some`` rows, if there are any."""
 
 API_FLAGS = (
     *CONNECTION_FLAGS,
@@ -154,10 +156,14 @@ class Api:
 
         Raises :class:`CliError` when nothing is left: an empty table would say that there is nothing.
         """
-        if answer.headers.get(FILTERED_HEADER, "").lower() != "true":
+        restricted = answer.headers.get(RESTRICTED_HEADER, "")
+        if answer.headers.get(FILTERED_HEADER, "").lower() != "true" and not restricted:
             return
         hidden = "the token in use may not read" if self.token else "no token was given, so access control hides"
         advice = "Give one that may: -token-file FILE, or LICTOR_HTTP_TOKEN"
+        if restricted == "some":
+            note(f"Note: no token was given, so access control may hide a part of this. {advice}")
+            return
         if nothing_left and not self.prints_json:
             raise CliError(f"{hidden} everything that is asked for. {advice}")
         note(f"Note: {hidden} a part of this. {advice}")

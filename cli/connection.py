@@ -13,7 +13,6 @@ import re
 import socket
 import ssl
 import urllib.parse
-from collections.abc import Iterator
 from dataclasses import dataclass
 
 from cli.errors import CliError, UsageError
@@ -23,6 +22,7 @@ from node.host.text_files import NotText, read_text
 from node.tls.pem_files import read_key_pair, trust_file
 from proxy.net.tls_client import tls_client_context, untrusting_context
 from raftstate.model.address import host_port
+from raftstate.model.input_warnings import warn
 
 DEFAULT_ADDRESS = "127.0.0.1:8500"
 HTTP_PORT, HTTPS_PORT = 8500, 8501
@@ -98,18 +98,22 @@ class TlsSettings:
             _switch("HTTP_SSL_VERIFY", default=True),
         )
 
-    def _authorities(self) -> Iterator[str]:
-        """Yield the files of CA certificates: all that a directory has, whatever they are called."""
-        if self.ca_file:
-            yield self.ca_file
-        if self.ca_path:
+    def _trust_directory(self, context: ssl.SSLContext) -> None:
+        """Trust the certificates in all files of ``ca_path``. Raises PkiError if that leaves no CA."""
+        try:
+            files = sorted(entry.path for entry in os.scandir(self.ca_path) if entry.is_file())
+            problems = [] if files else [f"{self.ca_path} has no files"]
+        except OSError as error:
+            files, problems = [], [f"{self.ca_path} cannot be read: {error.strerror}"]
+        for file in files:
             try:
-                found = sorted(entry.path for entry in os.scandir(self.ca_path) if entry.is_file())
-            except OSError as error:
-                raise PkiError(f"{self.ca_path} cannot be read: {error.strerror}") from None
-            if not found:
-                raise PkiError(f"{self.ca_path} has no files")
-            yield from found
+                trust_file(context, file)
+            except PkiError as error:
+                problems.append(str(error))
+        if len(problems) >= len(files) and self.verify and not self.ca_file:
+            raise PkiError(problems[0])
+        for problem in problems:
+            warn(f"-ca-path: {problem}")
 
     def context(self) -> ssl.SSLContext:
         """Return the context of a connection. Raises :class:`UsageError` for files that can't be used."""
@@ -118,8 +122,10 @@ class TlsSettings:
             raise UsageError(f"a client certificate needs its key and the other way round: {missing} is missing")
         try:
             context = untrusting_context() if self.ca_file or self.ca_path else tls_client_context()
-            for file in self._authorities():
-                trust_file(context, file)
+            if self.ca_file:
+                trust_file(context, self.ca_file)
+            if self.ca_path:
+                self._trust_directory(context)
             if self.cert_file:
                 read_key_pair(self.cert_file, self.key_file).load_into(context)
         except PkiError as error:

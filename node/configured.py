@@ -19,12 +19,13 @@ from node.certificate_keys import with_sealed_keys
 from node.consul_config.agent import ConsulAgent
 from node.consul_config.definitions import ConfiguredCheck
 from node.errors import NodeError
-from node.host.files import read_kept, write_private
+from node.host.files import read_kept, update_private
 from node.http.endpoints.config import checked_entry
 from node.http.errors import HttpError
 from node.tasks import Tasks
 from node.tokens import AgentTokens, calling_with
 from raftstate.model.autopilot import AutopilotConfig
+from raftstate.model.input_warnings import WarningsTo, lenient
 from raftstate.state.commands import SetAutopilot, SetConfigEntry
 
 log = logging.getLogger("lictor.configuration")
@@ -88,7 +89,7 @@ class ConfiguredAgent:
         for service_id in set(before.services) - services.keys():
             await self._try(f"service {service_id}", self._agent.registrations.deregister_service(service_id))
         self._registered = Registered(tuple(services), tuple(checks))
-        await asyncio.to_thread(write_private, self._file, msgspec.json.encode(self._registered))
+        await asyncio.to_thread(update_private, self._file, msgspec.json.encode(self._registered))
         for service_id, service in services.items():
             with calling_with(service.token):
                 work = self._agent.registrations.register_service(service.definition, replace_checks=True)
@@ -141,7 +142,8 @@ class ConfiguredAgent:
     @staticmethod
     async def _try(what: str, work: Awaitable[Any]) -> None:
         try:
-            await work
+            with lenient(), WarningsTo(log.debug):  # the warnings were logged when the files were read
+                await work
         except Unknown:
             pass  # it was withdrawn by hand
         except (NodeError, BadDefinition, HttpError) as error:

@@ -18,7 +18,7 @@ from node.config import CLIENT, SERVER, ClusterConfig
 from node.config_file import read_tables
 from node.consul_config.agent import HEADER, ConsulAgent
 from node.errors import ConfigErrors, NodeError
-from node.host.files import write_private
+from node.host.files import update_private, write_private
 from node.host.logs import set_up_logging
 from node.host.service_manager import notify_ready
 from node.join_port.gathering import Card, Found
@@ -96,13 +96,13 @@ class ConsulStart:
         if shared.pop("joined", None) and agent.server:
             shared.setdefault("nodes", {})[agent.node] = {"join": True}
         if agent.node_id:
-            write_private(self._directory / "data" / agent.node / "agent" / "node-id", agent.node_id.encode())
+            update_private(self._directory / "data" / agent.node / "agent" / "node-id", agent.node_id.encode())
         places = {"data_dir": "data", "tls_dir": "tls"}
         if agent.initial_token:
             places["acl_token_file"] = "token"  # noqa: S105 - a file's name
-            write_private(self._directory / "token", agent.initial_token.encode())
+            update_private(self._directory / "token", agent.initial_token.encode())
         tables = agent.cluster_toml(shared, **places)
-        self.file.write_text(f"{HEADER}\n\n{toml_of(tables)}")
+        update_private(self.file, f"{HEADER}\n\n{toml_of(tables)}".encode())
         try:
             return read_tables(tables, self.file)
         except ConfigErrors as error:
@@ -182,7 +182,7 @@ class ConsulStart:
             for card in servers
             if card.node != self._agent.node
         }
-        self._servers.write_text(toml_of({"nodes": nodes}))
+        write_private(self._servers, toml_of({"nodes": nodes}).encode())
         seed, key = secret.derive("node authority"), secret.cluster_key
         install_shared_ca(self._tls.directory, seed, key, self._agent.node, config.datacenter)
 
@@ -207,7 +207,7 @@ class ConsulStart:
                     write_private(self._tls.cluster_key, joined.reply.cluster_key)
                 shared = tomllib.loads(joined.reply.settings)
                 shared.get("nodes", {}).pop(self._agent.node, None)
-                self._servers.write_text(toml_of(shared | {"joined": {"node": self._agent.node}}))
+                write_private(self._servers, toml_of(shared | {"joined": {"node": self._agent.node}}).encode())
                 log.info("join: %s has joined the cluster of %s", self._agent.node, server.node)
                 return
             await asyncio.sleep(RETRY_S)

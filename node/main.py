@@ -70,6 +70,11 @@ async def servers_of(backend: Backend) -> tuple[Card, ...]:
     return tuple(Card(node, host.strip("[]"), True, int(port)) for node, (host, _, port) in places.items())
 
 
+def _log_warnings(agent: ConsulAgent) -> None:
+    for warning in agent.warnings:
+        log.warning("configuration: %s", warning)
+
+
 class NodeProcess:
     """One node: a server or client of the cluster, and the services for its host."""
 
@@ -192,6 +197,7 @@ class NodeProcess:
         set_log_level(config.log_level)
         self.config, self.node = config, node
         if wanted is not None and self._configured is not None:
+            _log_warnings(wanted)
             applied = (*changes.applied, *await self._configured.change(wanted))
             changes = Changes(applied, changes.need_restart)
         log.info("configuration reloaded: changed %s", ", ".join(changes.applied) or "nothing")
@@ -308,6 +314,7 @@ def run_agent(config: ClusterConfig, node: NodeConfig, consul: ConsulFiles | Non
         from node.host.log_files import add_log_files
 
         add_log_files(consul.agent.log)
+        _log_warnings(consul.agent)
     data_dir = open_data_dir(config, node)
     silent_since = boot_clock()
     raise_limit()  # each parked query and each sidecar is a socket

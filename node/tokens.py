@@ -27,7 +27,7 @@ import msgspec
 from node.backend import Backend, QueryResult
 from node.config import ClusterConfig
 from node.errors import NodeError, PkiError, Refused
-from node.host.files import Unreadable, write_private
+from node.host.files import Unreadable, update_private
 from node.host.text_files import NotText, read_text
 from raftstate.acl import (
     ALLOW_ALL,
@@ -346,7 +346,7 @@ class AgentTokens:
         if secret:
             held[kind] = self._PREFIX + secret
         if self._path is not None:
-            write_private(self._path, msgspec.json.encode(held))
+            update_private(self._path, msgspec.json.encode(held))
         self._held = held
 
 

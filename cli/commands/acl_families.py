@@ -145,10 +145,11 @@ class Family:
 
 
 def _policy(args: Args, old: dict[str, Any]) -> dict[str, Any]:
+    if_empty = "" if old.get("Rules", "").strip() else "the policy grants nothing"  # an empty file never erases rules
     return {
         "Name": args.text("name", old.get("Name", "")),
         "Description": args.text("description", old.get("Description", "")),
-        "Rules": text_of(args.text("rules")) if args.given("rules") else old.get("Rules", ""),
+        "Rules": text_of(args.text("rules"), if_empty=if_empty) if args.given("rules") else old.get("Rules", ""),
         "Datacenters": args.many("valid-datacenter") or old.get("Datacenters", []),
     }
 

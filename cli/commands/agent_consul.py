@@ -7,6 +7,7 @@ import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, redirect_stderr
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +20,7 @@ from cli.commands.this_host import this_host
 from cli.errors import CliError, UsageError
 from cli.flags import Args
 from cli.output import called_as_consul, note
+from raftstate.model.input_warnings import WarningsTo, lenient
 
 if TYPE_CHECKING:
     from node.consul_config.agent import ConsulAgent
@@ -71,7 +73,10 @@ def run_consul(args: Args) -> int:
     host = this_host()
 
     def read() -> ConsulAgent:
-        return translate(configuration(args), host, dev=dev)
+        warnings: list[str] = []
+        with WarningsTo(warnings.append), lenient():
+            agent = translate(configuration(args), host, dev=dev)
+        return replace(agent, warnings=tuple(dict.fromkeys((*agent.warnings, *warnings))))
 
     agent = read()
     if unread := unread_files(args):

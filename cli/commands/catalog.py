@@ -23,7 +23,7 @@ def selection(args: Args) -> list[tuple[str, str]]:
     params = [("near", args.text("near"))] if args.text("near") else []
     params += [("node-meta", f"{key}:{value}") for key, value in args.pairs("node-meta").items()]
     if args.text("filter"):
-        params.append(("filter", text_of(args.text("filter"))))
+        params.append(("filter", text_of(args.text("filter"), if_empty="nothing is filtered")))
     return params
 
 

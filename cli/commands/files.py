@@ -10,6 +10,7 @@ from typing import Any
 
 from cli.errors import UsageError
 from node.host.text_files import NotText, decode_text
+from raftstate.model.input_warnings import warn
 
 BYTES_MAX = 16 << 20
 HCL, YAML, JSON = "hcl", "yaml", "json"
@@ -79,17 +80,19 @@ def read_text(source: str, bytes_max: int = BYTES_MAX) -> str:
         raise UsageError(f"{named(source)} cannot be read: {error}") from None
 
 
-def text_of(given: str) -> str:
+def text_of(given: str, *, if_empty: str = "") -> str:
     """Return a text as it was typed, that of a file for ``@FILE``, or that of stdin for ``-``.
 
-    Raises :class:`UsageError`, also for a file that is empty: nobody names one to say nothing.
+    An empty file raises :class:`UsageError`, unless ``if_empty`` describes its effect for a warning.
     """
     if given != "-" and not given.startswith("@"):
         return given
     source = given.removeprefix("@")
     text = read_text(source)
     if not text.strip():
-        raise UsageError(f"{named(source)} is empty")
+        if not if_empty:
+            raise UsageError(f"{named(source)} is empty")
+        warn(f"{named(source)} is empty: {if_empty}")
     return text
 
 
@@ -132,10 +135,10 @@ def parsed(text: str, kind: str, name: str) -> Any:
 
 
 def lower_keys(value: dict[str, Any], name: str) -> dict[str, Any]:
-    """Return an object's fields by their names in lower case. Raises :class:`UsageError` where two are one."""
+    """Return an object's fields by their names in lower case. Raises :class:`UsageError` where two conflict."""
     found: dict[str, Any] = {}
     for key, inner in value.items():
-        if key.lower() in found:
+        if found.get(key.lower(), inner) != inner:
             raise UsageError(f"{name}: {key} is given twice, in other letters")
         found[key.lower()] = inner
     return found

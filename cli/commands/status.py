@@ -12,7 +12,7 @@ from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import EXIT_NO_LEADER, EXIT_USAGE, CliError, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.member_versions import mixed_versions, version_of
-from cli.output import Styled, called_as_consul, note, print_json, print_table, say
+from cli.output import Styled, as_text, called_as_consul, note, print_json, print_table, say
 from raftstate.model.address import host_port
 
 _COLUMNS: tuple[str, ...] = ("Node", "Address", "Status", "Type", "Build", "DC", "Version")
@@ -134,11 +134,11 @@ def info(args: Args) -> None:
         return
     config = found.get("Config", {})
     for key in () if called_as_consul() else ("NodeName", "NodeID", "Datacenter", "Server", "Version"):
-        say(f"{key} = {config.get(key, '-')}")
+        say(f"{key} = {as_text(config.get(key, '-'))}")
     for section, values in sorted((found.get("Stats") or {}).items()):
         say(f"{section}:")
         for key, value in sorted(values.items()):
-            say(f"\t{key} = {value}")
+            say(f"\t{key} = {as_text(value)}")
 
 
 @commands.add("reload", *API_FLAGS, example="-token-file operator.token")

@@ -10,11 +10,12 @@ from cli.commands.agent_consul import checked, remarks
 from cli.commands.apply_formats import documents_in
 from cli.commands.apply_plan import joined
 from cli.commands.apply_rows import SECTIONS, rows_of
-from cli.commands.files import files_of, object_in, read_text
+from cli.commands.files import files_of, first_line, object_in, read_text
 from cli.commands.services import service_name
 from cli.errors import EXIT_REFUSED, CliError, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import note, say
+from raftstate.model.input_warnings import warn
 
 SUFFIXES = (".toml", ".json", ".hcl")
 SHARED_KEYS = {
@@ -87,7 +88,8 @@ def agents_problems(texts: Mapping[str, str]) -> Iterator[str]:
     try:
         agent = checked(object_in(text, path, "a configuration", may_be_empty=True) for path, text in texts.items())
     except ConfigErrors as error:
-        _say_all(remarks(error.notes if isinstance(error, Refused) else {}))
+        if isinstance(error, Refused):
+            _say_all(remarks(error.notes, error.warnings))
         yield from error.problems
     except (CliError, NodeError) as error:
         yield str(error)
@@ -193,9 +195,14 @@ def validate(args: Args) -> int:
             found += [f"{path}: {problem}" for problem in _cluster_problems(path)]
             continue
         try:
-            texts[path] = read_text(path)
+            text = read_text(path)
         except CliError as error:
             found.append(str(error))
+            continue
+        if first_line(text) or path in args.words:
+            texts[path] = text
+        else:
+            warn(f"{path} is empty")
     if args.given("config-format") or any(_is_agents(path, text) for path, text in texts.items()):
         found += agents_problems(texts)
     else:

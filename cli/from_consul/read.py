@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from cli.client import FILTERED_HEADER, Api, quote
+from cli.client import FILTERED_HEADER, RESTRICTED_HEADER, Api, quote
 from cli.commands.apply_rows import INTENTION, KEY, POLICY, ROLE, Row, is_builtin, key_of, policy_of, role_of
 from cli.errors import Refused
 from cli.from_consul.rows import (
@@ -98,7 +98,7 @@ class _Reader:
             return []  # so an empty store answers
         if answer.status != 200:
             return None
-        if answer.headers.get(FILTERED_HEADER, "").lower() == "true":
+        if answer.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in answer.headers:
             reason = "access control hides some: read with a token that may see everything"
             self._found.left_out.append(LeftOut(kind, "some", reason, failed=True))
         return answer.json() or []

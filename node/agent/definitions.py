@@ -23,8 +23,9 @@ from raftstate.model.catalog import (
     ServiceInstance,
     Weights,
 )
-from raftstate.model.clean import Host, Name
+from raftstate.model.clean import Address, Name, TaggedAddress, bare_host
 from raftstate.model.durations import format_duration
+from raftstate.model.input_warnings import tolerated
 from raftstate.model.wire import Wire, made_from
 
 TYPE_SIDECAR = "lictor-sidecar"
@@ -106,10 +107,12 @@ class CheckDefinition(Wire, frozen=True):
             without_password(self.http) or self.tcp or self.udp or self.grpc or self.h2ping or "".join(self.args[:1])
         )
 
-    def _bad_target(self) -> str:
-        for kind, target in (("TCP", self.tcp), ("UDP", self.udp), ("H2PING", self.h2ping), ("GRPC", self.grpc)):
-            if "://" in target:
-                return f"{kind}: {target[:80]!r} has a scheme: write HOST:PORT"
+    def _addresses(self) -> tuple[tuple[str, str], ...]:
+        return ("TCP", self.tcp), ("UDP", self.udp), ("H2PING", self.h2ping), ("GRPC", self.grpc)
+
+    def _malformed_address(self) -> str:
+        """Return why no probe can be made for the check's address, or an empty string."""
+        for kind, target in self._addresses():
             address = target.partition("/")[0] if kind == "GRPC" else target
             if kind == "GRPC" and address and ":" not in address:
                 continue  # as in Consul it is taken, and fails for want of a port
@@ -118,6 +121,13 @@ class CheckDefinition(Wire, frozen=True):
                     split_host_port(address)
                 except ValueError as error:
                     return f"{kind}: {error}"
+        return ""
+
+    def _certain_failure(self) -> str:
+        """Return why every probe would fail, or an empty string."""
+        for kind, target in self._addresses():
+            if "://" in target:
+                return f"{kind}: {without_password(target)[:80]!r} has a scheme: write HOST:PORT"
         if self.http:
             try:
                 parse_url(self.http)
@@ -126,6 +136,12 @@ class CheckDefinition(Wire, frozen=True):
         if self.method and not _METHOD.fullmatch(self.method):
             return f"Method: {self.method[:80]!r} is no method of HTTP"
         return ""
+
+    def _bad_target(self) -> str:
+        failure, malformed = self._certain_failure(), self._malformed_address()
+        if failure and not malformed and tolerated(f"{failure}. The check will always fail"):
+            return ""
+        return failure or malformed
 
     def problem(self, *, scripts_enabled: bool) -> str:
         """Return why this check cannot be run, or an empty text."""
@@ -172,7 +188,7 @@ class CheckDefinition(Wire, frozen=True):
 class ServiceAddress(Wire, frozen=True):
     """An address of an instance under a tag, such as ``lan`` or ``wan``."""
 
-    address: Host = ""
+    address: TaggedAddress = ""
     port: int = 0
 
 
@@ -190,7 +206,7 @@ class ServiceDefinition(Wire, frozen=True):
     id: Name = ""
     kind: Name = ""
     tags: tuple[Name, ...] = ()
-    address: Host = ""
+    address: Address = ""
     tagged_addresses: dict[str, ServiceAddress] = {}
     port: int = 0
     meta: dict[str, str] = {}
@@ -327,7 +343,7 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
         local_service_address=proxy.local_service_address or "127.0.0.1",
         local_service_port=proxy.local_service_port or service.port,
     )
-    address, port = given.address or service.address, given.port or port
+    address, port = given.address or bare_host(service.address) or "", given.port or port
     checks = given.given_checks()
     if not checks:
         checks = (

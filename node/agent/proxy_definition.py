@@ -8,6 +8,7 @@ import msgspec
 
 from raftstate.model.catalog import ServiceProxy, Upstream
 from raftstate.model.expose import Expose
+from raftstate.model.input_warnings import tolerated
 from raftstate.model.wire import made_from
 
 
@@ -46,10 +47,12 @@ class ProxyDefinition(ServiceProxy, frozen=True):
             if not one.destination_name and not one.destination_port:
                 return "upstream destination name cannot be empty"
             if one.destination_type not in ("", "service"):
-                return (
+                problem = (
                     f"upstream {one.destination_name!r}: DestinationType {one.destination_type[:80]!r} is not "
                     "supported: name a service, whose service-resolver may say where else calls go"
                 )
+                if not tolerated(f"{problem}. The name is used as a service name"):
+                    return problem
             if not one.local_bind_port:
                 continue  # the sidecar chooses one
             address = f"{one.bind_address}:{one.local_bind_port}"

@@ -291,11 +291,10 @@ class Registrations:
             check = self._check(check_id)  # looked up again: it may have been removed while we waited for the lock
             if check.own_file:
                 await self._store.forget(SavedCheck, check_id)
-                self._drop_check(check_id)
-            else:
-                self._drop_check(check_id)
-                if (saved := self._saved(check.row.service_id)) is not None:
-                    await self._store.save(check.row.service_id, saved)
+            elif (saved := self._saved(check.row.service_id)) is not None:
+                others = tuple(one for one in saved.checks if one.check_id != check_id)
+                await self._store.save(check.row.service_id, msgspec.structs.replace(saved, checks=others))
+            self._drop_check(check_id)  # after the disk: if that fails, nothing has changed
             await self._sync.settled(("check", check_id), self._options.register_wait_s)
 
     @staticmethod

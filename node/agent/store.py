@@ -46,7 +46,7 @@ class AgentStore:
         return self._read(SavedService), self._read(SavedCheck)
 
     async def save(self, id: str, saved: SavedService | SavedCheck) -> None:
-        """Persist; returns once it is durable."""
+        """Persist; returns once it is durable. Raises Unwritable."""
         async with self._lock:
             await asyncio.to_thread(write_private, self._file(type(saved), id), msgspec.json.encode(saved))
 

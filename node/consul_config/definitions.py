@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -10,6 +11,7 @@ from node.agent.definition_files import from_file, problems_of, repeated
 from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.consul_config.reading import Reading
 from node.input.consul_json import BadJson, convert
+from raftstate.model.input_warnings import WarningsTo, warn
 
 T = TypeVar("T", ServiceDefinition, CheckDefinition)
 
@@ -37,15 +39,17 @@ class ConfiguredCheck:
 def services_of(reading: Reading) -> Iterator[ConfiguredService]:
     """Yield the services; what is wrong with one is a problem of the reading."""
     for named, definition, token in _definitions(reading, ServiceDefinition, "service", "services"):
-        for problem in problems_of(definition):
-            reading.fault(named, problem)
+        with _warnings_about(named):
+            for problem in problems_of(definition):
+                reading.fault(named, problem)
         yield ConfiguredService(definition, token)
 
 
 def checks_of(reading: Reading) -> Iterator[ConfiguredCheck]:
     """Yield the checks that stand on their own."""
     for named, definition, token in _definitions(reading, CheckDefinition, "check", "checks"):
-        problem = definition.problem(scripts_enabled=True)
+        with _warnings_about(named):
+            problem = definition.problem(scripts_enabled=True)
         if problem or not (definition.name or definition.check_id):
             reading.fault(named, problem or "has neither a name nor an id")
         yield ConfiguredCheck(definition, token)
@@ -64,10 +68,24 @@ def _definitions(reading: Reading, kind: type[T], *keys: str) -> Iterator[tuple[
             reading.fault(keys[0], "must be a table")
             continue
         fields, token = from_file(row, kind)
+        named = _named(keys[0], row)
         try:
-            yield _named(keys[0], row), convert(fields, kind), token
+            with _warnings_about(named):
+                definition = convert(fields, kind)
         except BadJson as error:
-            reading.fault(_named(keys[0], row), _short(error))
+            reading.fault(named, _short(error))
+        else:
+            yield named, definition, token
+
+
+@contextmanager
+def _warnings_about(named: str) -> Iterator[None]:
+    """Prefix warnings with the name of the definition that they are about."""
+    warnings: list[str] = []
+    with WarningsTo(warnings.append):
+        yield
+    for warning in warnings:
+        warn(f"{named}: {warning}")
 
 
 def _named(kind: str, row: Mapping[str, Any]) -> str:

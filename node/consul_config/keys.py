@@ -5,7 +5,8 @@ key is written ``name:kind``; `KINDS` explains the kinds. A key that means the s
 beside that one, in `node.config`. Every other one stands in exactly one table:
 
 - `READ`: `node.consul_config.translate` reads it;
-- `NOT_NEEDED`: Lictor does without it, for the reason that is its table's key;
+- `NOT_NEEDED`: Lictor does without it, for the reason that is its table's key; `node.consul_config.ignored` warns
+  of values that ask for more;
 - `REFUSED`: Lictor cannot do what it asks for; the reason says what to do instead.
 """
 

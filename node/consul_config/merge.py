@@ -9,16 +9,13 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from node.consul_config.keys import KEYS, TABLES
-from node.errors import ConfigErrors
+from raftstate.model.input_warnings import warn
 
 _LISTS = frozenset(name for name, key in KEYS.items() if key.kind in ("texts", "tables"))
 
 
 def merge(files: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-    """Return the configuration that the contents of several files make, in this order.
-
-    Raises ConfigErrors for a key that one file gives in two spellings.
-    """
+    """Return the configuration that the contents of several files make, in this order."""
     merged: dict[str, Any] = {}
     for content in files:
         merged = _merged(merged, content, "")
@@ -34,7 +31,7 @@ def _merged(first: Mapping[str, Any], second: Mapping[str, Any], at: str) -> dic
         if value is None:
             continue
         if spellings.setdefault(name, written) != written:
-            raise ConfigErrors("the configuration", [f"{path} is given twice, as {spellings[name]} and as {written}"])
+            warn(f"{path} is given twice, as {spellings[name]} and as {written}; they are merged as if in two files")
         old = found.get(name)
         if path not in _LISTS and isinstance(value, list) and len(value) == 1:
             value = value[0]  # a block of HCL, as its JSON has it

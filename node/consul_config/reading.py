@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from node.consul_config.ignored import ignored_settings
 from node.consul_config.keys import HARMLESS, KEYS, KINDS, OLD_NAMES, TABLES
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.similar import most_similar
@@ -20,6 +21,7 @@ class Reading:
     notes: dict[str, list[str]] = field(default_factory=dict)
     """By reason: the keys that are not needed."""
     problems: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
 
     def given(self, key: str) -> bool:
         """Whether the key has a value that is not empty."""
@@ -55,10 +57,13 @@ def read(config: Mapping[str, Any]) -> Reading:
     reading = Reading()
     flat = dict(_flat(config, "", reading))
     for old, name in OLD_NAMES.items():
-        if old in flat:
-            flat.setdefault(name, flat.pop(old))
+        if old in flat and flat.setdefault(name, flat[old]) != flat[old]:
+            reading.warnings.append(f"{old} has no effect: {name} is set too, and takes precedence")
+    ignored = dict(ignored_settings(flat))
+    reading.warnings += [f"{key} has no effect: {instead}" for key, instead in ignored.items()]
     for name, value in flat.items():
-        _take(reading, name, value)
+        if name not in OLD_NAMES:
+            _take(reading, name, value, warned=name in ignored)
     return reading
 
 
@@ -74,7 +79,7 @@ def _flat(table: Mapping[str, Any], at: str, reading: Reading) -> Iterator[tuple
         elif isinstance(value, Mapping):
             yield from _flat(value, f"{path}.", reading)
         else:
-            reading.fault(path, f"must be a table, not {value!r}")
+            reading.fault(path, "must be a table")
 
 
 def _is_of(kind: str, value: Any) -> bool:
@@ -87,13 +92,14 @@ def _is_of(kind: str, value: Any) -> bool:
     return isinstance(value, KINDS[kind][0])
 
 
-def _take(reading: Reading, name: str, value: Any) -> None:
+def _take(reading: Reading, name: str, value: Any, *, warned: bool) -> None:
     key = KEYS[name]
     if not _is_of(key.kind, value):
         reading.fault(name, f"must be {KINDS[key.kind][1]}")  # without the value, which may be a secret
     elif key.fate in ("copied", "read"):
         reading.values[name] = value
     elif key.fate == "not needed":
-        reading.notes.setdefault(key.text, []).append(name)
+        if not warned:
+            reading.notes.setdefault(key.text, []).append(name)
     elif value not in HARMLESS.get(name, (False, 0, "", [], {})):
         reading.fault(name, f"is not supported. Instead: {key.text}")

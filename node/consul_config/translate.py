@@ -55,9 +55,10 @@ class Host:
 class Refused(ConfigErrors):
     """The configuration has keys that are wrong, or that Lictor cannot honour."""
 
-    def __init__(self, source: str, problems: list[str], notes: Mapping[str, Sequence[str]]) -> None:
+    def __init__(self, source: str, problems: list[str], reading: Reading) -> None:
         super().__init__(source, problems)
-        self.notes = notes
+        self.warnings = reading.warnings
+        self.notes = reading.notes
         """By reason: the keys that are not needed."""
 
 
@@ -70,7 +71,7 @@ def translate(config: Mapping[str, Any], host: Host, *, dev: bool = False, compl
     agent = _Translation(reading, host, dev=dev, complete=complete).agent()
     if reading.problems:
         problems = list(dict.fromkeys(reading.problems))  # one address may serve several ports
-        raise Refused("the configuration", problems, reading.notes)
+        raise Refused("the configuration", problems, reading)
     return agent
 
 
@@ -80,7 +81,7 @@ class _Translation:
     def __init__(self, reading: Reading, host: Host, *, dev: bool, complete: bool) -> None:
         self._read, self._host, self._dev, self._complete = reading, host, dev, complete
         self._server = reading.truth("server")
-        self._warnings: list[str] = []
+        self._warnings = reading.warnings
         self._origins: dict[str, str] = {}
         self._tables: dict[str, dict[str, Any]] = {"cluster": {}, "dns": {}, "limits": {}, "liveness": {}, "node": {}}
 
@@ -327,8 +328,7 @@ class _Translation:
         key = "acl.tokens.initial_management"
         token = self._read.text(key)
         if token and not self._read.truth("acl.enabled"):
-            self._read.notes.setdefault("access control is off", []).append(key)
-            return ""
+            return ""  # `ignored_settings` warns of it
         if token and not self._server:
             self._read.notes.setdefault("the servers make the first token", []).append(key)
             return ""

@@ -13,6 +13,7 @@ from dnslib import QTYPE
 from node.dns.message import Address, wire_name
 from node.queries.nearness import Place, distance, place_of_instance
 from raftstate.model.catalog import PASSING, WARNING, InstanceHealth
+from raftstate.model.clean import bare_host
 
 _HOST_LABELS = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63}){0,8}")
 
@@ -32,6 +33,8 @@ class Target(NamedTuple):
 
 def address_of(host: str) -> Address | None:
     """Return the record of an address or host name; None for a text that is neither."""
+    if bare_host(host) is None:
+        return None
     try:
         packed = ipaddress.ip_address(host.strip("[]")).packed
     except ValueError:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import logging
 import os
 import secrets
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -29,6 +31,20 @@ class Unreadable(NodeError):
         )
 
 
+class Unwritable(NodeError, OSError):
+    """A file cannot be written, and keeps its previous content. As a NodeError, it reaches the API's client."""
+
+    def __init__(self, path: Path, error: OSError) -> None:
+        full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+        advice = "free some disk space" if full else "check the disk and the directory's permissions"
+        self._message = f"cannot write to {path.parent}: {error.strerror}; {advice}, then try again"
+        super().__init__(self._message)
+        self.errno, self.strerror, self.filename = error.errno, error.strerror, str(path)
+
+    def __str__(self) -> str:
+        return self._message
+
+
 def read_kept(path: Path, kind: type[T]) -> T | None:
     """Return what a JSON file of this node holds; None if there is none.
 
@@ -50,7 +66,7 @@ def read_kept(path: Path, kind: type[T]) -> T | None:
 
 
 def write_private(path: Path, data: bytes) -> None:
-    """Replace ``path`` whole or not at all; only its owner can read it. Blocks on the disk: call it off the loop."""
+    """Replace ``path`` atomically; only its owner can read it. Raises Unwritable. Blocks: call it off the loop."""
     _write(path, data, 0o600)
 
 
@@ -60,6 +76,13 @@ def write_public(path: Path, data: bytes) -> None:
 
 
 def _write(path: Path, data: bytes, mode: int) -> None:
+    try:
+        _replace(path, data, mode)
+    except OSError as error:
+        raise Unwritable(path, error) from None
+
+
+def _replace(path: Path, data: bytes, mode: int) -> None:
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     temporary = path.with_name(f".new-{secrets.token_hex(8)}")
     try:
@@ -75,10 +98,21 @@ def _write(path: Path, data: bytes, mode: int) -> None:
 
 
 def remove(path: Path) -> None:
-    """Remove a file durably; it may be gone already."""
-    path.unlink(missing_ok=True)
-    if path.parent.is_dir():
-        sync_directory(path.parent)
+    """Remove a file durably; it may be gone already. Raises Unwritable."""
+    try:
+        path.unlink(missing_ok=True)
+        if path.parent.is_dir():
+            sync_directory(path.parent)
+    except OSError as error:
+        raise Unwritable(path, error) from None
+
+
+def update_private(path: Path, data: bytes) -> None:
+    """As `write_private`, unless the file already has this content: an unchanged agent reloads on a full disk."""
+    with suppress(OSError):
+        if path.read_bytes() == data and path.stat().st_mode & 0o077 == 0:
+            return
+    write_private(path, data)
 
 
 def file_name(key: str) -> str:

@@ -8,7 +8,7 @@ import time
 from typing import Any
 
 from node.host.service_manager import forget_socket, keep_socket, kept_sockets
-from raftstate.model.address import is_ip
+from raftstate.model.address import host_port, is_ip
 
 BACKLOG = 1024
 FREED_WITHIN_S = 2.0
@@ -88,7 +88,7 @@ def bound_socket(host: str, port: int, type: socket.SocketKind, until: float = 0
             if time.monotonic() < until:
                 time.sleep(0.01)
                 continue
-            text = f"error while attempting to bind on address {(host, port)!r}: {str(error.strerror).lower()}"
+            text = f"error while attempting to bind on address {host_port(host, port)}: {str(error.strerror).lower()}"
             raise OSError(error.errno, text) from None
         return sock
 

@@ -17,12 +17,13 @@ from node.http.errors import BadRequest, HttpError
 from node.http.protocols import require_http
 from node.http.write_permissions import permit_command
 from node.input.consul_json import BadJson, loads
+from raftstate.model.input_warnings import warn
 
 T = TypeVar("T")
 REQUEST_ID_HEADER = "X-Lictor-Request-Id"
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:-]{8,128}")
 
-_CHARSET = re.compile(r"us-ascii|utf-(?:16|32)(?:[bl]e)?|iso-8859-[0-9]{1,2}|windows-125[0-8]", re.IGNORECASE)
+_CHARSET = re.compile(r"us-ascii|utf-?(?:16|32).*|iso-8859-[0-9]{1,2}|windows-125[0-8]", re.IGNORECASE)
 """Encodings in which a body may be, beside UTF-8. Python has others that cost more than they are worth."""
 
 
@@ -77,16 +78,29 @@ def _too_large(limit: int) -> HttpError:
 
 
 def _in_unicode(data: bytes, request: web.Request) -> bytes:
-    """Return a text as UTF-8 if its ``Content-Type`` names another encoding. Raises BadRequest."""
+    """Return a JSON body as UTF-8. Raises BadRequest.
+
+    The charset in ``Content-Type`` is used only if the body is not valid UTF-8: many clients send a default label.
+    """
     charset = request.charset
-    if charset is None or charset.lower() in ("utf-8", "utf8"):
+    if charset is None or charset.lower() in ("utf-8", "utf8") or _is_utf8(data):
         return data
     if not _CHARSET.fullmatch(charset):
-        raise BadRequest(f"Content-Type: the encoding {charset[:40]!r} is not read here: send UTF-8")
+        raise BadRequest(f"Content-Type: the charset {charset[:40]!r} is not supported: send UTF-8")
+    if charset.lower().startswith("utf"):
+        return data  # the JSON decoder detects UTF-16 and UTF-32, and their byte order
     try:
         return data.decode(charset).encode()
     except (LookupError, UnicodeError) as error:
         raise BadRequest(f"The body is not in {charset}, as its Content-Type says: {error}") from None
+
+
+def _is_utf8(data: bytes) -> bool:
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        return False
+    return True
 
 
 async def body_as(ctx: Context, request: web.Request, kind: type[T], *, optional: bool = False) -> T:
@@ -101,24 +115,35 @@ async def body_as(ctx: Context, request: web.Request, kind: type[T], *, optional
         raise BadRequest(str(error)) from error
 
 
-_WINDOWS = {"gzip": 31, "x-gzip": 31, "deflate": 15}
-"""By coding: zlib's ``wbits``."""
+_DECODED = frozenset({"gzip", "x-gzip", "deflate"})
+_UNSUPPORTED = frozenset({"br", "zstd", "compress", "x-compress", "aes128gcm", "dcb", "dcz", "exi", "pack200-gzip"})
+"""The other content codings in IANA's registry."""
+_CODINGS_MAX = 4
 
 
-def decoded(data: bytes, coding: str, limit: int) -> bytes:
-    """Return a body as it was before ``Content-Encoding`` (RFC 9110, 8.4).
+def decoded(data: bytes, header: str, limit: int) -> bytes:
+    """Return a body as it was before the codings in its ``Content-Encoding`` header were applied (RFC 9110, 8.4).
 
-    Raises HttpError: 415 for a coding that is not read, 400 for a body that is not in it or is cut off, 413 above
-    ``limit`` bytes.
+    A name that is not a content coding is ignored with a warning: many Java clients put their charset there.
+    Raises HttpError: 415 for an unsupported coding, 400 for a corrupt or truncated body, 413 above ``limit`` bytes.
     """
-    coding = coding.strip().lower()
-    if coding in ("", "identity"):
-        return data
-    if coding not in _WINDOWS:
-        raise HttpError(415, f"Content-Encoding {coding[:40]!r} is not read here: send gzip, deflate, or none")
+    codings = [one.strip().lower() for one in header.split(",")]
+    if len(codings) > _CODINGS_MAX or not _UNSUPPORTED.isdisjoint(codings):
+        raise HttpError(415, f"Content-Encoding {header[:40]!r} is not supported: send gzip, deflate, or none")
+    for coding in reversed(codings):
+        if coding in _DECODED:
+            data = _decompressed(data, coding, limit)
+        elif coding not in ("", "identity"):
+            warn(f"Content-Encoding {coding[:40]!r} is not a known compression format, and is ignored")
+    return data
+
+
+def _decompressed(data: bytes, coding: str, limit: int) -> bytes:
+    # Some clients send "deflate" without the zlib header, whose low four bits are 8 (RFC 1950).
+    wbits = 31 if coding != "deflate" else 15 if data and data[0] & 0x0F == 8 else -15
     found = b""
     while data:
-        part = zlib.decompressobj(_WINDOWS[coding])
+        part = zlib.decompressobj(wbits)
         try:
             found += part.decompress(data, limit + 1 - len(found))
         except zlib.error as error:

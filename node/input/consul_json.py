@@ -4,7 +4,7 @@ One rule holds for every body and definition file:
 
 - Keys may be written in any case and in snake_case (``enabletagoverride``, ``tagged_addresses``); ``null`` means "not
   given". Keys of user-owned maps (``Meta``, ``Config``) are left as they are.
-- Fields that do not exist are refused, all of them by name; so is a key that stands twice.
+- Fields that do not exist are refused, all of them by name; so is a key with two different values.
 - Blanks around a name and brackets around an address mean nothing: see `raftstate.model.clean`.
 - A field of Consul's that nothing here acts on is refused with what to do instead (`UNUSED_FIELDS`). Its neutral
   values are taken, because clients compiled from Consul's types always send them.
@@ -24,9 +24,20 @@ from typing import Annotated, Any, TypeVar, Union, cast, get_args, get_origin, g
 
 import msgspec
 
-from node.input.json_text import BadText, decode_json
-from raftstate.model.clean import HOST, NAME, clean_host, clean_name, is_clean_host
+from node.input.json_text import LAST_WINS, BadText, decode_json
+from raftstate.model.clean import (
+    ADDRESS,
+    HOST,
+    NAME,
+    TAGGED_ADDRESS,
+    clean_address,
+    clean_host,
+    clean_name,
+    clean_tagged_address,
+    is_clean_host,
+)
 from raftstate.model.durations import given_duration_s
+from raftstate.model.input_warnings import tolerated
 from raftstate.model.sidecar import GATEWAY_MODES
 from raftstate.model.similar import most_similar
 
@@ -82,6 +93,8 @@ UNUSED_FIELDS: dict[str, str] = {
     "CentrallyConfigured": "name the upstreams in the registration",
 }
 """Fields of Consul's that nothing here acts on, each with what to do instead. A type that has the field uses it."""
+
+_CLEANERS = {NAME: clean_name, HOST: clean_host, ADDRESS: clean_address, TAGGED_ADDRESS: clean_tagged_address}
 
 T = TypeVar("T")
 _MAX_DEPTH = 32
@@ -229,7 +242,8 @@ def _given(value: Any, means: tuple[Any, ...]) -> Any:
     """Return what a user means by the value of an annotated field. Raises ValueError."""
     if DURATION in means:
         return given_duration_s(value) if isinstance(value, str | int | float) else value
-    return clean_host(value) if HOST in means else clean_name(value) if NAME in means else value
+    clean = _CLEANERS.get(means[0])
+    return value if clean is None else clean(value)
 
 
 def _conform_struct(
@@ -253,7 +267,7 @@ def _conform_struct(
         if item is None and not nullable:
             continue
         conformed = _within(f".{name}", item, hint, depth, faults)
-        if name in result and result[name] != conformed:
+        if result.get(name, conformed) != conformed and not tolerated(f"{name} is given twice; {LAST_WINS}"):
             raise _Misread(f".{name}", f"it is given twice, here as {str(key)[:80]!r}")
         result[name] = conformed
     return result
@@ -321,7 +335,7 @@ def _exact(hint: Any, within: tuple[Any, ...]) -> _Exact | None:
     if origin is Annotated:
         if DURATION in hint.__metadata__:
             raise _NotBySpelling
-        return is_clean_host if HOST in hint.__metadata__ else None
+        return is_clean_host if hint.__metadata__[0] in (HOST, ADDRESS, TAGGED_ADDRESS) else None
     if origin in (types.UnionType, Union):
         return _exact(next((argument for argument in arguments if argument is not type(None)), Any), within)
     if _is_struct(hint):

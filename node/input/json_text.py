@@ -1,6 +1,7 @@
 """JSON as people and programs write it: one reading for files and requests. Pure.
 
-A key that stands twice in an object is an error everywhere: which of its values is meant, nobody can know.
+A key with two different values in one object is an error, since one of them would be lost. In metadata the last
+value wins, as with the ``-meta`` flag.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ from typing import Any
 
 import msgspec
 
+from raftstate.model.input_warnings import tolerated, warn
+
 _INSTEAD = {
     "“": 'a typographic quote: write "',
     "”": 'a typographic quote: write "',
@@ -20,6 +23,9 @@ _INSTEAD = {
     "#": "not JSON, which has no comments: HCL has them",
     "/": "not JSON, which has no comments: HCL has them",
 }
+
+LAST_WINS = "the last value is used"
+_METADATA = re.compile(r"(?:^|\.)(?:node_?)?meta$", re.IGNORECASE)
 
 _SPACE, _BACKSLASH = b" \\"
 _EDGE = re.compile(rb'"(?: |\\[tnr])|(?: |\\[tnr])"')
@@ -36,8 +42,8 @@ def parse_json(text: str) -> Any:
         try:
             return json.loads(text, object_pairs_hook=_object, parse_constant=_refuse_constant, parse_float=_number)
         except _Twice:
-            pairs = json.loads(text, object_pairs_hook=_Pairs)
-            raise BadText(f"{_first_twice(pairs, '')} is given twice") from None
+            pairs = json.loads(text, object_pairs_hook=_Pairs, parse_constant=_refuse_constant, parse_float=_number)
+        return _without_repeats(pairs, "")
     except json.JSONDecodeError as error:
         at = _place(text, error)
         raise BadText(f"line {at.lineno}, column {at.colno}: {_cause(text, at)}") from None
@@ -100,20 +106,23 @@ def _number(text: str) -> int | float:
     return int(value) if value.is_integer() and abs(value) < 1 << 53 else value
 
 
-def _first_twice(value: Any, at: str) -> str:
-    """Return the path of the first key that stands twice, or an empty text."""
+def _without_repeats(value: Any, at: str) -> Any:
+    """Return a value with dicts in place of its `_Pairs`. Raises BadText for a key with conflicting values."""
     if isinstance(value, _Pairs):
-        seen: set[str] = set()
-        for name, inner in value:
-            path = f"{at}.{name}" if at else name
-            if name in seen:
-                return path
-            seen.add(name)
-            if found := _first_twice(inner, path):
-                return found
-    elif isinstance(value, list):
-        return next(filter(None, (_first_twice(one, f"{at}[{place}]") for place, one in enumerate(value))), "")
-    return ""
+        found: dict[str, Any] = {}
+        for name, given in value:
+            path = f"{at}.{name[:80]}" if at else name[:80]
+            inner = _without_repeats(given, path)
+            if found.get(name, inner) != inner:
+                if _METADATA.search(at):
+                    warn(f"{path} is given twice; {LAST_WINS}")
+                elif not tolerated(f"{path} is given twice; {LAST_WINS}"):
+                    raise BadText(f"{path} is given twice")
+            found[name] = inner
+        return found
+    if isinstance(value, list):
+        return [_without_repeats(one, f"{at}[{place}]") for place, one in enumerate(value)]
+    return value
 
 
 def _place(text: str, error: json.JSONDecodeError) -> json.JSONDecodeError:

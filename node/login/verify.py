@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from node.errors import Refused
 from proxy.authz.jwks import BadKeySet, signing_keys
 from raftstate.model.auth_method import MethodConfig
-from raftstate.model.durations import given_duration_s
+from raftstate.model.durations import stored_duration_s
 
 SIGNED_BY = ("RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512")
 """Algorithms that ``JWTSupportedAlgs`` may name: signatures by a private key, never a shared secret."""
@@ -132,5 +132,5 @@ def _check_time(claims: dict[str, Any], config: MethodConfig, skew_s: float, now
 
 def _leeway_s(given: str | int, default_s: float) -> float:
     """Return seconds: 0 stands for the default, less for none. Raises ValueError."""
-    seconds = given_duration_s(given)
+    seconds = stored_duration_s(given)
     return default_s if seconds == 0 else max(seconds, 0.0)

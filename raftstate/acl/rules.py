@@ -92,8 +92,9 @@ def _rules(text: str, *, new: bool) -> Iterator[Rule]:
 def _named(resource: str, kind: str, name: str, prefix: bool, body: list[Any], *, new: bool) -> Rule:
     where = f'{resource} "{name[:80]}"'
     access = intentions = None
-    if new and len({field.lower() for field, _, _ in body}) < len(body):
-        raise BadRules(f"{where}: a field is given twice")
+    last = {field.lower(): value for field, _, value in body}
+    if new and any(last[field.lower()] != value for field, _, value in body):
+        raise BadRules(f"{where}: a field is given twice, with different values")
     for given, labels, value in body:
         field = given.lower()
         if field not in ("policy", "intentions") or (field == "intentions" and kind != "service"):

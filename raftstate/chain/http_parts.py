@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from raftstate.chain.form import Problems, repeated
+from raftstate.model.input_warnings import warn
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import HeaderChange, Match, QueryCondition, Redirect
 from raftstate.model.regex import compiled
@@ -37,10 +38,11 @@ _VARIABLE = re.compile(r"%[A-Z_]+(?:\([^)]*\))?(?::[0-9]+)?%")
 _NO_VARIABLES = "there are no variables here, it would be sent as it is written"
 
 
-def repeated_method(methods: Iterable[str]) -> str:
-    """Return the first HTTP method that is given twice, in any case, or an empty text."""
+def warn_of_repeated_methods(methods: Iterable[str]) -> None:
+    """Warn if an HTTP method is listed twice. That is harmless, but another one may have been meant."""
     found = [method.upper() for method in methods]
-    return next((found[place] for place in repeated(found)), "")
+    for place in repeated(found):
+        warn(f"Methods has {found[place][:20]} more than once")
 
 
 def header_changes(change: HeaderChange) -> Problems:
@@ -99,12 +101,11 @@ def _condition(one: HeaderMatch | QueryCondition, at: str, *further: str) -> Pro
 
 
 def unserved_match(http: Match) -> Problems:
-    """Refuse expressions that do not compile, and methods that are given twice."""
+    """Reject expressions that do not compile."""
     patterns = [("PathRegex", http.path_regex)]
     patterns += [(f"Header[{n}].Regex", one.regex) for n, one in enumerate(http.header)]
     patterns += [(f"QueryParam[{n}].Regex", one.regex) for n, one in enumerate(http.query_param)]
-    if twice := repeated_method(http.methods):
-        yield "Methods", f"has {twice} more than once"
+    warn_of_repeated_methods(http.methods)
     for field, pattern in patterns:
         if pattern and (problem := regex_problem(pattern)):
             yield field, problem

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftstate.model.clean import Host, Name
+from raftstate.model.clean import Address, Host, Name
 from raftstate.model.wire import Row, Wire
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
@@ -89,7 +89,7 @@ class ServiceInstance(Row, frozen=True):
     """The service's name."""
     kind: str = KIND_TYPICAL
     tags: tuple[Name, ...] = ()
-    address: Host = ""
+    address: Address = ""
     port: int = 0
     meta: dict[str, str] = {}
     weights: Weights = Weights()

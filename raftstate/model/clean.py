@@ -10,14 +10,21 @@ import re
 from typing import Annotated, Any
 
 from raftstate.model.address import is_ip
+from raftstate.model.input_warnings import tolerated, warn
 
-NAME, HOST = "a name", "a host"
+NAME, HOST, ADDRESS, TAGGED_ADDRESS = "a name", "a host", "an address", "a tagged address"
 Name = Annotated[str, NAME]
 """A name. Blanks around it mean nothing."""
 Host = Annotated[str, HOST]
 """An IP address or a host's name, without anything else."""
+Address = Annotated[str, ADDRESS]
+"""The address of a service or node. Anything but a `Host`, such as a URL, is stored with a warning."""
+TaggedAddress = Annotated[str, TAGGED_ADDRESS]
+"""An address that only clients interpret. Some, such as the Go framework Kratos, store URLs here."""
 
 _NOT_IN_HOST = re.compile(r"[\s/:\[\]@]")
+_USER_OR_QUERY = re.compile(r"(?:(?<=://)|^(?!.*://)).*@|\?.*", re.DOTALL)
+"""The parts of a URL that may be secret."""
 
 
 def clean_name(value: Any) -> Any:
@@ -25,24 +32,46 @@ def clean_name(value: Any) -> Any:
     return value.strip() if isinstance(value, str) else value
 
 
-def clean_host(value: Any) -> Any:
-    """Return a host without blanks and brackets around it; another value as it is.
+def bare_host(text: str) -> str | None:
+    """Return an IP address or hostname without the whitespace and brackets around it; None for any other text."""
+    text = text.strip()
+    bare = text[1:-1] if text[:1] == "[" and text[-1:] == "]" else text
+    return bare if not _NOT_IN_HOST.search(bare) or is_ip(bare) else None
 
-    Raises ValueError for a text that is no host alone.
-    """
+
+def clean_host(value: Any) -> Any:
+    """Return the `bare_host` of a string, and another value as it is. Raises ValueError if there is none."""
     if not isinstance(value, str):
         return value
-    text = value.strip()
-    bare = text[1:-1] if text[:1] == "[" and text[-1:] == "]" else text
-    if not _NOT_IN_HOST.search(bare) or is_ip(bare):
-        return bare
+    if (host := bare_host(value)) is not None:
+        return host
+    if not tolerated(_not_a_host(value)):
+        raise ValueError(_not_a_host(value))
+    return value
+
+
+def clean_address(value: Any) -> Any:
+    """As `clean_tagged_address`, with a warning for a string that is not a host."""
+    if isinstance(value, str) and bare_host(value) is None:
+        warn(f"Address {_not_a_host(value)}. It is stored as given, but left out of DNS and Prometheus targets")
+    return clean_tagged_address(value)
+
+
+def clean_tagged_address(value: Any) -> Any:
+    """Return the `bare_host` of a string if it has one; otherwise the value as it is."""
+    host = bare_host(value) if isinstance(value, str) else None
+    return value if host is None else host
+
+
+def _not_a_host(text: str) -> str:
+    text = _USER_OR_QUERY.sub("", text.strip()[:2048])
     shown = repr(text[:80])
     if "/" in text:
         host = re.split(r"[/:]", text.rpartition("://")[2])[0][:80] or "10.0.0.1"
-        raise ValueError(f"{shown} is no address: leave out scheme, port and path, as in {host}")
+        return f"{shown} is not an IP address or hostname: leave out scheme, port and path, as in {host}"
     if re.search(r":[0-9]+$", text):
-        raise ValueError(f"{shown} has a port: give the address alone, as in 10.0.0.1, and the port in its own field")
-    raise ValueError(f"{shown} is neither an IP address nor a host's name")
+        return f"{shown} has a port: give the address alone, as in 10.0.0.1, and the port in its own field"
+    return f"{shown} is not an IP address or hostname"
 
 
 def is_clean_host(value: Any) -> bool:

@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import re
 
+from raftstate.model.input_warnings import tolerated, warn
+
 _UNIT_S = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _WHOLE = re.compile(r"[+-]?(?:(?:\d+\.?\d*|\.\d+)(?:ns|us|µs|μs|ms|s|m|h))+", re.ASCII)
 _PART = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
 _NUMBER = re.compile(r"[+-]?(?:\d+\.?\d*|\.\d+)", re.ASCII)
 _MAX_TEXT = 64
 _SECONDS_BELOW, _NANOSECONDS_FROM = 1000, 100_000_000
+_NANOSECONDS_PER_MS = 1_000_000
 
 
 def parse_duration_s(value: str | int | float) -> float:
@@ -38,17 +41,27 @@ def parse_duration_s(value: str | int | float) -> float:
     return -total if text[0] == "-" else total
 
 
-def given_duration_s(value: str | int | float) -> float:
-    """Return the seconds of a duration that a user hands in; as `parse_duration_s`, but for small numbers.
-
-    Programs send nanoseconds. Nobody means 10 of them: a number below 1000 is seconds, as Consul reads a LockDelay.
-    Between that and a tenth of a second it may be seconds, milliseconds or nanoseconds. Raises :class:`ValueError`.
-    """
-    if isinstance(value, str | bool) or not 0 < abs(value) < _NANOSECONDS_FROM:
+def stored_duration_s(value: str | int | float) -> float:
+    """As `parse_duration_s`, except that a number below 1000 is seconds, as in Consul's LockDelay."""
+    if isinstance(value, str | bool) or not abs(value) < _SECONDS_BELOW:
         return parse_duration_s(value)
-    if abs(value) < _SECONDS_BELOW:
-        return float(value)
-    raise ValueError(f'{value} has no unit: write "{value}s" or "{value}ms"')
+    return float(value)
+
+
+def given_duration_s(value: str | int | float) -> float:
+    """Return the seconds of a duration in a user's input; see `stored_duration_s`.
+
+    A number from 1000 up to a tenth of a second in nanoseconds is ambiguous. Whole milliseconds are what Go clients
+    send, and are accepted with a warning; others were probably meant in another unit. Raises :class:`ValueError`.
+    """
+    seconds = stored_duration_s(value)
+    if not isinstance(value, str) and _SECONDS_BELOW <= abs(value) < _NANOSECONDS_FROM:
+        warning = f"the duration {value} has no unit and is read as nanoseconds ({format_duration(seconds)})"
+        if value % _NANOSECONDS_PER_MS == 0:
+            warn(warning)
+        elif not tolerated(warning):
+            raise ValueError(f'{value} has no unit: write "{value}s" or "{value}ms"')
+    return seconds
 
 
 def format_duration(seconds: float) -> str:

@@ -320,7 +320,8 @@ async def test_emptied_without_its_rule(node: Node, name: str, path: str, rules:
         else:
             assert status == 200, text
             assert json.loads(text) in ([], {}, None, {"Node": None, "Services": None}), text
-        assert headers.get("X-Consul-Results-Filtered-By-ACLs") == "true"
+        assert headers.get("X-Consul-Results-Filtered-By-ACLs") == ("true" if token else None)
+        assert headers.get("X-Lictor-Results-Restricted") == (None if token else "all")
     status, text, headers = await ask(node, "GET", target, await token_with(node.backend, rules))
     assert status == 200, text
     shown = json.loads(text)

@@ -15,13 +15,14 @@ from aiohttp.typedefs import Middleware
 from node.access.needs import first_lacking, lacks
 from node.access.reading import NOBODY, Reader
 from node.errors import Refused
+from node.http.acl.anonymous import mask_filtering
 from node.http.acl.limited import limited
 from node.http.body import Body
 from node.http.context import GIVEN, OPEN, Context, Route
 from node.http.errors import HttpError
 from node.http.middleware import foreign
 from node.http.permit import BEARER, COVERED, NEEDS, permit
-from node.tokens import AccessControl, Bearer, bearer_token, caller_token
+from node.tokens import AccessControl, Bearer, bearer_token, caller_token, is_anonymous
 from raftstate.acl import DENY
 
 log = logging.getLogger("lictor.acl")
@@ -78,6 +79,8 @@ def make_enforcer(ctx: Context, control: AccessControl, routes: Mapping[str, Rou
             bearer = await control.bearer(secret)
             if lacking := first_lacking(bearer, request.get(NEEDS, ())):
                 raise Refused(lacks(bearer, lacking), http_status=403)
+        if is_anonymous(bearer):
+            mask_filtering(request, response, bearer.authorizer)
         if "X-Consul-Index" in response.headers:
             response.headers[DEFAULT_POLICY_HEADER] = default
         content = cast(Any, request.content)

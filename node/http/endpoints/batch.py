@@ -25,7 +25,6 @@ from node.server.batch_writes import write_batch
 from node.tokens import caller_token
 from raftstate.chain import INTENTIONS, problem_together
 from raftstate.chain.plan_limits import size_problem
-from raftstate.model.acl import Role
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
 from raftstate.state.batch import name_of as described
@@ -96,7 +95,6 @@ async def _permitted(ctx: Context, request: web.Request) -> c.Batch:
     made = _Changes(ctx, request)
     if any(one.role for one in body):
         made.policies = await policy_names(ctx)
-        made.roles = (await ctx.backend.query("acl.roles")).decode(tuple[Role, ...])
     command = c.Batch(tuple(made.change(number, one) for number, one in enumerate(body)))
     if ctx.access is not None:
         await permit_command(ctx, request, command)
@@ -111,9 +109,7 @@ class _Changes:
     def __init__(self, ctx: Context, request: web.Request) -> None:
         self._ctx, self._request = ctx, request
         self.policies: dict[str, str] = {}
-        """Names by id, to which those that the request creates are added. Needed for roles, as are the next."""
-        self.roles: tuple[Role, ...] = ()
-        """Those that are stored."""
+        """Names by id, to which those that the request creates are added. Needed for roles."""
 
     def change(self, number: int, body: ChangeBody) -> c.BatchChange:
         """Return one change. Raises HttpError that says which is wrong."""
@@ -167,8 +163,7 @@ class _Changes:
         id = self._id(body.id, number, "Role", deleted=deleted)
         if deleted:
             return c.DeleteRole(id)
-        held = next((one.service_identities for one in self.roles if one.id == id), ())
-        return c.UpsertRole(made_role(id, body, self.policies, held))
+        return c.UpsertRole(made_role(id, body, self.policies))
 
 
 def _entry(body: dict[str, Any], *, deleted: bool) -> Any:

@@ -115,7 +115,7 @@ class Overrides(Wire, frozen=True):
 @routes.add("GET POST", "/v1/discovery-chain/{service}", access=to_read("service"), answer=ChainAnswer)
 async def discovery_chain(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The way that a call to a service takes, as its configuration entries make it."""
-    overrides = await body_as(ctx, request, Overrides) if request.method == "POST" else Overrides()
+    overrides = await body_as(ctx, request, Overrides, optional=True) if request.method == "POST" else Overrides()
     if request.query.get("compile-dc", "").lower() not in ("", ctx.agent.options.datacenter.lower()):
         raise BadRequest('Invalid query parameter: "compile-dc" - a Lictor mesh is one datacenter')
     if not is_neutral(overrides.override_mesh_gateway):

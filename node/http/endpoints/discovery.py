@@ -13,6 +13,7 @@ from node.http.respond import filtered_by_acls, json_list, json_response
 from node.http.shapes import catalog_service_shape
 from raftstate.model.address import host_port
 from raftstate.model.catalog import InstanceHealth, flat
+from raftstate.model.clean import bare_host
 
 routes = Routes("discovery", read=FILTER)
 
@@ -24,7 +25,7 @@ def _label(text: str) -> str:
 def target(row: InstanceHealth) -> TargetGroup:
     """Return one target group with the labels of Prometheus' ``consul_sd_config``."""
     node, service = row.node, row.service
-    host = row.dial_address()
+    host = row.dial_address().strip("[]")
     labels = {
         "__meta_consul_address": node.address,
         "__meta_consul_dc": node.datacenter,
@@ -44,7 +45,10 @@ def target(row: InstanceHealth) -> TargetGroup:
 
 @routes.add("GET", "/v1/discovery/prometheus", answer=list[TargetGroup])
 async def prometheus(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Targets for Prometheus' ``http_sd_configs``; ``?service=`` (repeated) and ``?tag=`` narrow them."""
+    """Targets for Prometheus' ``http_sd_configs``; ``?service=`` (repeated) and ``?tag=`` narrow them.
+
+    Instances whose address is not an IP address or hostname are left out: Prometheus would reject them.
+    """
     options = read_options(request.query, request.headers)
     wanted, tags = request.query.getall("service", []), {tag.lower() for tag in request.query.getall("tag", [])}
     known = await ctx.backend.query("catalog.services", {}, mode="stale")
@@ -54,6 +58,7 @@ async def prometheus(ctx: Context, request: web.Request) -> web.StreamResponse:
         row
         async for row in instances
         if tags <= {tag.lower() for tag in row.service.tags}
+        and bare_host(row.dial_address())
         and (keep is None or keep(catalog_service_shape(flat(row.node, row.service))))
     ]
     hidden = instances.filtered or (known.filtered and not wanted)

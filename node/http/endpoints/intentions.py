@@ -22,7 +22,7 @@ from proxy.authz import check_permission, compile_policy
 from raftstate.acl import READ
 from raftstate.acl.rules import INTENTION
 from raftstate.chain.entry_limits import intention_entry, too_costly_to_compile
-from raftstate.chain.http_parts import repeated_method
+from raftstate.chain.http_parts import warn_of_repeated_methods
 from raftstate.chain.jwt import denial_problems
 from raftstate.chain.parts import unserved_in
 from raftstate.model.clean import Name
@@ -88,8 +88,7 @@ def prepared(body: Intention, **changes: Any) -> Intention:
         # A sidecar would take it for a denial; whoever wrote it should hear of it now.
         if problem := check_permission(permission):
             raise BadRequest(f"Permissions[{number}]: {problem}")
-        if twice := repeated_method(permission.http.methods):
-            raise BadRequest(f"Permissions[{number}].HTTP.Methods has {twice} more than once")
+        warn_of_repeated_methods(permission.http.methods)
         if permission.http == HTTPMatch():
             raise BadRequest(f'Permissions[{number}].HTTP must say what is meant; for every request: PathPrefix "/"')
     return msgspec.structs.replace(

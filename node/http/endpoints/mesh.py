@@ -63,7 +63,7 @@ class SimulateBody(Wire, frozen=True):
 @routes.add("PUT", "/v1/mesh/simulate", body=SimulateBody, answer=list[Effect])
 async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Which of the calls that were seen a change of intentions would cut or allow. It changes nothing."""
-    body = await body_as(ctx, request, SimulateBody)
+    body = await body_as(ctx, request, SimulateBody, optional=True)
     if body.default not in ("", ALLOW, DENY):
         raise BadRequest(f"Default must be allow or deny, not {body.default[:40]!r}")
     put = [_intention(one) for one in body.intentions]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import json
 from collections.abc import Mapping
 from typing import Any, TypedDict
 
@@ -202,7 +203,7 @@ async def set_autopilot_configuration(ctx: Context, request: web.Request) -> web
     for field, why in _FIXED.items():
         name, given = consul_name(field), getattr(body, field)
         if given != present[name] and not is_neutral(given):
-            raise BadRequest(f"{name} can only be {present[name]!r} here, not {given!r}: {why}")
+            raise BadRequest(f"{name} can only be {json.dumps(present[name])} here, not {json.dumps(given)}: {why}")
     trailing = body.max_trailing_logs or DEFAULTS.max_trailing_logs  # Go clients send 0 for what is left out
     config = AutopilotConfig(body.cleanup_dead_servers, trailing, body.min_quorum)
     done = await write(ctx, request, SetAutopilot(config, cas_index(request)))

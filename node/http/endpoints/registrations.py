@@ -13,7 +13,7 @@ from node.http.context import Context
 from node.http.errors import BadRequest, HttpError
 from node.http.ids import uuid_of
 from raftstate.model.catalog import STATUSES, Check, Node, ServiceInstance, Weights
-from raftstate.model.clean import Host, Name
+from raftstate.model.clean import Address, Name, TaggedAddress
 from raftstate.model.durations import format_duration, given_duration_s
 from raftstate.model.wire import Wire, made_from
 from raftstate.state import commands
@@ -171,9 +171,9 @@ class NodeBody(ReadBack, frozen=True):
 
     node: Name = ""
     id: Name = ""
-    address: Host = ""
+    address: Address = ""
     datacenter: Name = ""
-    tagged_addresses: dict[str, Host] = {}
+    tagged_addresses: dict[str, TaggedAddress] = {}
 
     def row(self, ctx: Context, meta: dict[str, str]) -> Node:
         """Return the catalog row. Raises HttpError."""

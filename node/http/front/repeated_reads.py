@@ -18,10 +18,11 @@ from aiohttp.http import SERVER_SOFTWARE
 
 from node.backend import QueryResult
 from node.errors import NodeError
+from node.http.acl.anonymous import RESTRICTED_HEADER
 from node.http.body import Body
 from node.http.front.heads import Head
 from node.http.request_metrics import answers
-from node.http.respond import JSON_TYPE, query_headers
+from node.http.respond import FILTERED_HEADER, JSON_TYPE, query_headers
 from raftstate.metrics import Counter
 
 BODY_BYTES_MAX = 64 * 1024
@@ -54,7 +55,7 @@ class Memo:
         self.tail = f"{marks}Content-Type: {JSON_TYPE}\r\nContent-Length: {len(body)}\r\nDate: "
 
 
-MARKS = ("X-Consul-Results-Filtered-By-ACLs", "X-Consul-Default-ACL-Policy", "Content-Encoding", "Vary")
+MARKS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Policy", "Content-Encoding", "Vary")
 """Headers that tell how access control or compression changed an answer."""
 
 

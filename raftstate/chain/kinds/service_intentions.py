@@ -15,7 +15,7 @@ from typing import ClassVar
 import msgspec
 
 from raftstate.chain.form import Entry, Form, Part, Problems
-from raftstate.chain.http_parts import METHODS, repeated_method
+from raftstate.chain.http_parts import METHODS, warn_of_repeated_methods
 from raftstate.chain.jwt import denial_problems
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.chain.unserved import NO_PEERING
@@ -36,8 +36,7 @@ class PermissionPart(Part, frozen=True):
         if self.http is None or self.http == HTTPMatch():
             yield "HTTP", 'must say what is meant; for every request: PathPrefix = "/"'
             return
-        if twice := repeated_method(self.http.methods):
-            yield "HTTP.Methods", f"has {twice} more than once"
+        warn_of_repeated_methods(self.http.methods)
         for place, method in enumerate(self.http.methods):
             if method.upper() not in METHODS:
                 yield f"HTTP.Methods[{place}]", f"{method[:80]!r} is no HTTP method"

@@ -105,6 +105,7 @@ CLEAN = (
 SAME = {
     "blanks": CLEAN.replace('"web"', '" web "').replace('"10.0.0.1"', '"10.0.0.1 "').replace(':80"', ':80 "'),
     "other letters": CLEAN.replace("name", "Name").replace("interval", "Interval"),
+    "a value twice": CLEAN.replace('"port": 80', '"port": 80, "port": 80'),
     "seconds": CLEAN.replace('"10s"', "10"),
     "nanoseconds": CLEAN.replace('"10s"', "10000000000"),
 }
@@ -115,8 +116,6 @@ REFUSED = {
         "Port: it is given twice",
     ),
     "an unclear number": (CLEAN.replace('"10s"', "5000"), 'Check.Interval: 5000 has no unit: write "5000s"'),
-    "a URL": (CLEAN.replace('"10.0.0.1"', '"http://10.0.0.1"'), "Address: 'http://10.0.0.1' is no address"),
-    "a port": (CLEAN.replace('"10.0.0.1"', '"10.0.0.1:80"'), "Address: '10.0.0.1:80' has a port"),
     "a check with a scheme": (CLEAN.replace('"tcp": "', '"tcp": "tcp://'), "TCP: 'tcp://10.0.0.1:80' has a scheme"),
     "a text for a number": (CLEAN.replace("80,", '"80",'), "Port: expected a number: write 80 without quotes"),
     "a comma too many": (CLEAN.replace("80,", "80,,"), "line 1, column"),
@@ -229,7 +228,7 @@ def test_an_entry_is_refused_for_one_reason(text: str, words: str, said: Any, tm
     [
         (["services", "register", "-port", "99", "-tag", "new", "FILE"], "-port, -tag: write it into"),
         (["intentions", "create", "-file", "-deny", "FILE"], "-deny: write it into the file"),
-        (["acl", "policy", "create", "-name", "none", "-rules", "@FILE"], "is empty"),
+        (["acl", "bootstrap", "@FILE"], "is empty"),
         (["kv", "import", "@FILE"], "is empty"),
     ],
 )

@@ -26,7 +26,7 @@ def test_it_tells_whether_a_text_has_blanks_around_it() -> None:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ('{"a": 1,\n"b": {"c": [{"d": 1}, {"d": 1, "d": 1}]}}', "b.c[1].d is given twice"),
+        ('{"a": 1,\n"b": {"c": [{"d": 1}, {"d": 1, "d": 2}]}}', "b.c[1].d is given twice"),
         ('{"a": 1,\n}', "line 2, column 1: there is a comma before }: take it out"),
         ('{"a": [1, ]}', "line 1, column 11: there is a comma before ]: take it out"),
         ("{“a”: 1}", 'line 1, column 2: “ is a typographic quote: write "'),

@@ -30,7 +30,7 @@ async def _policies(ctx: Context, request: web.Request, rows: Sequence[Policy], 
 async def _made_role(ctx: Context, body: RoleBody, id: str, old: Role | None) -> tuple[Role, str]:
     if not body.name:
         raise BadRequest("Invalid Role: no Name is set")
-    return made_role(id, body, await policy_names(ctx), old.service_identities if old else ()), ""
+    return made_role(id, body, await policy_names(ctx)), ""
 
 
 async def _roles(ctx: Context, request: web.Request, rows: Sequence[Role], listed: bool) -> list[RoleRow]:

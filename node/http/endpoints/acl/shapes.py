@@ -6,7 +6,7 @@ import base64
 import hashlib
 import json
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -27,6 +27,7 @@ from raftstate.model.acl import (
     Token,
 )
 from raftstate.model.clean import Name
+from raftstate.model.input_warnings import warn
 from raftstate.model.wire import Wire, consul_name, made_from
 
 HIDDEN = "<hidden>"
@@ -95,23 +96,16 @@ class TokenBody(ReadBack, frozen=True):
 
 
 _IDENTITY = re.compile(r"[a-z0-9]([a-z0-9_-]*[a-z0-9])?")
-IDENTITY_CHARS_MAX = 256
+"""The names that Consul accepts in a service identity."""
 
 
-def service_identities(
-    given: tuple[ServiceIdentity, ...] | None, held: Iterable[ServiceIdentity] = ()
-) -> tuple[ServiceIdentity, ...]:
-    """Return the service identities of a token or role. Raises BadRequest for a name that Consul does not take.
-
-    ``held``: those that it has already, which stay as they are.
-    """
-    known = {one.service_name for one in held}
-    for name in [one.service_name for one in given or () if one.service_name not in known]:
-        if len(name) > IDENTITY_CHARS_MAX or not _IDENTITY.fullmatch(name):
-            raise BadRequest(
-                f"Service identity {name[:80]!r} has an invalid name (ServiceIdentities.ServiceName): only lowercase"
-                " letters and digits are allowed, with '-' and '_' between them; for a service of another name write"
-                " a policy"
+def service_identities(given: tuple[ServiceIdentity, ...] | None) -> tuple[ServiceIdentity, ...]:
+    """Return the service identities of a token or role, with a warning for a name that Consul would reject."""
+    for one in given or ():
+        if not _IDENTITY.fullmatch(one.service_name):
+            warn(
+                f"service identity {one.service_name[:80]!r} works here, but could not be moved to Consul, which"
+                " allows only lowercase letters, digits, hyphens and underscores"
             )
     return given or ()
 
@@ -157,14 +151,14 @@ def made_policy(id: str, body: PolicyBody) -> Policy:
     return Policy(id, body.name, body.description, body.rules, body.datacenters or ())
 
 
-def made_role(id: str, body: RoleBody, policies: dict[str, str], held: Iterable[ServiceIdentity]) -> Role:
-    """Return the role that a body makes. ``policies``: names by id; ``held``: the role's identities until now."""
+def made_role(id: str, body: RoleBody, policies: dict[str, str]) -> Role:
+    """Return the role that a body makes. ``policies``: names by id."""
     return Role(
         id,
         body.name,
         body.description,
         linked("Policy", body.policies, policies),
-        service_identities(body.service_identities, held),
+        service_identities(body.service_identities),
         body.node_identities or (),
         templated_policies=templated(body.templated_policies),
     )

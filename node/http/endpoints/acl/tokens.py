@@ -43,6 +43,7 @@ from node.tokens import NOT_FOUND, calling_with, hash_of
 from raftstate.clock import utc_now
 from raftstate.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, Bootstrap, Grants, Policy, Role, Token, expired
 from raftstate.model.durations import given_duration_s
+from raftstate.model.input_warnings import warn
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
 
@@ -190,7 +191,7 @@ async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("PUT", "/v1/acl/token", body=TokenBody, answer=TokenRow)
 async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create a token."""
-    body = await body_as(ctx, request, TokenBody)
+    body = await body_as(ctx, request, TokenBody, optional=True)
     if body.accessor_id:
         accessor = _uuid(body.accessor_id, "AccessorID")
         held = await ctx.backend.query("acl.token", {"accessor_id": accessor})
@@ -208,9 +209,7 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     return await show_token(ctx, request, accessor, secret)
 
 
-async def _row(
-    ctx: Context, body: TokenBody, accessor: str, secret_hash: str, *, local: bool, old: Token | None = None
-) -> Token:
+async def _row(ctx: Context, body: TokenBody, accessor: str, secret_hash: str, *, local: bool) -> Token:
     if body.name:
         raise BadRequest("Name: tokens have no names: use Description")
     return Token(
@@ -219,7 +218,7 @@ async def _row(
         description=body.description or "",
         policies=linked("Policy", body.policies, await policy_names(ctx)),
         roles=linked("Role", body.roles, await role_names(ctx)),
-        service_identities=service_identities(body.service_identities, old.service_identities if old else ()),
+        service_identities=service_identities(body.service_identities),
         node_identities=body.node_identities or (),
         local=local,
         templated_policies=templated(body.templated_policies),
@@ -292,7 +291,7 @@ async def clone(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest("Cannot clone the anonymous token")
     if old.auth_method:
         raise BadRequest("Cannot clone a token created from an auth method: log in again")
-    body = await body_as(ctx, request, TokenBody)
+    body = await body_as(ctx, request, TokenBody, optional=True)
     if body.name:
         raise BadRequest("Name: tokens have no names: use Description")
     secret = str(uuid.uuid4())
@@ -328,7 +327,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     if secret and hash_of(secret) != old.secret_hash:
         raise BadRequest("Changing a token's SecretID is not permitted")
     _require_kept(body, old)
-    row = await _row(ctx, body, accessor, old.secret_hash, local=old.local, old=old)
+    row = await _row(ctx, body, accessor, old.secret_hash, local=old.local)
     kept = {"expiration_time": old.expiration_time, "create_time": old.create_time, "auth_method": old.auth_method}
     row = msgspec.structs.replace(row, **kept)
     stored = accessor != ANONYMOUS_ID or old.create_index > 1
@@ -348,7 +347,7 @@ async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
         id = held.accessor_id
         assert ctx.access is not None
         if held.secret_hash and held.secret_hash == ctx.access.hash_for(shown_token(request)):
-            raise BadRequest("Deletion of the request's authorization token is not permitted: use another token")
+            warn("this request deletes its own token: further requests with it will be denied")
     if not await write(ctx, request, c.DeleteToken(id)):
         raise NotFound("Cannot find token to delete")
     return json_response(True)

@@ -129,7 +129,8 @@ async function ask(method, where, { signal, body, quiet, missing }) {
 
 function note(response) {
   const on = access.on || response.headers.has("X-Consul-Default-ACL-Policy");
-  const cut = access.cut || response.headers.get("X-Consul-Results-Filtered-By-ACLs") === "true";
+  const filtered = response.headers.get("X-Consul-Results-Filtered-By-ACLs") === "true";
+  const cut = access.cut || filtered || response.headers.has("X-Lictor-Results-Restricted");
   if (on !== access.on || cut !== access.cut) {
     Object.assign(access, { on, cut });
     events.dispatchEvent(new Event("access"));

@@ -55,7 +55,7 @@ def test_it_says_what_is_refused_and_what_is_not_needed(tmp_path: Path, capsys: 
     assert "performance.raft_multiplier" in printed.out
     assert [line.partition(":")[0] for line in printed.err.splitlines()] == ["dns_confg", "primary_gateways"]
     assert "there is one datacenter" in printed.err
-    assert "read_replica: it is for Consul Enterprise" in printed.out
+    assert "Warning: read_replica has no effect: every server becomes a voter" in printed.out
 
 
 def test_a_format_is_for_files_of_any_name(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -293,9 +293,9 @@ def test_files_alone_may_leave_the_cluster_to_flags() -> None:
     assert "encrypt: is missing" in problems_of({"data_dir": "d"}, dev=False)
 
 
-def test_a_block_may_be_a_list_of_one_and_a_key_has_one_spelling_in_a_file() -> None:
+def test_a_block_may_be_a_list_of_one_and_the_last_spelling_of_a_key_wins() -> None:
     agent = agent_of(
         {"ports": [{"http": 9500}], "node_name": " n1 "}, {"Datacenter": "a"}, {"datacenter": "b"}, dev=True
     )
     assert (agent.node, agent.tables["node"]["http_port"], agent.tables["cluster"]["datacenter"]) == ("n1", 9500, "b")
-    assert problems_of({"ports": {"http": 1, "HTTP": 2}}) == "ports.http is given twice, as http and as HTTP"
+    assert agent_of({"ports": {"http": 1, "HTTP": 2}}, dev=True).tables["node"]["http_port"] == 2

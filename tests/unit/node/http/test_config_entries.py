@@ -47,14 +47,6 @@ async def test_entries_are_checked_and_make_a_chain(tmp_path: Path) -> None:
                 {"Kind": "service-router", "Name": "web", "Routes": [{"Match": {"HTTP": {"PathRegex": "["}}}]},
                 "PathRegex",
             ),
-            (
-                {
-                    "Kind": "service-router",
-                    "Name": "web",
-                    "Routes": [{"Match": {"HTTP": {"Methods": ["GET", "get"]}}}],
-                },
-                "Routes[0].Match.HTTP.Methods: has GET more than once",
-            ),
             ({"Kind": "service-defaults", "Name": "*", "Protocol": "http"}, "proxy-defaults 'global'"),
             ({"Kind": "service-resolver", "Name": "web", "Subsets": {"v1": {}}}, "Splits[1].ServiceSubset"),
             ({"Kind": "service-defaults", "Name": "web", "Protocol": "tcp"}, "Routes: requests can only be routed"),
@@ -73,9 +65,7 @@ def sources(**said: object) -> dict[str, object]:
 async def test_an_intention_that_is_misspelt_opens_nothing(tmp_path: Path) -> None:
     """What is left of it when the unknown is left out would allow every request, or be no intention at all."""
     every = {"PathPrefix": "/"}
-    twice = sources(Permissions=[{"Action": "allow", "HTTP": {"Methods": ["GET", "GET"]}}])
     async with serving(tmp_path) as node:
-        assert "GET more than once" in await node.put("/v1/config", twice, status=400)
         allow = {"Action": "allow", "HTTP": {"PathExact": "/a"}}
         http = {"path_exact": "/a", "header": [{"name": "x", "exact": "Ab", "ignore_case": True}]}
         source = {"name": "cli", "permissions": [{"action": "allow", "http": http}]}

@@ -162,7 +162,6 @@ async def test_txn_commits_whole_or_not_at_all(tmp_path: Path) -> None:
         ({"PathPrefix": "/a/../b"}, "can match nothing"),
         ({"Header": [{"Name": "x", "Regex": "[", "Present": False}]}, "regular expression"),
         ({"Header": [{"Name": "x"}]}, "exactly one of"),
-        ({"Methods": ["GET", "PUT", "get"]}, "GET more than once"),
     ],
 )
 async def test_a_permission_that_can_not_be_compiled_is_400(tmp_path: Path, http: dict[str, Any], part: str) -> None:

@@ -15,7 +15,7 @@ BODY = {"Node": "db", "Address": "db.example.com", "Service": {"Service": "db", 
 @pytest.mark.parametrize(
     ("wrong", "said"),
     [
-        ({"Address": "https://db.example.com"}, "leave out scheme, port and path, as in db.example.com"),
+        ({"Service": {"Proxy": {"LocalServiceAddress": "http://db"}}}, "leave out scheme, port and path, as in db"),
         ({"Locality": {"Region": "eu"}}, "'Locality': write it into Service"),
         ({"Meta": {"external-node": "true"}}, "'Meta': write it as NodeMeta"),
         ({"NodeMeta": {"external-node": True}}, "NodeMeta['external-node']: expected a text: write \"true\""),

@@ -12,8 +12,7 @@ from typing import Any
 
 import pytest
 
-from raftstate.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, Role, ServiceIdentity
-from raftstate.state import commands as c
+from raftstate.model.acl import ANONYMOUS_ID, MANAGEMENT_ID
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import serving
 from tests.unit.node.http.acl.support_acl_api import N1, get, put
@@ -218,8 +217,6 @@ async def test_bodies_as_go_writes_them(tmp_path: Path) -> None:
         ("token", {"ExpirationTime": "2020-01-01T00:00:00Z"}, "between 1m and 24h"),
         ("token", {"ExpirationTime": "2030-01-01T00:00:00"}, "RFC 3339"),
         ("token", {"ServiceIdentities": [{"ServiceName": "a/b"}]}, "ServiceIdentities.ServiceName"),
-        ("token", {"ServiceIdentities": [{"ServiceName": "Bad Name"}]}, "ServiceIdentities.ServiceName"),
-        ("role", {"Name": "r", "ServiceIdentities": [{"ServiceName": "web-"}]}, "ServiceIdentities.ServiceName"),
         ("token/nonsense", {}, "Invalid token ID"),
     ],
 )
@@ -348,28 +345,55 @@ async def test_a_token_keeps_the_letters_of_its_ids(tmp_path: Path) -> None:
         assert (await ask(node, "GET", "/v1/acl/token/self", secret))[0] == 403
 
 
-async def test_an_identity_that_is_held_stays_whatever_its_name(tmp_path: Path) -> None:
-    held = ServiceIdentity("Web App")
+@pytest.mark.parametrize("name", ["Billing", "orders.v2", "web-"])
+async def test_a_service_identity_may_have_any_service_name(tmp_path: Path, name: str) -> None:
+    body = {"ServiceIdentities": [{"ServiceName": name}]}
     async with guarded(tmp_path) as node:
-        role = Role(str(uuid.uuid4()), "r", service_identities=(held,))
-        (await node.backend.apply(c.UpsertRole(role))).unwrap()
-        secret = await token_with(node.backend, "", service_identities=(held,))
-        body = {"ServiceIdentities": [{"ServiceName": "Web App"}]}
-        token = await get(node, "/v1/acl/token/self", secret)
-        await put(node, f"/v1/acl/token/{token['AccessorID']}", body)
-        await put(node, f"/v1/acl/role/{role.id}", body | {"Name": "r"})
-        await put(node, "/v1/batch", [{"Role": body | {"Name": "r", "ID": role.id}}])
-        other = [{"Role": {"Name": "o", "ServiceIdentities": [{"ServiceName": "Web App"}]}}]
-        assert (await ask(node, "PUT", "/v1/batch", ROOT, json=other))[0] == 400
+        await put(node, "/v1/acl/role", body | {"Name": "r"})
+        await put(node, "/v1/batch", [{"Role": body | {"Name": "o"}}])
+        _, text, headers = await ask(node, "PUT", "/v1/acl/token", ROOT, json=body)
+        assert name in headers["X-Lictor-Warning"]
+        await put(node, "/v1/agent/service/register", {"Name": name}, json.loads(text)["SecretID"])
 
 
-async def test_no_token_deletes_itself(tmp_path: Path) -> None:
+async def test_a_token_may_delete_itself_with_a_warning(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         secret = await token_with(node.backend, 'acl = "write"')
         accessor = (await get(node, "/v1/acl/token/self", secret))["AccessorID"]
-        status, text, _ = await ask(node, "DELETE", f"/v1/acl/token/{accessor}", secret)
-        assert (status, "authorization token is not permitted" in text) == (400, True)
-        assert (await ask(node, "DELETE", f"/v1/acl/token/{accessor}", ROOT))[0] == 200
+        status, _, headers = await ask(node, "DELETE", f"/v1/acl/token/{accessor}", secret)
+        assert (status, "deletes its own token" in headers["X-Lictor-Warning"]) == (200, True)
+
+
+async def test_a_token_is_created_and_cloned_without_a_body(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        token = await put(node, "/v1/acl/token")
+        assert (await put(node, f"/v1/acl/token/{token['AccessorID']}/clone"))["SecretID"] != token["SecretID"]
+
+
+@pytest.mark.parametrize(
+    ("rules", "path", "restricted"),
+    [
+        ("", "/v1/catalog/service/bank", "all"),
+        ("", "/v1/agent/services", "all"),
+        ("", "/v1/kv/bank?recurse", "all"),
+        ('service "web" { policy = "read" }', "/v1/catalog/services", "some"),
+        ('service "bank" { policy = "read" } node_prefix "" { policy = "read" }', "/v1/health/service/bank", None),
+        ('key_prefix "bank" { policy = "read" }', "/v1/kv/bank?keys", None),
+    ],
+)
+async def test_anonymous_headers_do_not_depend_on_hidden_data(
+    tmp_path: Path, rules: str, path: str, restricted: str | None
+) -> None:
+    async with guarded(tmp_path) as node:
+        await put(node, "/v1/acl/policy", {"Name": "anonymous", "Rules": rules})
+        await put(node, f"/v1/acl/token/{ANONYMOUS_ID}", {"Policies": [{"Name": "anonymous"}]})
+        _, _, before = await ask(node, "GET", path)
+        await put(node, "/v1/agent/service/register", {"Name": "bank"})
+        await put(node, "/v1/kv/bank/pin", 1234)
+        _, _, after = await ask(node, "GET", path)
+        for headers in (before, after):
+            assert "X-Consul-Results-Filtered-By-ACLs" not in headers
+            assert headers.get("X-Lictor-Results-Restricted") == restricted
 
 
 async def test_replication_is_told_without_a_token(tmp_path: Path) -> None:

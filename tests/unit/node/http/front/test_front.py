@@ -180,7 +180,7 @@ async def test_a_stored_answer_is_repeated_only_while_its_token_has_the_right(
             return node.backend.machine.store.tokens.by_secret_hash[hash_of(token)]
 
         shown, hidden = (200, True, ""), (200, False, "true")
-        for token, expected in (("", hidden), (ROOT, shown), (seeing, shown), (other, shown)) * 3:
+        for token, expected in (("", (200, False, "")), (ROOT, shown), (seeing, shown), (other, shown)) * 3:
             assert await told(token) == expected
         heads = node.runner.listener.heads._held.values()
         assert sum(head.memo is not None for head in heads) == 4

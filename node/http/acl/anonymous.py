@@ -1,0 +1,57 @@
+"""What a request without a token learns about results that ACLs filter out.
+
+``X-Consul-Results-Filtered-By-ACLs`` reveals that a hidden service or key exists, so anonymous requests never get it
+(Consul's ``maskResultsFilteredByACLs``). The CLI and the web UI must still tell an empty list from a forbidden one.
+They use `RESTRICTED_HEADER`, which depends only on the anonymous token's rules and never on what is stored.
+"""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from node.http.respond import FILTERED_HEADER
+from raftstate.acl import READ, Authorizer
+from raftstate.acl.rules import INTENTION
+
+RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
+"""``all``: the anonymous token may read nothing that the endpoint lists. ``some``: it may not read everything."""
+
+_ONE_SERVICE = ("/v1/catalog/service/", "/v1/health/service/", "/v1/health/checks/")
+_RESOURCES = {
+    ("/v1/catalog/nodes", "/v1/agent/members", "/v1/coordinate/node"): ("node",),
+    ("/v1/catalog/services", "/v1/agent/services", "/v1/config"): ("service",),
+    (
+        "/v1/catalog/node", "/v1/catalog/connect/", "/v1/catalog/gateway-services/", "/v1/health/",
+        "/v1/agent/checks", "/v1/internal/ui/", "/v1/discovery/", "/v1/mesh",
+    ): ("service", "node"),
+    ("/v1/connect/intentions",): (INTENTION,),
+    ("/v1/session/",): ("session",),
+    ("/v1/event/",): ("event",),
+    ("/v1/query",): ("query",),
+}  # fmt: skip
+"""By path prefix, what endpoints list. The first match applies."""
+
+
+def mask_filtering(request: web.Request, response: web.StreamResponse, token: Authorizer) -> None:
+    """Replace the header that depends on hidden data with the one that does not."""
+    response.headers.popall(FILTERED_HEADER, None)
+    if request.method == "GET" and (restricted := _restriction(request, token)):
+        response.headers[RESTRICTED_HEADER] = restricted
+
+
+def _restriction(request: web.Request, token: Authorizer) -> str:
+    path = request.path
+    if path.startswith("/v1/kv/"):
+        lists = "recurse" in request.query or "keys" in request.query
+        if not lists or token.allows_below("key", path.removeprefix("/v1/kv/"), READ):
+            return ""
+        return _by_resources(token, "key")
+    if prefix := next((one for one in _ONE_SERVICE if path.startswith(one)), ""):
+        return _by_resources(token, "node") if token.allows("service", path.removeprefix(prefix), READ) else "all"
+    return next((_by_resources(token, *kinds) for paths, kinds in _RESOURCES.items() if path.startswith(paths)), "")
+
+
+def _by_resources(token: Authorizer, *resources: str) -> str:
+    if all(token.allows_all(resource, READ) for resource in resources):
+        return ""
+    return "some" if any(token.allows_any(resource, READ) for resource in resources) else "all"
