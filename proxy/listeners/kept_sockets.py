@@ -14,14 +14,14 @@ from proxy.listeners.sockets import bind, share
 from raftstate.model.address import is_ip
 
 NAME_MAX = 200
-"""Characters of a socket's name; service managers take up to 255."""
+"""Longest socket name; service managers accept up to 255 characters."""
 FREED_WITHIN_S = 2.0
 """How long the service manager may take to close a socket."""
 Keep = Callable[[str, socket.socket], None]
 
 
 def kept_name(kind: str, name: str = "") -> str:
-    """Return the name by which a socket is kept, of characters that a service manager takes."""
+    """Return the name under which a socket is stored, in characters that a service manager accepts."""
     text = quote(f"{kind} {name}".strip(), safe=" /")
     return text if len(text) <= NAME_MAX else f"{kind} {hashlib.sha256(name.encode()).hexdigest()}"
 
@@ -32,7 +32,7 @@ def shared_names(name: str, sockets: Sequence[socket.socket]) -> dict[str, socke
 
 
 class KeptSockets:
-    """The listening sockets of this process, and those that the last one has left."""
+    """The listening sockets of this process, and those inherited from the previous one."""
 
     def __init__(
         self,
@@ -40,22 +40,22 @@ class KeptSockets:
         keep: Keep = lambda name, sock: None,
         forget: Callable[[str], None] = lambda name: None,
     ) -> None:
-        """``found``: what the last process has left, by name. ``keep`` and ``forget`` tell a service manager."""
+        """``found``: the inherited sockets, by name. ``keep`` and ``forget`` notify a service manager."""
         self._found = dict(found or {})
         self.inherited = bool(found)
-        """Whether there was a last process. Callers may wait, or it still serves: nothing is accepted before all is
-        known that an answer needs."""
+        """Whether there was a previous process. If so, nothing is accepted until the configuration is complete:
+        clients can wait, or that process still serves them."""
         self._keep, self._forget = keep, forget
-        self._told = False
+        self._begun = False
         self._freed_by = 0.0
-        """Until when a port may still be taken by what the last process has left."""
+        """Until when an inherited socket that was closed may still occupy its port."""
         self._held: dict[str, dict[str, socket.socket]] = {}
         """By kind and name."""
 
     def bind(
         self, kind: str, name: str, host: str, port: int, first: int = 0, *, shared: bool = False
     ) -> socket.socket:
-        """Return the socket that the last process has left for this purpose; else bind a new one."""
+        """Return the inherited socket for this purpose, or bind a new one. Raises :class:`PortUnavailable`."""
         if (left := self.take(kind, name, host, port)) is not None:
             return left
         while True:
@@ -74,7 +74,7 @@ class KeptSockets:
         return share(sockets, count)
 
     def take(self, kind: str, name: str, host: str, port: int) -> socket.socket | None:
-        """Return what the last process has left for this purpose, if it listens there; port 0: anywhere."""
+        """Return the inherited socket for this purpose, if it has that address; port 0 matches any."""
         sock = self._found.pop(kept_name(kind, name), None)
         if sock is None:
             return None
@@ -87,13 +87,13 @@ class KeptSockets:
         return None
 
     def keep(self, kind: str, sockets: Mapping[str, socket.socket]) -> None:
-        """Keep these sockets for the next process, in place of those of the same kind until now."""
+        """Keep these sockets for the next process, replacing those of the same kind."""
         before = self._held.get(kind, {})
         self._held[kind] = dict(sockets)
-        if self._told:
-            self._tell(kind, before)
+        if self._begun:
+            self._notify(kind, before)
 
-    def _tell(self, kind: str, before: Mapping[str, socket.socket]) -> None:
+    def _notify(self, kind: str, before: Mapping[str, socket.socket]) -> None:
         now = self._held[kind]
         for name, sock in before.items():
             if now.get(name) is not sock:
@@ -103,15 +103,15 @@ class KeptSockets:
                 self._keep(kept_name(kind, name), sock)
 
     def begin(self) -> None:
-        """Close what the last process has left and this one has no use for, and give the service manager the rest."""
+        """Close the inherited sockets that are unused, and store the others with the service manager."""
         for name, sock in self._found.items():
             sock.close()
             self._forget(name)
         self._found.clear()
-        if not self._told:
-            self._told = True
+        if not self._begun:
+            self._begun = True
             for kind in self._held:
-                self._tell(kind, {})
+                self._notify(kind, {})
 
     def all(self) -> dict[str, socket.socket]:
         """Return the open sockets by the names under which the next process finds them."""

@@ -1,4 +1,4 @@
-"""A sidecar's options, and the ports that it binds by them."""
+"""The command-line options of a proxy, and the ports that it binds for them."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class SidecarOptions:
     otlp_sample: float = 0.0
     """Share of requests without a trace for which one is started, 0 to 1."""
     ticket_keys: bytes = field(default_factory=new_keys, repr=False)
-    """What a gateway's TLS tickets are sealed by; its workers share them."""
+    """Keys that encrypt a gateway's TLS session tickets; its workers share them."""
     buffer_bytes: int = BUFFER_BYTES
     """Limit of the data held for slow peers and apps, in each worker process."""
 

@@ -37,14 +37,14 @@ class Begin(msgspec.Struct, tag="begin"):
 
 
 class Configure(msgspec.Struct, tag="configure"):
-    """An update of the configuration; the first one carries every section. Answered by :class:`Applied`."""
+    """An update of the configuration; the first one carries every section. Acknowledged by :class:`Applied`."""
 
     number: int
     update: SidecarUpdate
 
 
 class Drain(msgspec.Struct, tag="drain"):
-    """Take no new calls, end when the live ones have, at most this much later."""
+    """Reject new calls, and exit when those in flight have ended or ``timeout_s`` has passed."""
 
     timeout_s: float
     app_runs: bool = False
@@ -64,11 +64,11 @@ class Ask(msgspec.Struct, tag="ask"):
 
 
 class Reopen(msgspec.Struct, tag="reopen"):
-    """Open the access log again."""
+    """Reopen the access log."""
 
 
 class Observe(msgspec.Struct, tag="observe"):
-    """Send the calls that one of these taps matches, from now on; without taps none."""
+    """Send the calls that match one of these taps, replacing earlier taps."""
 
     taps: tuple[Tap, ...]
 
@@ -84,7 +84,7 @@ class Started(msgspec.Struct, tag="started"):
 
 
 class Applied(msgspec.Struct, tag="applied"):
-    """The update is in force in this worker."""
+    """The worker has applied the update."""
 
     number: int
 
@@ -103,7 +103,7 @@ class Report(ProxyReport, tag="report", frozen=True):
 
 
 class UnknownKeys(msgspec.Struct, tag="unknown-keys"):
-    """Providers of tokens that are to be asked for newer keys."""
+    """JWT providers whose JWKS lacked a token's key."""
 
     providers: tuple[str, ...]
 

@@ -1,1 +1,1 @@
-"""External services, which a terminating gateway reaches without a sidecar: DNS, TLS origination and probes."""
+"""External services, which a terminating gateway calls on behalf of the mesh."""
