@@ -9,7 +9,7 @@ import pytest
 
 from proxy.errors import PortUnavailable
 from proxy.listeners.kept_sockets import NAME_MAX, KeptSockets, kept_name, shared_names
-from proxy.listeners.mesh import bind
+from proxy.listeners.sockets import bind
 from tests.support.ports import free_ports
 
 HOST = "127.0.0.1"
