@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from typing import NamedTuple
 from urllib.parse import quote
 
 from node.xds.tokens import has_token
@@ -40,6 +41,14 @@ READ_TWICE = r".*(?:%25(?:2[eEfF]|5[cC])|/\.\.?(?:;|%3[bB])).*"
 """What is escaped twice, and dot segments with a parameter."""
 _PATH_SAFE = "/!$&'()*+,;=:@~"
 _COMMAS = (1, 2, 4)
+FLAT_STEPS_MAX = 8
+
+
+class _Step(NamedTuple):
+    """Requests that meet all conditions are allowed, or denied."""
+
+    allows: bool
+    conditions: list[Rule]
 
 
 def permission_rules(permissions: tuple[Permission, ...], of_all: JwtRequirement | None = None) -> list[Rule]:
@@ -47,8 +56,7 @@ def permission_rules(permissions: tuple[Permission, ...], of_all: JwtRequirement
 
     ``of_all``: what is asked of the tokens of all requests.
     """
-    allowed: list[Rule] = []
-    refused: list[Rule] = []
+    steps: list[_Step] = []
     escapes_refused = False
     for permission in permissions:
         if compile_permission(permission, of_all).problem:
@@ -59,16 +67,33 @@ def permission_rules(permissions: tuple[Permission, ...], of_all: JwtRequirement
             parts += [negated(_path_regex(one)) for one in (NOT_UTF8, READ_TWICE)]
             if escapes_refused:
                 parts.append(negated({"url_path": {"path": {"contains": "%"}}}))
-            allowed.append(all_of([*parts, *tokens, *(negated(rule) for rule in refused)]))
+            steps.append(_Step(True, [*parts, *tokens]))
         if permission.action == DENY or tokens:  # a request without its token is no matter of those behind
             conditions = _conditions(permission.http, deny=True)
-            refused.append(all_of(conditions))
+            steps.append(_Step(False, conditions))
             http = permission.http
             prefix = http.path_prefix.strip("/")  # an escape is no way past one that covers every path
             escapes_refused = escapes_refused or bool(http.path_exact or prefix or http.path_regex)
             if not conditions:
                 break
-    return allowed
+    return _first_match(steps)
+
+
+def _first_match(steps: list[_Step]) -> list[Rule]:
+    """Return rules of which one matches exactly if the first step that a request meets allows it.
+
+    RBAC has no order, so a step that allows must exclude all earlier ones that deny. A long list is halved, and its
+    second half excludes them once: the size is n log n, not n squared, and the nesting stays shallow.
+    """
+    if len(steps) <= FLAT_STEPS_MAX:
+        return [all_of([*one.conditions, *_excluded(steps[:at])]) for at, one in enumerate(steps) if one.allows]
+    first, second = steps[: len(steps) // 2], steps[len(steps) // 2 :]
+    later, excluded = _first_match(second), _excluded(first)
+    return _first_match(first) + ([all_of([any_of(later), *excluded])] if later and excluded else later)
+
+
+def _excluded(steps: list[_Step]) -> list[Rule]:
+    return [negated(all_of(one.conditions)) for one in steps if not one.allows]
 
 
 def headers_used(permissions: Iterable[Permission]) -> set[str]:

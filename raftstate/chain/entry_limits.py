@@ -159,17 +159,21 @@ def _wildcard_bytes(*path: str) -> Callable[[Entry], int]:
     )
 
 
-def _most_permissions(entry: Entry) -> int:
-    return max((len(_at(one, "Permissions")) for one in _at(entry, "Sources")), default=0)
-
-
-def _repeated_in_intentions(entry: Entry) -> int:
-    """Each source is stored with the entry's Meta and JWT, and Envoy needs the JWT again in each permission."""
-    meta, jwt = _bytes(entry.get("Meta")), _bytes(entry.get("JWT"))
+def _copies_of_jwt(entry: Entry, measure: Callable[[Any], int]) -> int:
+    """Each source is stored with the entry's JWT, and Envoy needs that again in each permission."""
+    shared = measure(entry.get("JWT"))
     return sum(
-        meta + (sum(map(_bytes, _at(one, "JWT"))) or jwt) * max(1, len(_at(one, "Permissions")))
+        (sum(map(measure, _at(one, "JWT"))) or shared) * max(1, len(_at(one, "Permissions")))
         for one in _at(entry, "Sources")
     )
+
+
+def _repeated_bytes(entry: Entry) -> int:
+    return _bytes(entry.get("Meta")) * len(_at(entry, "Sources")) + _copies_of_jwt(entry, _bytes)
+
+
+def _repeated_claims(entry: Entry) -> int:
+    return _copies_of_jwt(entry, lambda jwt: len(_at(jwt, "Providers")) + len(_at(jwt, "Providers", "VerifyClaims")))
 
 
 _OF_ALL = (
@@ -206,12 +210,7 @@ _BY_KIND: Mapping[str, tuple[Limit, ...]] = {
     "proxy-defaults": (Limit("bytes in Config", 128 * KIB, lambda entry: _bytes(entry.get("Config"))),),
     "service-resolver": (Limit("characters in the filters of Subsets", FILTER_CHARS_MAX, _filter_chars),),
     "service-intentions": (
-        Limit("Permissions of one source", 1024, _most_permissions, "cover more paths by one prefix or expression"),
-        Limit(
-            "bytes of Meta and JWT, counted for each source and permission",
-            2048 * KIB,
-            _repeated_in_intentions,
-            "shorten Meta or JWT",
-        ),
+        Limit("bytes of Meta and JWT, counted for each source and permission", 2048 * KIB, _repeated_bytes),
+        Limit("JWT providers and claims, counted for each source and permission", 25_000, _repeated_claims),
     ),
 }

@@ -27,6 +27,8 @@ from raftstate.model.wire import to_msgpack
 PART_BYTES = 256
 PLAN_PARTS_MAX = 50_000
 """Of one service's plan; also the steps that compiling it may take."""
+FAILOVER_PARTS = 5
+"""For Envoy, each failover target of each resolver has TLS settings of its own."""
 WRITE_STEPS, SERVICE_STEPS = 100_000, 100
 """Steps for compiling all plans that one write affects: so many, and so many more for each plan."""
 GATEWAY_PARTS_MAX = 100_000
@@ -147,7 +149,7 @@ def _node_parts(node: Node) -> int:
     # A sidecar builds a ring of at most 65,536 points; Envoy builds a larger one, with smaller points.
     points = balancing.ring_size_min if balancing.policy == "ring_hash" else 0
     ring = min(points, 65_536) // 32 + points // 512
-    return 1 + len(node.failover) + len(balancing.hash_policies) + text + ring
+    return 1 + FAILOVER_PARTS * len(node.failover) + len(balancing.hash_policies) + text + ring
 
 
 def _change_parts(change: HeaderChange) -> int:

@@ -14,6 +14,8 @@ from raftstate.chain.kinds.http_route import HttpRouteEntry, RouteMatch, Rule
 from raftstate.chain.kinds.tcp_route import TcpRouteEntry
 from raftstate.model.wire import Wire
 
+MISSING_MAX = 16
+"""Missing certificates that a way names."""
 WAYS_MAX = 1000
 """Combinations that are listed for one route or rule."""
 
@@ -67,7 +69,7 @@ def _of_listener(
     gateway: str, listener: Listener, entries: Entries, attached: AttachedRoutes, to: Container[str] | None
 ) -> Iterator[WayIn]:
     named = listener.tls.certificates if listener.tls is not None else ()
-    missing = tuple(f"{one.kind} {one.name}" for one in named if (one.kind, one.name) not in entries)
+    missing = tuple(f"{one.kind} {one.name}" for one in named if (one.kind, one.name) not in entries)[:MISSING_MAX]
     plain = listener.protocol
     protocol = plain if not named else "https" if plain == "http" else "tls"
     for name, route in attached.at(listener):

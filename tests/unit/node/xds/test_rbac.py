@@ -141,6 +141,21 @@ def test_never_admits_a_request_that_lictor_refuses(intentions: list[Intention],
             assert admitted is decided if plain else admitted <= decided, (source, request, request.headers)
 
 
+@settings(deadline=None, max_examples=20)
+@given(st.lists(st.tuples(st.sampled_from(("allow", "deny")), st.integers(0, 11)), min_size=20, max_size=128))
+def test_the_first_of_many_permissions_decides(listed: list[tuple[str, int]]) -> None:
+    permissions = tuple(Permission(action, HTTPMatch(path_prefix=f"/p{n}")) for action, n in listed)
+    policies = rbac.access(make_snapshot(Intention("web", "backend", permissions=permissions))).policies
+    for path in (f"/p{n}" for n in range(13)):
+        first = next((one.action for one in permissions if path.startswith(one.http.path_prefix)), "deny")
+        assert admits(policies, Identity("web"), Request("GET", path)) is (first == "allow")
+
+
+def test_denials_are_not_repeated_for_each_later_permission() -> None:
+    permissions = tuple(Permission(("deny", "allow")[n % 2], HTTPMatch(path_prefix=f"/p{n}/")) for n in range(128))
+    assert repr(permission_rules(permissions)).count("'prefix': '/p0/'") <= 8
+
+
 @pytest.mark.parametrize(
     "target",
     ["/a/%2e%2e/b", "/a%2fb", "/a%5cb", "/%61", "/x%00", "/a/..;x/b", "/a%252e", "/a%zz", "/a%", "/a\\b", "/é"],
