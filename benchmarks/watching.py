@@ -25,8 +25,8 @@ import psutil
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from cli.client import Api
-from cli.sidecar.command import await_agent
 from cli.sidecar.config_stream import UpdateStream
+from cli.sidecar.startup import PatientApi
 from cli.sidecar.traffic_reports import TrafficReports
 from raftstate.model.traffic import CallerCounts, Tap, TappedCall
 from tests.support.ports import free_ports
@@ -118,7 +118,7 @@ def main() -> None:
             try:
                 with contextlib.suppress(KeyboardInterrupt):
                     address = f"127.0.0.1:{http}"
-                    await_agent(Api(address), READY_S)
+                    PatientApi(address, patience_s=READY_S).get("/v1/agent/services")
                     asyncio.run(measure(address, psutil.Process(process.pid), options))
             finally:
                 process.terminate()

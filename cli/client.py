@@ -30,10 +30,11 @@ from cli.connection import (
     token_of,
     wants_https,
 )
-from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Refused, UsageError
+from cli.errors import AgentDown, CliError, NoAgent, NoLeader, OutcomeUnknown, Refused, UsageError
 from cli.flags import Args, Flag, duration
 from cli.output import note
 from raftstate.model.input_warnings import WARNING_HEADER, warn
+from raftstate.model.reason_codes import REASON_HEADER, reason_code
 
 DEFAULT_WAIT_S = 10.0
 TIMED_OUT = "timed out"
@@ -86,7 +87,7 @@ class Answer:
 
 
 @dataclass(frozen=True)
-class _Request:
+class Request:
     """What is sent; again under the same id."""
 
     method: str
@@ -182,7 +183,7 @@ class Api:
         ``held_s`` is how long the agent is asked to hold the request (a blocking query): it gets that much longer.
         """
         statuses = (200, *accepted, *([404] if allow_404 else ()))
-        return self._ask(_Request("GET", path, params), statuses, held_s=held_s)
+        return self._ask(Request("GET", path, params), statuses, held_s=held_s)
 
     def put(self, path: str, body: Any = None, params: Params = ()) -> Answer:
         """Write with PUT; ``body`` is sent as JSON unless it is bytes."""
@@ -203,12 +204,12 @@ class Api:
         `once` is for what twice would undo: it is not sent again where it may have been applied.
         """
         payload = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
-        return self._ask(_Request(method, path, params, payload), (200, 404) if allow_404 else (200,), once=once)
+        return self._ask(Request(method, path, params, payload), (200, 404) if allow_404 else (200,), once=once)
 
     def read_stream(self, path: str, params: Params = (), *, silence_s: float | None = 60.0) -> Iterator[bytes]:
         """Yield the body of a GET as it comes, such as a snapshot's; ``silence_s`` bounds the time without a byte."""
         try:
-            with self._exchange(_Request("GET", path, params), timeout_s=60.0) as (connection, response):
+            with self._exchange(Request("GET", path, params), timeout_s=60.0) as (connection, response):
                 if silence_s is None and connection.sock is not None:
                     connection.sock.settimeout(None)
                 if response.status != 200:
@@ -221,7 +222,7 @@ class Api:
     def put_file(self, path: str, file: BinaryIO) -> Answer:
         """PUT a file's content."""
         try:
-            with self._exchange(_Request("PUT", path, body=file), timeout_s=120.0) as (_, response):
+            with self._exchange(Request("PUT", path, body=file), timeout_s=120.0) as (_, response):
                 body = response.read()
         except _Broken as error:
             raise self._lost("PUT", str(error)) from None
@@ -229,9 +230,7 @@ class Api:
             raise _refusal(response.status, body)
         return Answer(200, response.headers, body)
 
-    def _ask(
-        self, request: _Request, accepted: tuple[int, ...], *, once: bool = False, held_s: float = 0.0
-    ) -> Answer:
+    def _ask(self, request: Request, accepted: tuple[int, ...], *, once: bool = False, held_s: float = 0.0) -> Answer:
         writes = request.method != "GET"
         deadline = time.monotonic() + self.wait_s
         pause_s, sent, told = 0.05, False, False
@@ -251,7 +250,7 @@ class Api:
             else:
                 if response.status in accepted:
                     return Answer(response.status, response.headers, content)
-                problem = _refusal(response.status, content)
+                problem = _refusal(response.status, content, response.getheader(REASON_HEADER))
                 if isinstance(problem, _TimedOut) and writes:
                     problem = OutcomeUnknown(f"{problem}; the write may or may not have been applied")
                 if not isinstance(problem, NoLeader | OutcomeUnknown | _Busy):
@@ -289,14 +288,14 @@ class Api:
     def lives(self) -> bool:
         """Tell whether the agent answers what it needs no cluster for."""
         try:
-            with self._exchange(_Request("GET", "/v1/agent/version"), timeout_s=PROBE_TIMEOUT_S):
+            with self._exchange(Request("GET", "/v1/agent/version"), timeout_s=PROBE_TIMEOUT_S):
                 return True
         except (_Broken, CliError):
             return False
 
     @contextmanager
     def _exchange(
-        self, request: _Request, *, timeout_s: float
+        self, request: Request, *, timeout_s: float
     ) -> Iterator[tuple[http.client.HTTPConnection, http.client.HTTPResponse]]:
         """Send one request, and close the connection once the answer is read.
 
@@ -344,7 +343,7 @@ class Api:
             return NoAgent(
                 f"no TLS with the agent at {self.address}: {error.reason or error}. Is this its HTTPS port?"
             )
-        return NoAgent(
+        return AgentDown(
             f"no agent answers at {self.address} ({_describe(error)}). Start one: lictor cluster up, or lictor"
             " agent -config FILE -node NAME; or name another with -http-addr or LICTOR_HTTP_ADDR"
         )
@@ -380,7 +379,7 @@ def _describe(error: BaseException) -> str:
     return str(error) or type(error).__name__
 
 
-def _refusal(status: int, body: bytes) -> CliError:
+def _refusal(status: int, body: bytes, reason: str | None = None) -> CliError:
     """Translate an error reply. The texts of Consul's API are the contract: status 500 means many things."""
     text = body.decode("utf-8", "replace").strip() or http.client.responses.get(status, str(status))
     lowered = text.lower()
@@ -402,4 +401,4 @@ def _refusal(status: int, body: bytes) -> CliError:
         return _Busy(text)
     if "acl support disabled" in lowered:
         text += ". To turn it on: acl_enabled = true in cluster.toml, then restart each agent (docs/tasks/acl.md)"
-    return Refused(text, status)
+    return Refused(text, status, reason_code(reason, text))

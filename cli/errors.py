@@ -26,17 +26,21 @@ class UsageError(CliError):
 
 
 class Refused(CliError):
-    """The agent refused the request. ``status`` is the HTTP status."""
+    """The agent refused the request. ``status`` is the HTTP status, ``reason`` its reason code if it has one."""
 
-    def __init__(self, text: str, status: int) -> None:
+    def __init__(self, text: str, status: int, reason: str = "") -> None:
         super().__init__(text)
-        self.status = status
+        self.status, self.reason = status, reason
 
 
 class NoAgent(CliError):
     """Nothing answers at the agent's address."""
 
     exit_code = EXIT_NO_AGENT
+
+
+class AgentDown(NoAgent):
+    """No connection to the agent's address can be made: it may not have started yet."""
 
 
 class NoLeader(CliError):

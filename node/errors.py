@@ -18,6 +18,8 @@ class NodeError(Exception):
     http_status: int = 500
     text: ClassVar[str] = ""
     """What it says where nothing more is known."""
+    reason: str = ""
+    """A reason code for clients, if there is one."""
 
     def __init__(self, message: str = "") -> None:
         super().__init__(message or self.text)

@@ -12,6 +12,7 @@ import logging
 import shutil
 import ssl
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,7 @@ from node.agent.renaming import Certificate
 from node.backend import Backend
 from node.config import ClusterConfig, DnsSettings, NodeConfig
 from node.dns.server import DnsServer
+from node.errors import NodeError
 from node.http.app import create_app, make_runner
 from node.http.context import LOCAL_NAMES, HttpOptions
 from node.http.front.guards import FrontOptions
@@ -105,7 +107,10 @@ class HostServices:
             self.access = AccessControl(tokens_of(config, backend), own)
             agent.sync.default_token = partial(own.secret_for, "config_file_service_registration")
             agent.renaming.token = agent.sync.default_token
+            await agent.sidecar_tokens.start(self.access, agent.cache)
         self._undo.append(self._tasks.close)
+        if self.access is not None:
+            self._tasks.spawn(self._warn_of_tokens(agent, self.access))
         if self._condition is not None:
             agent.certificate_expires_at = self._condition.certificate_expires_at
             self._tasks.spawn(self._warn(agent, self._condition))
@@ -121,6 +126,14 @@ class HostServices:
                 agent.set_node_warning(name, text)
             options = agent.options
             agent.set_node_warning("disk", await asyncio.to_thread(warning_of, options.node, options.data_dir))
+            await asyncio.sleep(WARN_EVERY_S)
+
+    @staticmethod
+    async def _warn_of_tokens(agent: LocalAgent, access: AccessControl) -> None:
+        """Show by a check which of the agent's own tokens are not valid."""
+        while True:
+            with suppress(NodeError):  # without servers the warning stays as it is
+                agent.set_node_warning("acl-token", await access.own_tokens_warning())
             await asyncio.sleep(WARN_EVERY_S)
 
     async def _serve_http(self, backend: Backend, agent: LocalAgent, access: AccessControl | None) -> None:

@@ -2,7 +2,7 @@
 
 A secret is looked up by its hash in the replicated state, as this node has it. Its rights are compiled once and
 cached until a row of access control changes. While no server can be reached, known bearers keep their last rights,
-and unknown secrets are refused.
+and unknown secrets are refused, except those of this host's sidecars (:mod:`node.agent.cache.tokens`).
 """
 
 from __future__ import annotations
@@ -12,13 +12,14 @@ import datetime
 import hashlib
 import hmac
 import logging
+import math
 import time
 import uuid
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +43,7 @@ from raftstate.acl import (
 )
 from raftstate.metrics import timing
 from raftstate.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, Grants, Token
+from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 
 log = logging.getLogger("lictor.acl")
 
@@ -60,6 +62,8 @@ UNKNOWN_WAIT_S = 2.0
 """The same for an unknown secret: longer than most elections take."""
 FOLLOW_WAIT_S = 300.0
 RETRY_S = 1.0
+OUTAGE_S = 5.0
+"""For this long after a lookup has failed, and while there is no leader, known bearers do not wait for a server."""
 NOT_FOUND = "ACL not found"
 ANONYMOUS_NAME = "anonymous"
 """What Consul shows as the secret of the anonymous token, and takes for it."""
@@ -147,6 +151,9 @@ class Tokens:
         self._own_bearer = Bearer("", ALLOW_ALL)
         self._known: OrderedDict[str, tuple[Any, Bearer | None]] = OrderedDict()
         """By hash: the answer of the state, and the bearer compiled from it."""
+        self.saved_grants: Callable[[str], Grants | None] = lambda hashed: None
+        """Returns what is cached on disk for a hash; used only while no server responds."""
+        self._failed_at = -math.inf
 
     async def resolve(self, secret: str) -> Bearer:
         """Return the bearer of a secret; the anonymous bearer for an empty one. Raises Refused (403)."""
@@ -184,6 +191,9 @@ class Tokens:
         if found is not None and found.raw is not None:
             return self._bearer(hashed, found)
         known = self._known.get(hashed)
+        in_outage = time.monotonic() < self._failed_at + OUTAGE_S and not self._backend.contact().known_leader
+        if in_outage and (last := self._last_known(hashed)) is not None:
+            return last
         try:
             async with asyncio.timeout(KNOWN_WAIT_S if known is not None else UNKNOWN_WAIT_S):
                 found = await self._backend.query("acl.resolve", params, mode="stale")
@@ -191,13 +201,19 @@ class Tokens:
                     # The token may be new, and not known on this node yet: ask the leader.
                     found = await self._backend.query("acl.resolve", params)
         except (NodeError, TimeoutError) as error:
-            if known is not None and known[1] is not None:
-                return known[1]
+            self._failed_at = time.monotonic()
+            if (last := self._last_known(hashed)) is not None:
+                return last
             log.warning("a token could not be looked up: %s", error or "the servers do not answer")
-            raise Refused(
-                "Permission denied: the token cannot be checked now, as no server answers; try again", http_status=403
-            ) from None
+            text = "Permission denied: the token cannot be checked now, as no server answers; try again"
+            raise Refused(text, reason=TOKEN_UNVERIFIED, http_status=403) from None
         return self._bearer(hashed, found)
+
+    def _last_known(self, hashed: str) -> Bearer | None:
+        if (known := self._known.get(hashed)) is not None:
+            return known[1]
+        grants = self.saved_grants(hashed)
+        return bearer_of(grants, self.default) if grants is not None else None
 
     def _bearer(self, hashed: str, found: QueryResult) -> Bearer | None:
         known = self._known.get(hashed)
@@ -213,8 +229,11 @@ class Tokens:
             self._known.popitem(last=False)
         return bearer
 
-    async def until_withdrawn(self, hashed: str, still: Callable[[Bearer], bool]) -> str:
-        """Return the reason once the token has been deleted, has expired, or ``still(bearer)`` is false."""
+    async def until_withdrawn(
+        self, hashed: str, still: Callable[[Bearer], bool], on_grants: Callable[[Grants], None] | None = None
+    ) -> str:
+        """Return once the token has been deleted, has expired, or ``still(bearer)`` is false: which of them, as the
+        predicate of a sentence. Until then ``on_grants`` is called with each version of its permissions."""
         if hashed and hashed == self._own_hash:
             await asyncio.get_running_loop().create_future()  # it is never withdrawn: wait until cancelled
         params = self._params(hashed)
@@ -222,6 +241,8 @@ class Tokens:
         while True:
             try:
                 found = await self._backend.query("acl.resolve", params, mode="stale", min_index=index, wait_s=wait_s)
+                if found.raw is None and not 0 < index < found.index:
+                    found = await self._backend.query("acl.resolve", params)  # this server may be behind
             except NodeError as error:
                 log.debug("a held token cannot be followed now: %s", error)
                 await asyncio.sleep(RETRY_S)
@@ -229,13 +250,15 @@ class Tokens:
             index, wait_s = found.index, FOLLOW_WAIT_S
             bearer = self._bearer(hashed, found)
             if bearer is None:
-                return "its token was deleted"
+                return "was deleted"
             if bearer.until is not None:
                 wait_s = min(wait_s, bearer.until - self._clock())
                 if wait_s <= 0:
-                    return "its token has expired"
+                    return "has expired"
             if not still(bearer):
-                return "its token does not grant this any more"
+                return "no longer has the required permissions"
+            if on_grants is not None:
+                on_grants(found.decode(Grants))
 
 
 def tokens_of(config: ClusterConfig, backend: Backend) -> Tokens:
@@ -326,6 +349,11 @@ class AgentTokens:
         """Return the kinds of which only the hash is known, since an older release stored them."""
         return [kind for kind, held in self._held.items() if not held.startswith(self._PREFIX)]
 
+    def in_use(self) -> dict[str, str]:
+        """Return the hashes of the tokens that are set and that the agent uses, by kind."""
+        used = ("default", "dns", "config_file_service_registration")
+        return {kind: self.hash_for(kind) for kind in used if kind in self._held}
+
     def secret_for(self, kind: str) -> str:
         """Return the secret to use, empty for none."""
         held = self._held.get(kind) or self._held.get("default", "")
@@ -356,6 +384,8 @@ class AccessControl:
 
     tokens: Tokens
     agent_tokens: AgentTokens
+    _accessors: dict[str, str] = field(default_factory=dict)
+    """By hash: the accessor IDs of the agent's own tokens, to name them once they are gone."""
 
     def hash_for(self, secret: str, kind: str = "default") -> str:
         """Return the hash of a request's secret, or of the agent's own token for requests without one; empty:
@@ -377,3 +407,20 @@ class AccessControl:
         if len(secret) > SECRET_CHARS_MAX:
             raise Refused(NOT_FOUND, http_status=403)
         return await self.tokens.resolve_hash(self.hash_for(secret, kind))
+
+    async def own_tokens_warning(self) -> str:
+        """Return which of the agent's own tokens are not valid, and what to do; empty if all are. Raises NodeError
+        while that cannot be checked."""
+        problems = []
+        for kind, hashed in self.agent_tokens.in_use().items():
+            try:
+                self._accessors[hashed] = (await self.tokens.resolve_hash(hashed)).accessor_id
+            except Refused as error:
+                if error.reason == TOKEN_UNVERIFIED:
+                    raise
+                accessor = f" (accessor ID {self._accessors[hashed]})" if hashed in self._accessors else ""
+                problems.append(
+                    f"the agent's {kind} ACL token{accessor} was deleted, has expired or never existed, so requests"
+                    f" that rely on it are denied; set a valid one: lictor acl set-agent-token {kind} SECRET"
+                )
+        return ". ".join(problems)

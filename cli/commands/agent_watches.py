@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from cli.client import Api
 from cli.commands.watch import Query, changes, query_of, run_handler
 from cli.commands.watch_http import HttpHandler, handler_of
-from cli.errors import CliError, UsageError
+from cli.errors import AgentDown, CliError, UsageError
 from cli.flags import Args
 
 if TYPE_CHECKING:
@@ -127,7 +127,7 @@ class Watchers:
                         return
                     _run(watch, index, state)
             except CliError as error:  # at first the agent does not answer yet
-                if str(error) != said and "no agent answers" not in str(error):
+                if str(error) != said and not isinstance(error, AgentDown):
                     log.warning("watch of %s: %s", watch.query[0], error)
                 said = str(error)
                 over.wait(RETRY_S)

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-import math
 from dataclasses import replace
 from typing import Any
 
 from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
-from cli.output import say
+from cli.output import note, say
 from cli.sidecar import envoy, expose, proxy_command
 from cli.sidecar.proxyfile import MAX_WORKERS, ProxyService, choose, read_proxy_file
 from cli.sidecar.public_address import public_address
-from cli.sidecar.registered import as_proxy_service, await_agent, kept, registered
+from cli.sidecar.registered import as_proxy_service, kept, registered, sidecar_of
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
 from cli.sidecar.sign_of_life import SIDECAR_CHECK, register_check
-from cli.sidecar.upstreams import address_for_app, environment, merge, parse_upstreams, shell_exports
+from cli.sidecar.startup import PatientApi, startup_of
+from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment, merge, parse_upstreams, shell_exports
 from proxy.logs.serving_output import serving_output
 from raftstate.model.address import LOOPBACK, host_port, is_ip
 
@@ -29,6 +29,9 @@ _DETAILS = """
 none, PORT finds the one service registered on that port which this one may call. The app reaches it at
 127.0.0.1:21000 (the first free port from there) and learns that from NAME_ADDR and NAME_PORT. When PORT is the
 service's own port and no service is called NAME, the upstream is the app itself.
+
+A sidecar that is registered already (Connect.SidecarService) keeps its port, settings and, without -upstreams, its
+upstreams, and stays registered when it exits.
 
 With -- CMD ARGS the app is started once the sidecar is ready, with those variables set; signals go to it, and its
 exit status is ours. Without it:  eval "$(lictor connect env -service-id ID)"
@@ -75,7 +78,8 @@ def _service(api: Api, args: Args, name: str, instance: str, entry: ProxyService
                 f"{where}, but {args.text('proxy')} says port {entry.port}. Correct one of them, or: lictor services"
                 f" deregister -id {instance}"
             )
-        return str(there["Service"]), int(there["Port"]), args.on("register") and _left_behind(api, instance)
+        left_behind = args.on("register") and _has_check(api, instance, APP_CHECK, SIDECAR_CHECK)
+        return str(there["Service"]), int(there["Port"]), left_behind
     if not args.on("register"):
         raise CliError(
             f"the agent has no service {instance}. Register it first (lictor services register -name NAME -port PORT"
@@ -92,10 +96,10 @@ def _service(api: Api, args: Args, name: str, instance: str, entry: ProxyService
     return name, app_port, True
 
 
-def _left_behind(api: Api, instance: str) -> bool:
-    """Return whether an earlier run registered the instance, and was killed before it could deregister it."""
+def _has_check(api: Api, instance: str, *names: str) -> bool:
+    """Return whether the instance has a check that ``-register`` adds: an earlier run has left it behind."""
     checks = api.get("/v1/agent/checks").json().values()
-    return any(one["ServiceID"] == instance and one["Name"] in (APP_CHECK, SIDECAR_CHECK) for one in checks)
+    return any(one["ServiceID"] == instance and one["Name"] in names for one in checks)
 
 
 def _app_check(entry: ProxyService) -> dict[str, Any]:
@@ -116,15 +120,14 @@ def _instance(api: Api, instance: str) -> tuple[dict[str, Any], str]:
     return answer.json(), answer.headers.get("X-Lictor-Node-Address", "")
 
 
-def _registered_sidecar(args: Args, api: Api, wait_s: float) -> dict[str, Any]:
-    """Return what the agent has registered as an instance's sidecar, once the agent answers."""
+def _registered_sidecar(args: Args, api: Api) -> dict[str, Any]:
+    """Return what the agent has registered as an instance's sidecar."""
     instance = args.text("sidecar-for")
     clash = [flag for flag in ("proxy", "register", "name", "id", "service-id", "upstreams") if args.given(flag)]
     if clash:
         raise UsageError(
             f"lictor connect: -sidecar-for runs the sidecar as it is registered, and -{clash[0]} says it anew"
         )
-    await_agent(api, wait_s)
     row = registered(api, f"{instance}-sidecar-proxy")
     if row is None:
         raise CliError(
@@ -134,6 +137,14 @@ def _registered_sidecar(args: Args, api: Api, wait_s: float) -> dict[str, Any]:
     if row.get("Kind") != "connect-proxy":
         raise CliError(f"{row['ID']} is no sidecar: it is registered as {row['Service']}, without Kind connect-proxy")
     return row
+
+
+def _report_dropped(row: dict[str, Any] | None, upstreams: tuple[UpstreamSpec, ...]) -> None:
+    """Say which upstreams of the sidecar's registration this run replaces."""
+    before = ((row or {}).get("Proxy") or {}).get("Upstreams") or ()
+    names = {one.get("UpstreamName") or one.get("DestinationName") for one in before}
+    if dropped := sorted(names - {spec.name for spec in upstreams}):
+        note(f"Warning: these upstreams are removed from the sidecar's registration: {', '.join(dropped)}")
 
 
 def _workers(args: Args, entry: ProxyService) -> int:
@@ -177,28 +188,38 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
 @serving_output()
 def connect(args: Args) -> int:
     """Run the sidecar of one service instance."""
-    api, wait_s = Api.of(args), args.seconds("wait", math.inf)
+    api = PatientApi.waiting(Api.of(args), args)
     typed_upstreams = parse_upstreams(args.text("upstreams"))
     metrics_address = _metrics_address(args.text("metrics-addr"))
     serving = replace(serving_options(args, "lictor connect"), metrics_address=metrics_address)
-    row = None
+    row: dict[str, Any] | None
     if args.given("sidecar-for"):
-        row = _registered_sidecar(args, api, wait_s)
+        row = _registered_sidecar(args, api)
         entry = as_proxy_service(row)
         name, instance, app_port, registered_here = entry.name, args.text("sidecar-for"), entry.port, False
         workers, upstreams = _workers(args, entry), merge(entry.upstreams)
+        startup, stays = startup_of(api, name, instance), True
     else:
         name, instance, from_file = _names(args)
         entry = from_file or ProxyService(name)
         workers, upstreams = _workers(args, entry), merge(entry.upstreams, typed_upstreams)
-        await_agent(api, wait_s)
         name, app_port, registered_here = _service(api, args, name, instance, from_file)
+        row, startup = sidecar_of(api, instance), startup_of(api, name, instance)
+        stays = row is not None and startup.declared
+        if row is not None and stays:
+            keeps_upstreams = not (upstreams or args.given("upstreams"))
+            declared = as_proxy_service(row, with_upstreams=keeps_upstreams)
+            upstreams = merge(declared.upstreams, upstreams)
+            if from_file is None:
+                entry, app_port = declared, declared.port or app_port
+        _report_dropped(row, upstreams)
 
-    signs = registered_here and not app_port
+    signs = not app_port and (registered_here or _has_check(api, instance, SIDECAR_CHECK))
     if signs:
         register_check(api, instance)
 
     from cli.sidecar.plan import SidecarPlan
+    from cli.sidecar.ports import PortChoice, ports_of
     from cli.sidecar.run import run_sidecar
 
     app, node_address = _instance(api, instance)
@@ -211,18 +232,19 @@ def connect(args: Args) -> int:
         protocol=entry.protocol,
         app_address=entry.app_address,
         config=entry.config,
-        registered=None if row is None else kept(row),
+        registered=kept(row) if row is not None and stays else None,
+        ports=PortChoice(startup.reserved_ports, ports_of(row)),
         public=public_address(entry.config, host, public_port, node_address),
         upstreams=upstreams,
         serving=serving,
         drain_s=args.seconds("drain", 5.0),
         workers=workers,
         command=tuple(args.rest),
-        wait_s=wait_s,
+        wait_s=api.patience_s,
         deregister_app=registered_here and bool(args.rest),
         signs_of_life=signs,
     )
-    return run_sidecar(plan, api, verbose=args.on("verbose"))
+    return run_sidecar(plan, Api.of(args), verbose=args.on("verbose"))
 
 
 @commands.add(

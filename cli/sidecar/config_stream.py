@@ -17,9 +17,11 @@ import msgspec
 from cli.client import Api, quote
 from cli.errors import CliError, NoAgent, NoLeader, Refused
 from cli.sidecar.departures import FormerInstances
+from cli.sidecar.startup import waiting_text
 from cli.sidecar.traffic_reports import TrafficReports
 from cli.sidecar.trial_calls import TrialCalls
 from proxy.net.light_aiohttp import aiohttp
+from raftstate.model.reason_codes import REASON_HEADER, STREAM_HELD, TOKEN_UNVERIFIED, reason_code
 from raftstate.model.sidecar import SidecarAnswer, SidecarUpdate
 from raftstate.model.sidecar_changes import Expander
 from raftstate.model.wire import to_json
@@ -32,10 +34,10 @@ GATEWAYS_HEADER = "X-Lictor-Gateways"
 """Says that the sidecar can call services outside of the mesh by their gateways."""
 REPLACES_HEADER = "X-Lictor-Replaces"
 REPLACED_HEADER = "X-Lictor-Replaced"
-HELD = "stop that process"
-"""What the agent says while it takes another process for the sidecar."""
+STARTING_HEADER = "X-Lictor-Starting"
+"""Says that the sidecar has no configuration yet, so that a cached one is better than none."""
 HELD_WAIT_S = 10.0
-"""How long that may last after the other process has ended."""
+"""How long the agent may reserve the stream for another process after that has ended."""
 ANSWER_TIMEOUT_S = 5.0
 CALLS_AFTER_S = 0.2
 """How long calls that somebody wants to see are gathered."""
@@ -74,6 +76,9 @@ class UpdateStream:
         self.ours.set()
         self.replaced = False
         """Whether another process has it. This one follows the configuration for the calls that it still has."""
+        self.token_error = ""
+        """Why the ACL token was rejected; empty while it is valid."""
+        self._configured = False
         self._api = api
         self._url = f"{api.endpoint.url}/v1/agent/connect/proxy/{quote(sidecar_id)}/stream"
         self._answer_url = f"{api.endpoint.url}/v1/agent/connect/answer/{quote(sidecar_id)}"
@@ -106,14 +111,18 @@ class UpdateStream:
         loop = asyncio.get_running_loop()
         began = loop.time()
         deadline = began + wait_s
-        pause_s = FIRST_PAUSE_S
+        pause_s, reported = FIRST_PAUSE_S, False
         while True:
             try:
                 self._response = await self._dial()
                 return
             except Refused as error:
-                if error.status != 409 or HELD not in str(error) or loop.time() > began + HELD_WAIT_S:
+                until = {STREAM_HELD: began + HELD_WAIT_S, TOKEN_UNVERIFIED: deadline}.get(error.reason, began)
+                if loop.time() >= until:
                     raise
+                if error.reason == TOKEN_UNVERIFIED and not reported:
+                    reported = True
+                    self._say(waiting_text(error))
             except Broken as error:
                 if loop.time() + pause_s > deadline:
                     text = f"no agent answers at {self._api.address} ({error}). Start one: lictor cluster up"
@@ -142,6 +151,8 @@ class UpdateStream:
                             self._say("the agent is back; following it again")
                         lost, pause_s = "", FIRST_PAUSE_S
                         update = self.read(line)
+                        self._configured |= update.upstreams is not None
+                        self.token_error = update.token_error or ""
                         if update.watch is not None:
                             self._traffic.watch(update.watch)
                             self._look_on()
@@ -155,7 +166,11 @@ class UpdateStream:
                 news = "lost the agent: it closed the stream"
             except Refused as error:
                 news = f"the agent takes this sidecar no longer: {error}"
-                self.replaced = self.replaced or (self._draining and HELD in str(error))
+                if self._rejects_token(error) and not self.token_error:
+                    self.token_error = f"the agent rejects its ACL token: {error}"
+                    yield SidecarUpdate(version=self._version, registered=False)
+                    self._applied()
+                self.replaced = self.replaced or (self._draining and error.reason == STREAM_HELD)
             except (Broken, CliError) as error:
                 news = lost or f"lost the agent: {error}"
             except (msgspec.DecodeError, ValueError) as error:
@@ -163,11 +178,16 @@ class UpdateStream:
             if not self.ours.is_set():
                 await self.ours.wait()
                 continue
-            if news != lost and not self._draining:
+            if news != lost and not self._draining and not self.token_error:
                 lost = news
                 self._say(f"{news}; going on with what is known, and trying again")
             await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
             pause_s = min(pause_s * 1.6, LONGEST_PAUSE_S)
+
+    def _rejects_token(self, error: Refused) -> bool:
+        """Whether an error means that the token is not valid. A sidecar without one keeps serving: ACLs may have
+        been enabled only just now."""
+        return error.status == 403 and error.reason != TOKEN_UNVERIFIED and bool(self._api.token)
 
     def read(self, line: bytes) -> SidecarUpdate:
         """Return the update in a line; where that has only changes, with the whole sections.
@@ -222,11 +242,12 @@ class UpdateStream:
             if response.status == 200:
                 return response
             text = (await response.text()).strip()
+            reason = reason_code(response.headers.get(REASON_HEADER), text)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise Broken(str(error) or type(error).__name__) from None
         if "no cluster leader" in text.lower() or response.status in (429, 503):
             raise NoLeader(text)
-        raise Refused(text or f"the agent answered with status {response.status}", response.status)
+        raise Refused(text or f"the agent answered with status {response.status}", response.status, reason)
 
     def _answer(self) -> None:
         """Acknowledge the last line, by which the agent detects a stopped sidecar; one answer may cover several
@@ -286,6 +307,7 @@ class UpdateStream:
             ANSWERS_HEADER: "1",
             CHANGES_HEADER: "1",
             GATEWAYS_HEADER: "1",
+            **({} if self._configured else {STARTING_HEADER: "1"}),
             **replaces,
             **self._api.credentials,
         }

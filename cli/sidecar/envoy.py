@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import socket
+from collections.abc import Container
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from cli.flags import Args, Command, Flag, duration, port
 from cli.sidecar.envoy_bootstrap import Admin, MetricsEndpoint, bootstrap, needs_admin_port
 from cli.sidecar.public_address import public_address
 from cli.sidecar.registered import kept, registered
+from cli.sidecar.startup import PatientApi, Startup, briefly, is_temporary, note_cached, startup_of
 from cli.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
 from node.installation import envoy_install_command
 from raftstate.model.address import LOOPBACK, is_ip
@@ -99,7 +101,7 @@ def grpc_address(api: Api, given: str, *, tls: bool = False) -> tuple[str, int] 
     try:
         agent = api.get("/v1/agent/self").json()
     except Refused as error:
-        if error.status != 403:
+        if error.status != 403 or is_temporary(error):
             raise
         return LOOPBACK, GRPC_PORT  # the token need not allow reading the agent; for another port there is -grpc-addr
     ports = (agent.get("xDS") or {}).get("Ports") or {}
@@ -134,8 +136,9 @@ def _registered_proxy(api: Api, args: Args) -> tuple[str, dict[str, Any]]:
     return instance, found[0] if found else {}
 
 
-def definition(api: Api, args: Args) -> tuple[dict[str, Any], str, bool]:
-    """Return the sidecar's registration, where it listens, and whether it was registered before.
+def definition(api: Api, args: Args) -> tuple[dict[str, Any], str, bool, Startup]:
+    """Return the sidecar's registration, where it listens, whether it was registered before, and what else the
+    agent knows about it.
 
     The registration is the agent's with the flags' changes, or a new one.
     """
@@ -149,6 +152,8 @@ def definition(api: Api, args: Args) -> tuple[dict[str, Any], str, bool]:
     app = answer.json()
     if app.get("Kind"):
         raise CliError(f"{instance} is a {app['Kind']}; -sidecar-for must name the app's own instance")
+    startup = _startup(api, app["Service"], instance)
+    reserved = startup.reserved_ports
     proxy = dict(held.get("Proxy") or {})
     config = dict(proxy.get("Config") or {})
     if args.given("protocol"):
@@ -163,48 +168,65 @@ def definition(api: Api, args: Args) -> tuple[dict[str, Any], str, bool]:
         "Config": config,
     }
     if args.given("upstreams") or "Upstreams" not in proxy:
-        proxy["Upstreams"] = _upstreams(merge(parse_upstreams(args.text("upstreams"))), int(app["Port"]))
+        proxy["Upstreams"] = _upstreams(merge(parse_upstreams(args.text("upstreams"))), int(app["Port"]), reserved)
     row = {
         **kept(held),
         "ID": held.get("ID") or f"{instance}-sidecar-proxy",
         "Name": held.get("Service") or f"{app['Service']}-sidecar-proxy",
         "Kind": "connect-proxy",
-        "Port": args.number("public-port") or held.get("Port") or free_port(listens.host, PUBLIC_PORT),
+        "Port": args.number("public-port") or held.get("Port") or free_port(listens.host, PUBLIC_PORT, reserved),
         "Proxy": proxy,
     }
     if listens.registered_host:
         row["Address"] = listens.registered_host
-    return row, listens.host, bool(held)
+    return row, listens.host, bool(held), startup
 
 
-def central_config(api: Api, row: dict[str, Any]) -> dict[str, Any]:
-    """Return the proxy's configuration over that of ``proxy-defaults``, as far as the token allows reading it."""
+def _startup(api: Api, service: str, instance: str) -> Startup:
     try:
-        answer = api.get("/v1/config/proxy-defaults/global", allow_404=True)
+        return startup_of(api, service, instance)
     except Refused as error:
-        if error.status != 403:
+        if error.status != 403 or is_temporary(error):
             raise
-        return settings_of(row["Proxy"]["Config"])
-    general = answer.json().get("Config") or {} if answer.status == 200 else {}
+        return Startup()  # printing a bootstrap needs no write permission
+
+
+def central_config(api: Api, row: dict[str, Any], cached: dict[str, Any] | None = None) -> dict[str, Any]:
+    """Return the proxy's configuration over that of ``proxy-defaults``, as far as the token allows reading it.
+
+    ``cached``: the latter as the agent last knew it, used while no server is reachable.
+    """
+    general: dict[str, Any] = {}
+    try:
+        answer = (api if cached is None else briefly(api)).get("/v1/config/proxy-defaults/global", allow_404=True)
+        general = answer.json().get("Config") or {} if answer.status == 200 else {}
+    except CliError as error:
+        if cached is not None and is_temporary(error):
+            note_cached("proxy-defaults")
+            general = cached
+        elif is_temporary(error) or not (isinstance(error, Refused) and error.status == 403):
+            raise
     return {**settings_of(general), **settings_of(row["Proxy"]["Config"])}
 
 
-def _upstreams(specs: tuple[UpstreamSpec, ...], app_port: int) -> list[dict[str, Any]]:
+def _upstreams(specs: tuple[UpstreamSpec, ...], app_port: int, reserved: Container[int]) -> list[dict[str, Any]]:
     rows = []
     for spec in specs:
         own = not spec.service and spec.port and spec.port == app_port  # see cli/sidecar/run.py on these ports
-        number = spec.bind_port or free_port(LOOPBACK, OWN_PORT if own else UPSTREAM_PORT)
+        number = spec.bind_port or free_port(LOOPBACK, OWN_PORT if own else UPSTREAM_PORT, reserved)
         rows.append(spec.registration(number))
     return rows
 
 
-def free_port(host: str, first: int) -> int:
+def free_port(host: str, first: int, reserved: Container[int] = ()) -> int:
     """Return the first free port from ``first``, and keep others from it until Envoy has it. Raises CliError.
 
     It takes no connections because nobody listens. It is bound alone, so that it is nobody else's, and only then
     opened with SO_REUSEPORT to Envoy, which binds so.
     """
     for number in range(first, first + 1000):
+        if number in reserved:
+            continue
         holder = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
         try:
             holder.bind((host, number))
@@ -241,15 +263,17 @@ def envoy(args: Args) -> int:
     if gateway_only := next((name for name in _OF_GATEWAYS if args.given(name)), ""):
         raise UsageError(f"lictor connect envoy: -{gateway_only} goes with -gateway. {_REGISTERED}")
     api = Api.of(args)
+    if not args.on("bootstrap"):  # whoever prints a bootstrap expects an answer, or an error
+        api = PatientApi.waiting(api, args)
     proxy_id = args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
     if proxy_id and (kind := (registered(api, proxy_id) or {}).get("Kind")) in ALL_GATEWAYS:
         from cli.sidecar.gateway import gateway_as_consul
 
         return gateway_as_consul(args, kind)
-    row, listens, stays = definition(api, args)
+    row, listens, stays, startup = definition(api, args)
     authority = grpc_authority(args)
     agent = grpc_address(api, args.text("grpc-addr"), tls=bool(authority))
-    config = central_config(api, row)
+    config = central_config(api, row, startup.proxy_defaults)
     metrics = MetricsEndpoint(
         path=args.text("prometheus-scrape-path") or "/metrics",
         backend_port=args.number("prometheus-backend-port"),
@@ -276,7 +300,7 @@ def envoy(args: Args) -> int:
             drain_s=args.seconds("drain", 5.0),
             arguments=tuple(args.rest),
         ),
-        api,
+        Api.of(args),
     )
 
 

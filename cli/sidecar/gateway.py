@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 from typing import Any, NamedTuple
 
@@ -10,13 +9,15 @@ from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import note, say
-from cli.sidecar.registered import await_agent, kept, registered
+from cli.sidecar.registered import kept, registered, sidecar_of
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
 from cli.sidecar.sign_of_life import register_check
+from cli.sidecar.startup import PatientApi, briefly, is_temporary, note_cached, startup_of
 from proxy.logs.serving_output import serving_output
 from raftstate.model.address import is_ip
 from raftstate.model.catalog import (
     ALL_GATEWAYS,
+    GATEWAYS,
     KIND_API_GATEWAY,
     KIND_INGRESS_GATEWAY,
     KIND_TERMINATING_GATEWAY,
@@ -51,11 +52,19 @@ def gateway(args: Args) -> int:
     return run_gateway(args, name, args.text("id") or name, address, kind=_KINDS.get(given, ""))
 
 
-def _kind_of(api: Api, name: str) -> str:
-    """Return the kind of a gateway by the entry of its name; without any it is for calls from outside."""
-    for kind in _KINDS.values():
-        if api.get(f"/v1/config/{kind}/{quote(name)}", allow_404=True).status != 404:
-            return kind
+def _kind_of(api: Api, name: str, last: str) -> str:
+    """Return the kind of a gateway by the entry of its name; without any it is an API gateway. ``last``: the kind
+    that it last ran as, used while no server is reachable."""
+    asked = briefly(api) if last else api
+    try:
+        for kind in _KINDS.values():
+            if asked.get(f"/v1/config/{kind}/{quote(name)}", allow_404=True).status != 404:
+                return kind
+    except CliError as error:
+        if not (last and is_temporary(error)):
+            raise
+        note_cached(f"the kind {last}")
+        return last
     return KIND_API_GATEWAY
 
 
@@ -80,26 +89,27 @@ def run_gateway(
     """Register a gateway's instance, and serve. ``kind``: empty for that of its entry; ``registers``: else the
     instance is registered already, and stays so at the end."""
     from cli.sidecar.plan import SidecarPlan
+    from cli.sidecar.ports import PortChoice, ports_of
     from cli.sidecar.public_address import PublicAddress, public_address
     from cli.sidecar.run import run_sidecar
 
-    api, wait_s = Api.of(args), args.seconds("wait", math.inf)
+    api = PatientApi.waiting(Api.of(args), args)
     serving = serving_options(args, "lictor gateway")
-    await_agent(api, wait_s)
     there = registered(api, instance)
     if there is not None and there.get("Kind") not in ALL_GATEWAYS:
         raise CliError(f"{instance} is registered as a service of its own: give the gateway another -id")
-    kind = kind or _kind_of(api, name)
+    if not registers and there is not None:
+        name = str(there["Service"])
+    startup = startup_of(api, name, instance)
+    kind = kind or _kind_of(api, name, startup.gateway_kind or (there or {}).get("Kind", ""))
     if registers:
-        definition: dict[str, Any] = {"Name": name, "ID": instance, "Kind": kind, "Port": address.port}
-        if address.host:
-            definition["Address"] = address.host
-        api.put("/v1/agent/service/register", {**kept(there or {}), **definition})
+        definition: dict[str, Any] = {"Name": name, "ID": instance, "Kind": kind}
+        given = {key: value for key, value in (("Address", address.host), ("Port", address.port)) if value}
+        before = {key: there[key] for key in ("Address", "Port") if there is not None and there.get(key)}
+        api.put("/v1/agent/service/register", {**kept(there or {}), **before, **definition, **given})
         say(f"Registered gateway: {name} ({instance})")
     elif there is None:
         raise CliError(f"the agent has no gateway {instance}: register it first, or add -register")
-    else:
-        name = str(there["Service"])
     register_check(api, instance, deregister_after)
     config = {"bind_address": address.bind_host} if address.bind_host else {}
     public = PublicAddress()
@@ -113,15 +123,20 @@ def run_gateway(
         app_port=0,
         config=config,
         public=public,
+        ports=PortChoice(
+            startup.reserved_ports,
+            ports_of(sidecar_of(api, instance)),
+            ephemeral_public=kind in GATEWAYS,
+        ),
         serving=serving,
         workers=args.number("workers", 1),
         drain_s=args.seconds("drain", 5.0),
-        wait_s=wait_s,
+        wait_s=api.patience_s,
         deregister_app=registers,
         gateway=kind,
         signs_of_life=True,
     )
-    return run_sidecar(plan, api, verbose=args.on("verbose"))
+    return run_sidecar(plan, Api.of(args), verbose=args.on("verbose"))
 
 
 _KINDS = {"api": KIND_API_GATEWAY, "ingress": KIND_INGRESS_GATEWAY, "terminating": KIND_TERMINATING_GATEWAY}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from cli.sidecar.ports import UPSTREAM, PortChoice
 from cli.sidecar.public_address import PublicAddress
 from cli.sidecar.upstreams import UpstreamSpec
 from node.host.free_ports import is_free
@@ -29,6 +30,7 @@ class SidecarPlan:
     app_address: str = LOOPBACK
     """Where the sidecar reaches the app."""
     upstreams: tuple[UpstreamSpec, ...] = ()
+    ports: PortChoice = field(default_factory=PortChoice)
     serving: SidecarOptions = field(default_factory=SidecarOptions)
     """The sidecar's options, but for the ports that :meth:`options` adds."""
     drain_s: float = 5.0
@@ -65,7 +67,7 @@ class SidecarPlan:
     def _bind_port(self, spec: UpstreamSpec) -> int:
         if spec.bind_port or spec.service or not spec.port or spec.port != self.app_port:
             return spec.bind_port
-        ports = range(FIRST_OWN_PORT, FIRST_OWN_PORT + 1000)
+        ports = self.ports.candidates(UPSTREAM, spec.name, FIRST_OWN_PORT)
         return next((port for port in ports if is_free(spec.bind_address, port)), 0)
 
     def definition(self, ports: BoundPorts) -> dict[str, Any]:

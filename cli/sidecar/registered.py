@@ -1,4 +1,4 @@
-"""What is registered with the agent, which sidecars wait for at boot, and sidecars for ``connect -sidecar-for``.
+"""What is registered with the agent, and sidecars for ``connect -sidecar-for``.
 
 Consul's clients register them beside their service (``Connect.SidecarService``), or as a service of kind
 ``connect-proxy``, with port, upstreams and settings.
@@ -6,27 +6,27 @@ Consul's clients register them beside their service (``Connect.SidecarService``)
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from typing import Any
 
 from cli.client import Api, quote
-from cli.errors import CliError, NoAgent, Refused
-from cli.output import say
+from cli.errors import CliError
 from cli.sidecar.proxyfile import ProxyService
 from cli.sidecar.upstreams import UpstreamSpec
 from raftstate.model.address import LOOPBACK, is_loopback
+from raftstate.model.catalog import SIDECAR_SUFFIX
 
 KEPT = ("Tags", "Meta", "Weights", "Locality")
 """Fields of a registration that do not concern the sidecar and are kept."""
 
 
-def as_proxy_service(row: Mapping[str, Any]) -> ProxyService:
+def as_proxy_service(row: Mapping[str, Any], *, with_upstreams: bool = True) -> ProxyService:
     """Return the entry for a registration (``/v1/agent/service/ID``). Raises CliError naming what is not
     supported."""
     proxy = row.get("Proxy") or {}
     config = dict(proxy.get("Config") or {})
-    upstreams = [_upstream(f"{row['ID']}: Upstreams[{n}]", one) for n, one in enumerate(proxy.get("Upstreams") or ())]
+    rows = (proxy.get("Upstreams") or ()) if with_upstreams else ()
+    upstreams = [_upstream(f"{row['ID']}: Upstreams[{n}]", one) for n, one in enumerate(rows)]
     return ProxyService(
         name=str(proxy.get("DestinationServiceName") or ""),
         port=int(proxy.get("LocalServicePort") or 0),
@@ -64,27 +64,14 @@ def _upstream(where: str, row: Mapping[str, Any]) -> UpstreamSpec:
     )
 
 
-def await_agent(api: Api, wait_s: float) -> None:
-    """Wait until the agent answers: at boot it may start after its sidecars. Raises NoAgent after ``wait_s``."""
-    deadline, pause_s, told = time.monotonic() + wait_s, 0.1, False
-    while True:
-        try:
-            api.get("/v1/agent/services", {"filter": "ID == none"})
-        except Refused:
-            return  # it answers; what it refuses to whom is for the requests that follow
-        except NoAgent as error:
-            if time.monotonic() + pause_s > deadline:
-                raise
-            if not told:
-                say(f"{error}. Waiting for it (-wait TIME bounds that)")
-                told = True
-        else:
-            return
-        time.sleep(pause_s)
-        pause_s = min(pause_s * 1.6, 2.0)
-
-
 def registered(api: Api, instance: str) -> dict[str, Any] | None:
     """Return the agent's registration of a service, None when there is none."""
     answer = api.get(f"/v1/agent/service/{quote(instance)}", allow_404=True)
     return None if answer.status == 404 else answer.json()
+
+
+def sidecar_of(api: Api, instance: str) -> dict[str, Any] | None:
+    """Return the registration of an instance's sidecar; None when there is none that the token may read."""
+    sidecar_id = instance + SIDECAR_SUFFIX
+    row: dict[str, Any] | None = api.get("/v1/agent/services").json().get(sidecar_id)
+    return row if row is not None and (row.get("Proxy") or {}).get("DestinationServiceID") == instance else None

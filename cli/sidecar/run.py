@@ -8,8 +8,8 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -20,14 +20,15 @@ from cli.errors import CliError, Refused
 from cli.output import say
 from cli.sidecar.config_stream import UpdateStream
 from cli.sidecar.plan import SidecarPlan
+from cli.sidecar.ports import ChosenSockets
 from cli.sidecar.sign_of_life import keep_passing
 from cli.sidecar.successor import Predecessor, predecessor, start_successor
+from cli.sidecar.takeover import CONFIGURED_WITHIN_S, unusable_files
 from cli.sidecar.traffic_reports import TrafficReports
 from cli.sidecar.trial_calls import TrialCalls
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment
-from node.host.service_manager import forget_socket, keep_socket, kept_sockets, notify, notify_ready
+from node.host.service_manager import kept_sockets, notify, notify_ready
 from proxy.errors import ProxyError
-from proxy.listeners.kept_sockets import KeptSockets
 from proxy.logs.serving_output import log_handler
 from proxy.net.descriptors import lower_limit, raise_limit
 from proxy.net.event_loop import SidecarLoop
@@ -35,8 +36,9 @@ from proxy.roles.options import BoundPorts
 from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.address import LOOPBACK, host_port
+from raftstate.model.catalog import GATEWAYS
 from raftstate.model.outside import OutsideService
-from raftstate.model.sidecar import Endpoint, SidecarUpstream, by_key
+from raftstate.model.sidecar import Endpoint, SidecarUpdate, SidecarUpstream, by_key
 from raftstate.model.sidecar_changes import difference
 
 if TYPE_CHECKING:
@@ -60,7 +62,7 @@ class Runner:
         options = plan.options()
         try:
             found = before.sockets if before is not None else kept_sockets()
-            sockets = KeptSockets(found, keep_socket, forget_socket)
+            sockets = ChosenSockets(found, plan.ports)
             self.sidecar = (
                 Proxy(options, sockets) if plan.workers == 1 else WorkerGroup(options, plan.workers, sockets)
             )
@@ -73,6 +75,7 @@ class Runner:
         self._printed_outside: tuple[OutsideService, ...] = ()
         self._upstream_lines: dict[str, str] = {}
         self._registered = True
+        self._token_error = ""
         self._child: asyncio.subprocess.Process | None = None
         self._files = files
         self._ending: asyncio.Task[None] | None = None
@@ -82,6 +85,8 @@ class Runner:
         self._signals: list[signal.Signals] = []
         """Signals received before there was a child process."""
         self._before = before
+        self._takeover_error = ""
+        """Why this process cannot serve in place of that one."""
         self._beginning: asyncio.Task[None] | None = None
         self._signs: asyncio.Task[None] | None = None
         self._replacing: asyncio.Task[None] | None = None
@@ -114,15 +119,19 @@ class Runner:
         try:
             if not await self._open(stream):
                 return self._signalled()
-            running = asyncio.ensure_future(self.sidecar.run(stream.updates()))
-            return await self._until_end(running)
+            updates = stream.updates() if self._before is None else self._checked(stream.updates())
+            running = asyncio.ensure_future(self.sidecar.run(updates))
+            code = await self._until_end(running)
+            if self._takeover_error:
+                raise CliError(f"the reload is abandoned, and the running process continues: {self._takeover_error}")
+            return code
         finally:
             if self._signs is not None:
                 self._signs.cancel()
             if self._replacing is not None:
                 self._replacing.cancel()
                 await asyncio.gather(self._replacing, return_exceptions=True)
-            if running is not None and not running.done():
+            if running is not None and not running.done() and self._before is None:
                 await self._drain(stream)
             await self.sidecar.close()
             if running is not None:
@@ -131,14 +140,34 @@ class Runner:
             await stream.close()
             if self._keeper is not None:
                 await self._follow(self._keeper)
-            elif running is not None and self.plan.registered is None and not self._replaced:
+            elif running is not None and self.plan.registered is None and not (self._replaced or self._before):
                 await asyncio.to_thread(self._deregister)
+
+    async def _checked(self, updates: AsyncGenerator[SidecarUpdate, None]) -> AsyncGenerator[SidecarUpdate, None]:
+        """Yield the updates of a process that replaces another, or give up if it could not serve with them."""
+        late = f"the agent has no complete configuration after {CONFIGURED_WITHIN_S:g} s; can it reach a server?"
+        timer = asyncio.get_running_loop().call_later(CONFIGURED_WITHIN_S, self._give_up, late)
+        try:
+            async with aclosing(updates):
+                async for update in updates:
+                    if self._beginning is None and (errors := "; ".join(unusable_files(update))):
+                        self._give_up(errors)
+                    if not self._takeover_error:
+                        yield update
+        finally:
+            timer.cancel()
+
+    def _give_up(self, error: str) -> None:
+        if self._beginning is None:
+            self._takeover_error = error
+            self.stopping.set()
 
     async def _begin(self) -> None:
         """Take the last process's place, and tell the service manager."""
         if self._before is not None and not await self._before.take_over():
             self.stopping.set()
             return
+        self._before = None  # the registration is this process's from here on
         self.sidecar.sockets.begin()
         notify_ready()
 
@@ -316,7 +345,11 @@ class Runner:
             self.ready.set()
         if self._beginning is None and self.ready.is_set() and config.upstreams_known:
             self._beginning = asyncio.get_running_loop().create_task(self._begin())
-        if config.registered != self._registered:
+        token_error = self._stream.token_error if self._stream is not None else ""
+        if token_error != self._token_error:
+            self._token_error, self._registered = token_error, config.registered
+            say(_token_line(self.plan, token_error) if token_error else "The ACL token is accepted again")
+        elif config.registered != self._registered:
             self._registered = config.registered
             gone = f"{self.plan.service_id} was deregistered: the calls to it have ended, and none is taken"
             say(gone if not config.registered else f"{self.plan.service_id} is registered again, and takes calls")
@@ -384,6 +417,15 @@ class Runner:
             if isinstance(error, Refused) and error.status in (404, 409):
                 return  # it is gone already, perhaps with its service, or another process has taken its place
             say(f"{gone} stays registered, critical: {error}")
+
+
+def _token_line(plan: SidecarPlan, error: str) -> str:
+    """Return what is printed when the ACL token has been rejected."""
+    effect = "keeps serving its last routes" if plan.gateway in GATEWAYS else "rejects incoming calls"
+    return (
+        f"{plan.service_id} gets no more configuration and {effect}: {error}. Restart it with a valid token, or put"
+        " one in its -token-file and reload it (SIGUSR2)"
+    )
 
 
 def _listener_line(listener: SidecarUpstream) -> str:

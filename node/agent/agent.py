@@ -8,6 +8,9 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
+from node.agent.cache.files import CacheFiles
+from node.agent.cache.sidecars import SidecarCache
+from node.agent.cache.tokens import SidecarTokens
 from node.agent.checks.manager import CheckManager
 from node.agent.checks.ttl_states import TtlStates
 from node.agent.definitions import CheckDefinition, ServiceDefinition
@@ -63,6 +66,11 @@ class LocalAgent:
         self.checks = CheckManager(self.local, self.views, self._reap, options, self.ttl_states)
         self.key_sets = KeySets(directory / "key-sets")
         self.streams = SidecarStreams(options, self.local, self._new_feed, self._register_sidecar)
+        self._cache_files = CacheFiles(directory / "cache")
+        self.sidecar_tokens = SidecarTokens(self._cache_files, self.streams.suspend)
+        self.cache = SidecarCache(
+            options, backend, self.views, self.local, self._cache_files, self.sidecar_tokens.forget
+        )
         self.registrations = Registrations(
             options, self.store, self.local, self.sync, self.checks, self.streams, self.ttl_states
         )
@@ -82,6 +90,7 @@ class LocalAgent:
         self.checks.start()
         await self.leaves.start()
         self.registrations.restore(services, checks)
+        await self.cache.start()
         # Last, so that the first comparison sees all registrations and writes only what the catalog lacks.
         await self.sync.start()
         self._tasks.spawn(self.mesh_reports.run())
@@ -116,6 +125,9 @@ class LocalAgent:
         Sidecars go on, and connect to the next agent process of this node: their checks keep their status.
         """
         self.streams.end_all()
+        await self.sidecar_tokens.stop()
+        await self.cache.stop()
+        await self._cache_files.close()
         await self.key_sets.close()
         await self.registrations.settle()
         await self.external.stop()
@@ -175,8 +187,9 @@ class LocalAgent:
         app = self.local.services.get(proxy.destination_service_id)
         kind = app.row.kind if app is not None and app.row.kind in ALL_GATEWAYS else ""
         row = sidecar.to_row(self.options.node)
+        views = self.cache.views_for(row.id, proxy.destination_service_name, kind)
         return SidecarFeed(
-            self.options, self.views, self.leaves, row, proxy.expose.paths, key_sets=self.key_sets, gateway=kind
+            self.options, views, self.leaves, row, proxy.expose.paths, key_sets=self.key_sets, gateway=kind
         )
 
     async def _register_sidecar(self, definition: ServiceDefinition, brought: Brought) -> None:

@@ -1,14 +1,13 @@
-"""The certificates that a gateway's listeners name, with their keys, which a server opens."""
+"""The certificates that a gateway's listeners name, with their private keys, which a server unseals."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, cast
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Protocol
 
-import msgspec
-
+from node.agent.cache.saved_view import certificate_of
 from node.agent.leaf import LeafEntry
 from node.agent.views import HeldViews, View
 from node.errors import NodeError
@@ -21,69 +20,114 @@ from raftstate.chain.kinds.certificates import FILE_SYSTEM_CERTIFICATE, KEY_FIEL
 from raftstate.model.sidecar import ListenerCertificate
 
 log = logging.getLogger("lictor.agent")
-RETRY_S = 5.0
+RETRY_MIN_S, RETRY_MAX_S = 0.25, 5.0
 
 Ask = Callable[[OpenKeys], Awaitable[dict[str, str]]]
 """Has a server run the verb."""
+
+
+class KeyCache(Protocol):
+    """Where private keys are kept for the next start of a gateway."""
+
+    def private_key(self, view: View, certificate: str) -> str:
+        """Return the key of the certificate in a view; empty if it is not cached."""
+
+    def keep_private_key(self, view: View, certificate: str, private_key: str) -> None:
+        """Cache the key of the certificate in a view."""
 
 
 class GatewayCertificates:
     """Follows the certificates of one gateway."""
 
     def __init__(
-        self, gateway: str, node: str, ask: Ask, held: HeldViews, changed: Callable[[], None], own: LeafEntry
+        self,
+        gateway: str,
+        node: str,
+        ask: Ask,
+        held: HeldViews,
+        changed: Callable[[], None],
+        own: LeafEntry,
+        cache: KeyCache | None = None,
     ) -> None:
-        """``changed`` is called when keys have come. ``own``: the gateway's identity in the mesh, which listeners of
-        an ``ingress-gateway`` show."""
-        self._own = own
+        """``changed`` is called when keys have arrived. ``own``: the gateway's mesh identity, which listeners of an
+        ``ingress-gateway`` present."""
+        self._own, self._cache = own, cache
         self._gateway, self._node, self._ask, self._held, self._changed = gateway, node, ask, held, changed
-        self._entries: dict[tuple[str, str], View] = {}
+        self._entries: dict[CertificateRef, View] = {}
         self._keys: dict[str, str] = {}
-        """Keys by certificate."""
+        """By certificate."""
+        self._pending: set[CertificateRef] = set()
         self._tasks = Tasks("gateway certificates")
         self._asking = False
+        self._retry_s = RETRY_MIN_S
 
     async def close(self) -> None:
         """Ask for no more keys."""
         await self._tasks.close()
 
-    def of(self, listener: Listener) -> tuple[ListenerCertificate, ...] | None:
-        """Return a listener's certificates in its order, without those that there are not; None while they are not
-        known."""
-        found: list[ListenerCertificate] = []
-        for one in listener.tls.certificates if listener.tls is not None else ():
-            if one.kind == INGRESS:
-                if self._own.leaf is None or not self._own.names_hosts:
-                    return None
-                found.append(
-                    ListenerCertificate(self._own.leaf.cert_pem, self._own.leaf.private_key_pem, of_mesh=True)
-                )
-                continue
-            entry = self._entry(one)
-            if entry is None:
-                return None
-            certificate = str(entry.get("Certificate", ""))
-            if one.kind == FILE_SYSTEM_CERTIFICATE.name and entry:
-                found.append(ListenerCertificate(certificate, str(entry[KEY_FIELD]), from_files=True))
-            elif certificate in self._keys:
-                found.append(ListenerCertificate(certificate, self._keys[certificate]))
-            elif certificate:
-                self._ask_for_keys(certificate)
-                return None
-        return tuple(found)
+    @property
+    def pending(self) -> bool:
+        """Whether a certificate or a key is still awaited."""
+        return bool(self._pending)
 
-    def _entry(self, one: CertificateRef) -> Mapping[str, Any] | None:
-        """Return the entry of a certificate, or what has become of one that the servers order; empty: there is none.
-        None while that is not known."""
-        view = self._entries.get((one.kind, one.name))
-        if view is None:
-            query, params = "config.get", {"kind": one.kind, "name": one.name}
-            if one.kind == ACME_CERTIFICATE.name:
-                query, params = "public_certificates.get", {"name": one.name}
-            view = self._entries[one.kind, one.name] = self._held.hold(query, params)
+    def retain(self, listeners: Iterable[Listener]) -> None:
+        """Stop following the certificates that none of these listeners names."""
+        named = {one for listener in listeners for one in _named_by(listener)}
+        self._pending &= named
+        for unused in self._entries.keys() - named:
+            self._held.release(self._entries.pop(unused))
+
+    def of(self, listener: Listener) -> tuple[ListenerCertificate, ...] | None:
+        """Return a listener's certificates in its order, without those that do not exist; None while one is
+        awaited."""
+        found: list[ListenerCertificate] = []
+        complete = True
+        for one in _named_by(listener):
+            resolved = self._mesh_certificate() if one.kind == INGRESS else self._stored(one)
+            if resolved is None:
+                self._pending.add(one)
+                complete = False
+            else:
+                self._pending.discard(one)
+                found += resolved
+        return tuple(found) if complete else None
+
+    def _mesh_certificate(self) -> tuple[ListenerCertificate] | None:
+        leaf = self._own.leaf
+        if leaf is None or not self._own.names_hosts:
+            return None
+        return (ListenerCertificate(leaf.cert_pem, leaf.private_key_pem, of_mesh=True),)
+
+    def _stored(self, one: CertificateRef) -> tuple[ListenerCertificate, ...] | None:
+        """Return the certificate of an entry, or nothing if it has none; None while that or its key is awaited."""
+        view = self._view(one)
         if not view.known:
             return None
-        return cast("dict[str, Any]", msgspec.to_builtins(view.row or {}))
+        if not (certificate := certificate_of(view)):
+            return ()
+        from_files = one.kind == FILE_SYSTEM_CERTIFICATE.name
+        key = str(view.row[KEY_FIELD]) if from_files else self._key(view, certificate)
+        if not key:
+            self._ask_for_keys(certificate)
+            return None
+        return view.memo(("with key", key), lambda: (ListenerCertificate(certificate, key, from_files=from_files),))
+
+    def _key(self, view: View, certificate: str) -> str:
+        key = self._keys.get(certificate, "")
+        if self._cache is None:
+            return key
+        if key:
+            self._cache.keep_private_key(view, certificate, key)
+        return key or self._cache.private_key(view, certificate)
+
+    def _view(self, one: CertificateRef) -> View:
+        """Return the view of a certificate's entry; for an ACME certificate, of what has been issued."""
+        if one not in self._entries:
+            if one.kind == ACME_CERTIFICATE.name:
+                self._entries[one] = self._held.hold("public_certificates.get", {"name": one.name})
+            else:
+                self._entries[one] = self._held.hold("config.get", {"kind": one.kind, "name": one.name})
+        return self._entries[one]
 
     def _ask_for_keys(self, certificate: str) -> None:
         if not self._asking:
@@ -91,12 +135,19 @@ class GatewayCertificates:
             self._tasks.spawn(self._take_keys(certificate))
 
     async def _take_keys(self, certificate: str) -> None:
-        """Take the keys of all certificates; the server that answers may not have this one yet."""
+        """Fetch the keys of all certificates; the server that responds may not have this one yet."""
         try:
             self._keys = await self._ask(OpenKeys(self._gateway, self._node))
         except NodeError as error:
-            log.warning("gateway %s: the keys of its certificates can't be had: %s", self._gateway, error)
-        if certificate not in self._keys:
-            await asyncio.sleep(RETRY_S)
+            log.warning("gateway %s: cannot get the private keys of its certificates: %s", self._gateway, error)
+        if certificate in self._keys:
+            self._retry_s = RETRY_MIN_S
+        else:
+            await asyncio.sleep(self._retry_s)
+            self._retry_s = min(2 * self._retry_s, RETRY_MAX_S)
         self._asking = False
         self._changed()
+
+
+def _named_by(listener: Listener) -> tuple[CertificateRef, ...]:
+    return listener.tls.certificates if listener.tls is not None else ()

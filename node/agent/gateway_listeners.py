@@ -90,7 +90,9 @@ class GatewayListeners:
             entry, hosts = listeners_of(self._source.service, older), certified_hosts(older)
         pattern, _ = ingress_names(CONSUL_DOMAIN, self._options.datacenter)
         self._name_hosts(frozenset() if hosts is None else frozenset((*hosts, pattern)))
-        return msgspec.convert(entry or {}, GatewayEntry)
+        form = msgspec.convert(entry or {}, GatewayEntry)
+        self._certificates.retain(form.listeners)
+        return form
 
     async def close(self) -> None:
         """Ask for no more keys."""

@@ -35,6 +35,13 @@ class Brought(msgspec.Struct, frozen=True):
     """Of the definition that it brought; empty for a service that no sidecar has registered."""
     overruled: bool = False
     """Whether somebody has registered the sidecar otherwise since: that holds from then on."""
+    declared: bool = False
+    """Whether somebody else had registered the sidecar before its process did."""
+
+    @property
+    def is_declared(self) -> bool:
+        """Whether the registration belongs to somebody else than the sidecar's process."""
+        return self.declared or self.overruled or not self.digest
 
 
 NOT_BROUGHT = Brought()

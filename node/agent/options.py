@@ -46,6 +46,10 @@ class AgentOptions:
     does."""
     sidecar_grace_s: float = 10.0
     """How long after a start of the agent a sidecar may take to connect again before its check turns critical."""
+    cache_after_s: float = 3.0
+    """How long after its start the agent waits for a leader before sidecars start from the cache on disk."""
+    cache_keep_s: float = 60.0
+    """How long a deregistered sidecar stays in that cache, counted while the cluster has a leader."""
     sidecar_port_min: int = 21000
     """Automatic ports of ``Connect.SidecarService``: Consul's range 21000 to 21255."""
     sidecar_port_max: int = 21255

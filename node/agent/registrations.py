@@ -158,9 +158,7 @@ class Registrations:
             self._apply_service(saved)
             # Write to the disk and the catalog at the same time, and wait for both.
             saving = asyncio.ensure_future(self._store.save(service_id, saved))
-            refusal = await self._sync.settled(
-                ("service", service_id), self._options.register_wait_s if wait_s is None else wait_s
-            )
+            refusal = await self._sync.settled(("service", service_id), self._wait_s(service_id, wait_s))
             try:
                 await saving
             except OSError as error:
@@ -189,8 +187,17 @@ class Registrations:
             for check in self._local.checks_of(service_id):
                 if check.own_file:
                     await self._store.forget(SavedCheck, check.definition.check_id)
+            wait_s = self._wait_s(service_id)
             self._remove_service(service_id)
-            await self._sync.settled(("service", service_id), self._options.register_wait_s)
+            await self._sync.settled(("service", service_id), wait_s)
+
+    def _wait_s(self, service_id: str, wait_s: float | None = None) -> float:
+        """Return how long a registration waits for the catalog. Without a leader, sidecars and gateways do not
+        wait: they serve nothing until they are registered."""
+        service = self._local.services.get(service_id)
+        if service is not None and service.row.kind and not self._sync.has_leader:
+            return 0.0
+        return self._options.register_wait_s if wait_s is None else wait_s
 
     def _apply_service(self, saved: SavedService) -> None:
         service_id, checks = saved.service.service_id(), saved.checks
@@ -275,7 +282,7 @@ class Registrations:
                 raise Unknown(f'ServiceID "{definition.service_id}" does not exist')
             await self._store.save(definition.check_id, SavedCheck(definition))
             self._checks.add(self._local.put_check(definition, own_file=True))
-            refusal = await self._sync.settled(("check", definition.check_id), self._options.register_wait_s)
+            refusal = await self._sync.settled(("check", definition.check_id), self._wait_s(definition.service_id))
             if isinstance(refusal, Refused):
                 await self._store.forget(SavedCheck, definition.check_id)
                 self._drop_check(definition.check_id)

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from node.agent.cache.sidecars import SidecarViews
 from node.agent.gateway_certificates import GatewayCertificates
 from node.agent.gateway_listeners import GatewayListeners
 from node.agent.key_sets import KeySets
@@ -24,7 +25,7 @@ from node.agent.request_rules import RequestRules
 from node.agent.token_providers import TokenProviders, asked_at, asked_by
 from node.agent.traffic import default_protocol, exposed_paths, mode_of, own_config, plain_config, protocol_of
 from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
-from node.agent.views import HeldViews, View, Views
+from node.agent.views import HeldViews, View
 from node.tasks import set_in_time
 from raftstate.model.address import listen_address
 from raftstate.model.catalog import KIND_TERMINATING_GATEWAY, ServiceInstance, Upstream
@@ -38,6 +39,8 @@ from raftstate.model.request_tests import RequestTests
 from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpdate, SidecarUpstream, Trial, Watch, settings_of
 from raftstate.model.sidecar_changes import Accepts, Shortener
 
+ENVOY_HOLDER = "of Envoy"
+"""What the streams of Envoys are called in messages, where those of Lictor sidecars have a process id."""
 EVERY_HOST = "0.0.0.0"
 FIRST_LINE_WAIT_S = 3.0
 """How long the first line waits for all sections; after that it is sent with those that are known."""
@@ -54,6 +57,11 @@ class StreamHolder:
     since: float
     """Unix time."""
 
+    @property
+    def is_envoy(self) -> bool:
+        """Whether the process is an Envoy."""
+        return self.pid == ENVOY_HOLDER
+
     def __str__(self) -> str:
         moment = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.since))
         return f"pid {self.pid or 'unknown'}, since {moment}"
@@ -65,7 +73,7 @@ class SidecarFeed:
     def __init__(
         self,
         options: AgentOptions,
-        views: Views,
+        views: SidecarViews,
         leaves: LeafManager,
         row: ServiceInstance,
         exposed: tuple[ExposedPath, ...] = (),
@@ -80,6 +88,7 @@ class SidecarFeed:
         self._options, self._leaves, self._row, self._proxy = options, leaves, row, row.proxy
         self._exposed, self._gateway = exposed, gateway
         self._listeners: GatewayListeners | None = None
+        self._certificates: GatewayCertificates | None = None
         self._outside: OutsideServices | None = None
         self.watch: Watch | None = None
         """What the sidecar is asked to report; None for one that reports nothing."""
@@ -97,6 +106,10 @@ class SidecarFeed:
         self._wake = asyncio.Event()
         self._closed = False
         self._registered = True
+        self.token_error = ""
+        """Why the sidecar's ACL token was rejected; empty while it is valid."""
+        self._suspended = asyncio.Event()
+        self._takes_over = False
         self._version = 0
         self._configured = 0
         """Version of the last line that changed the configuration."""
@@ -199,6 +212,25 @@ class SidecarFeed:
         self._registered = self._registered and not deregistered
         self._wake.set()
 
+    def suspend(self, token_error: str) -> None:
+        """End the stream because the sidecar's ACL token is no longer valid. The last line makes the sidecar reject
+        incoming calls: it cannot learn of revoked intentions any more."""
+        self.token_error = token_error
+        self._suspended.set()
+        self.close(deregistered=True)
+
+    async def until_suspended(self) -> str:
+        """Return ``token_error`` once there is one."""
+        await self._suspended.wait()
+        return self.token_error
+
+    def start_anew(self, *, takes_over: bool) -> None:
+        """Note that the sidecar has no configuration yet, so that it gets the cached one if no server is reachable.
+
+        ``takes_over``: it replaces a process that is serving, and gets nothing until the configuration is complete.
+        """
+        self._views.is_starting, self._takes_over = True, takes_over
+
     def remember(self, left: Mapping[str, Iterable[Endpoint]]) -> None:
         """Take from the sidecar, by upstream, the instances that its calls used before this stream began."""
         for upstream in self._upstreams:
@@ -227,8 +259,8 @@ class SidecarFeed:
                 self._outside = OutsideServices(service, self._held)
             elif self._gateway:
                 address = str(settings_of(self._proxy.config).get("bind_address") or EVERY_HOST)
-                certificates = GatewayCertificates(
-                    service, self._options.node, self._views.ask, self._held, self._wake.set, leaf
+                certificates = self._certificates = GatewayCertificates(
+                    service, self._options.node, self._views.ask, self._held, self._wake.set, leaf, self._views
                 )
                 self._listeners = GatewayListeners(
                     self._identity,
@@ -244,9 +276,14 @@ class SidecarFeed:
                 sections = self._sections(leaf)
                 now = asyncio.get_running_loop().time()
                 complete = all(value is not None for value in sections.values())
-                if not self._sent and not complete and now < deadline:
-                    await set_in_time(self._wake, deadline - now)
-                    continue
+                if complete:
+                    self._views.complete()
+                if not self._sent and (not complete or (self._certificates and self._certificates.pending)):
+                    if now < deadline:
+                        await set_in_time(self._wake, deadline - now)
+                        continue
+                    if self._takes_over:
+                        sections = {}
                 changed = {
                     name: value
                     for name, value in sections.items()
@@ -268,7 +305,7 @@ class SidecarFeed:
                 if not await set_in_time(self._wake, pause_s) and not self._closed:
                     yield self._update({})
             if not self._registered:
-                yield self._update({"registered": False})
+                yield self._update({"registered": False, "token_error": self.token_error or None})
         finally:
             stop_leaf()
             leaf.holders -= 1

@@ -122,6 +122,11 @@ class AntiEntropy:
         """How many items are not in the catalog yet."""
         return len(self._dirty) + len(self._in_flight)
 
+    @property
+    def has_leader(self) -> bool:
+        """Whether a push can succeed now."""
+        return self._backend.contact().known_leader
+
     def mark(self, item: Item) -> None:
         """Push an item's present state, or its removal, as soon as possible."""
         if self._muted:

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import aclosing, asynccontextmanager, suppress
-from typing import Any, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
@@ -223,10 +223,20 @@ class Views:
                 view.take(event)
 
 
+class ViewSource(Protocol):
+    """Where a reader gets its views."""
+
+    def acquire(self, name: str, params: Mapping[str, Any] | None = None) -> View:
+        """Return the view, held until :meth:`release`."""
+
+    def release(self, view: View) -> None:
+        """Release a view from :meth:`acquire`."""
+
+
 class HeldViews:
     """The views that one reader holds; ``listener`` is called after each change of one."""
 
-    def __init__(self, views: Views, listener: Callable[[], None]) -> None:
+    def __init__(self, views: ViewSource, listener: Callable[[], None]) -> None:
         self._views, self._listener = views, listener
         self._held: dict[View, list[Callable[[], None]]] = {}
         """How to stop listening, for each time that a view is held."""

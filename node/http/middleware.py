@@ -30,6 +30,7 @@ from node.http.response_forms import finish
 from node.http.writing import REQUEST_ID_HEADER
 from raftstate.model.filter import load_parser
 from raftstate.model.input_warnings import WARNING_HEADER, WarningsTo
+from raftstate.model.reason_codes import CODES, REASON_HEADER
 
 log = logging.getLogger("lictor.http")
 
@@ -157,7 +158,7 @@ def node_error(error: NodeError) -> web.Response:
         return plain_text(429, text, {"Retry-After": "1"})
     if isinstance(error, TimedOut):
         return plain_text(500, text)
-    return plain_text(error.http_status, text)
+    return plain_text(error.http_status, text, {REASON_HEADER: error.reason} if error.reason in CODES else None)
 
 
 def foreign(method: str, headers: Mapping[str, str], allowed: frozenset[str]) -> str:

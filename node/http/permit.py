@@ -15,6 +15,8 @@ NEEDS = web.RequestKey("lictor.acl.needs", tuple[Need, ...])
 """The needs that were checked for the request."""
 COVERED = web.RequestKey("lictor.acl.covered", bool)
 """Whether the endpoint's needs cover the command that it writes, which is then not checked again."""
+WATCHED = web.RequestKey("lictor.acl.watched", bool)
+"""Whether a streaming handler watches the token itself, and ends the stream when it is no longer valid."""
 
 
 def may_read(request: web.Request, resource: str, name: str) -> bool:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from node.external.sharing import EXTERNAL_NODE, is_set
-from raftstate.model.catalog import CRITICAL, SERF_HEALTH, Check, InstanceHealth
+from node.mesh.restart import restart_command
+from raftstate.model.catalog import CRITICAL, SERF_HEALTH, TOKEN_CHECK_SUFFIX, Check, InstanceHealth
 from raftstate.model.sidecar import Tried
 from raftstate.model.wire import Wire
 
@@ -32,6 +33,10 @@ class Party(Wire, frozen=True):
     """What its node's check says if the agent is missing."""
     sidecar: str = ""
     """Why it has no working sidecar."""
+    restart: str = ""
+    """The command that starts its sidecar as it is registered; empty if none is."""
+    acl_token: str = ""
+    """Why its sidecar's ACL token was rejected."""
     failing: str = ""
     """The first critical check of the app, with its output."""
     maintenance: Check | None = None
@@ -71,11 +76,14 @@ def hindrances(one: Party, service: str) -> Iterator[Reason]:
             f"{service} is outside of the mesh, and no terminating gateway that runs leads there",
             f"add {service} to a terminating-gateway entry and start it with lictor gateway: docs/tasks/egress.md",
         )
+    if one.acl_token:
+        yield token_reason(f"the sidecar of {one.named}", one.node, one.acl_token)
     if one.sidecar:
+        new = f"lictor connect -name {service} -service-id {one.id}, with -upstreams for the services that it calls"
         yield Reason(
             "sidecar",
             f"{one.named} has no running sidecar: {one.sidecar}",
-            f"on {one.node}: lictor connect -sidecar -register -name {service} -service-id {one.id}",
+            f"on {one.node}: {one.restart or new}",
         )
     if one.revoked:
         whole = one.revoked.startswith("service ")
@@ -83,6 +91,21 @@ def hindrances(one: Party, service: str) -> Iterator[Reason]:
         yield Reason(
             "revoked", f"the identity of {one.id} is revoked: {one.revoked}", f"lictor identity restore {subject}"
         )
+
+
+def token_reason(whose: str, node: str, error: str) -> Reason:
+    """Return the reason for a sidecar or gateway whose ACL token was rejected."""
+    return Reason(
+        "sidecar",
+        f"{whose} gets no more configuration: {error}",
+        f"on {node}: restart it with a valid ACL token, or restore the permissions of this one",
+    )
+
+
+def token_error(checks: Iterable[Check]) -> str:
+    """Return why a sidecar's ACL token was rejected, by its checks; empty if it was not."""
+    rejected = (one for one in checks if one.status == CRITICAL and one.check_id.endswith(TOKEN_CHECK_SUFFIX))
+    return next(map(_said, rejected), "")
 
 
 def unfitness(one: Party, service: str) -> Reason | None:
@@ -113,6 +136,8 @@ def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str 
         node,
         agent=next((_said(check) for check in critical if check.check_id == SERF_HEALTH), ""),
         sidecar="" if outside else _sidecar_trouble(own),
+        restart=restart_command(service, own),
+        acl_token=token_error(check for row in own for check in row.checks),
         failing=next((f"{check.name!r}: {_said(check)}" for check in critical if check.check_id != SERF_HEALTH), ""),
         maintenance=next(iter(maintained), None),
         clock=clock,

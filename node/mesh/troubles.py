@@ -14,11 +14,13 @@ import msgspec
 
 from node.mesh.older import Entries, not_in_force
 from node.mesh.pairs import errors_per_s, failing_per_s, refusals_per_s
-from node.mesh.parties import Party, hindrances, party_of, stands_for, unfitness
+from node.mesh.parties import Party, hindrances, party_of, stands_for, token_error, token_reason, unfitness
 from node.mesh.why import CLOCK_REMEDY, limit_remedy, tests_remedy
 from raftstate.chain.certificate_status import REMEDY, CertificateStatus
 from raftstate.model.catalog import (
+    ALL_GATEWAYS,
     CRITICAL,
+    GATEWAYS,
     KIND_CONNECT_PROXY,
     NODE_WARNING,
     SERF_HEALTH,
@@ -90,11 +92,13 @@ class Mesh:
     now: float = 0.0
     """Seconds since the epoch."""
     entries: Entries = field(default_factory=dict)
+    by_request: frozenset[tuple[str, str]] = frozenset()
+    """Pairs whose calls were refused, and whose intention has permissions that decide each request."""
 
 
 def troubles(mesh: Mesh) -> list[Trouble]:
     """Return what is wrong, worst first."""
-    found = {**_of_nodes(mesh), **_of_services(mesh)}
+    found = {**_of_nodes(mesh), **_of_services(mesh), **_of_gateways(mesh)}
     blamed = _Blame(mesh, found)
     for pair in mesh.traffic["Pairs"]:
         blamed.add(pair)
@@ -154,6 +158,22 @@ def _of_services(mesh: Mesh) -> dict[Key, Trouble]:
     return found
 
 
+def _of_gateways(mesh: Mesh) -> dict[Key, Trouble]:
+    """Return the gateways whose ACL token was rejected."""
+    kinds = {(row.node.node, row.service.id): row.service.kind for row in mesh.instances}
+    found: dict[Key, Trouble] = {}
+    for row in mesh.instances:
+        node, proxy = row.node.node, row.service.proxy
+        kind = kinds.get((node, stands_for(row)))
+        if proxy is not None and kind in ALL_GATEWAYS and (error := token_error(row.checks)):
+            reason = token_reason(f"the gateway {stands_for(row)} on {node}", node, error)
+            level, effect = (WEAKENED, "serves its last routes") if kind in GATEWAYS else (STOPPED, "rejects calls")
+            name = proxy.destination_service_name
+            text = f"{reason.text}. It {effect}"
+            found["service", name] = Trouble(reason.cause, level, text, reason.remedy, name, node=node)
+    return found
+
+
 def _party(app: InstanceHealth, proxies: Sequence[InstanceHealth]) -> Party:
     found = party_of(app, proxies)
     has_sidecar = any(row.node.node == app.node.node and stands_for(row) == app.service.id for row in proxies)
@@ -165,6 +185,8 @@ def _of_service(service: str, ill: Sequence[Party], count: int, has_port: bool) 
     reason = next(hindrances(first, service), None)
     if first.agent:
         cause, why, remedy = "agent", f"the agent of {first.node} is silent", reason.remedy if reason else ""
+    elif first.acl_token and reason is not None:
+        cause, why, remedy = reason.cause, reason.text, reason.remedy
     elif (unfit := unfitness(first, service)) is not None:
         cause, why, remedy = unfit.cause, unfit.text, unfit.remedy
     else:
@@ -181,6 +203,13 @@ def _of_service(service: str, ill: Sequence[Party], count: int, has_port: bool) 
             lost = f"{service} can call nobody"
         level, text = STOPPED, f"{lost}: {why}{more}"
     return Trouble(cause, level, text, remedy, service, node=first.node)
+
+
+def _allow_remedy(mesh: Mesh, source: str, destination: str) -> str:
+    """Return how to allow a pair's calls. A plain intention would override permissions and open every path."""
+    if (source, destination) in mesh.by_request:
+        return f"if it should, add a permission to the intention that applies: lictor intentions match {destination}"
+    return f"if it should: lictor intentions create {source} {destination}"
 
 
 def _is_denied(pair: Mapping[str, Any]) -> bool:
@@ -245,7 +274,7 @@ class _Blame:
             trouble = Trouble("denied", REFUSED, text, look, destination, source)
         elif _is_denied(pair):
             key = ("denied", destination, reason["IntentionID"] or source)
-            remedy = f"if it should: lictor intentions create {source} {destination}"
+            remedy = _allow_remedy(self.mesh, source, destination)
             trouble = Trouble("denied", REFUSED, text or "these calls are refused", remedy, destination, source)
         elif (known := self._service(destination)) is not None:
             return known
@@ -381,7 +410,7 @@ def _notes(mesh: Mesh, found: Mapping[Key, Trouble]) -> Iterator[Trouble]:
         if _is_audited(pair, mesh):
             source, destination = pair["Source"], pair["Destination"]
             text = f"only audit mode lets {source} call {destination}: {pair['AuditedBy']['Text']}"
-            remedy = f"if it should: lictor intentions create {source} {destination}"
+            remedy = _allow_remedy(mesh, source, destination)
             yield Trouble("audited", NOTED, text, remedy, destination, source)
 
 

@@ -161,7 +161,8 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
         yield Reason(
             "upstream",
             f"the sidecar of {facts.source} has no upstream that leads to {facts.destination}",
-            f"start it with -upstreams {facts.destination}, and let the app call the address that `lictor connect env"
+            f"start it with -upstreams {facts.destination} in addition to the upstreams that it has (or add it to its"
+            " registration), and let the app call the address that `lictor connect env"
             f" -service-id {facts.callers[0].id}` prints",
         )
     if not facts.callees:

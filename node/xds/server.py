@@ -21,7 +21,7 @@ import msgspec
 from node.access.needs import first_lacking, lacks
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition, ServiceDefinition
-from node.agent.sidecars import SidecarFeed
+from node.agent.sidecars import ENVOY_HOLDER, SidecarFeed
 from node.agent.streams.manager import StreamHeld
 from node.agent.streams.registration import UnknownTarget
 from node.errors import NodeError, Refused
@@ -38,12 +38,11 @@ from node.xds.known_callers import KnownCallers
 from node.xds.session import Session
 from node.xds.withdrawn_endpoints import Checked
 from raftstate.model.intention import AUDIT, MODE_KEY, RECORD
+from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.sidecar import SidecarAnswer
 
 log = logging.getLogger("lictor.xds")
 
-HOLDER = "of Envoy"
-"""What the streams of Envoys are called in messages, where those of Lictor sidecars have a process id."""
 METHOD_SERVICE = "envoy.service.discovery.v3.AggregatedDiscoveryService"
 LOG_SERVICE = "envoy.service.accesslog.v3.AccessLogService"
 LOGS_MAX = 256
@@ -146,15 +145,18 @@ class XdsServer:
             return
         try:
             definition = self._definition(first)
-            withdrawn = await self._permit(_token(context), definition)
-            async with self._agent.streams.hold(definition, HOLDER) as feed:
+            watch_token = await self._permit(_token(context), definition)
+            async with self._agent.streams.hold(definition, ENVOY_HOLDER) as feed:
+                watch_token()
+                if not first.initial_resource_versions:
+                    feed.start_anew(takes_over=False)
                 log.info("Envoy of %s follows its configuration", _shown(first))
                 session = Session(first.node.id, self._checks, _checked(first))
                 if remark := unsupported_envoy(messages.envoy_version(first)):
                     log.warning("Envoy of %s: %s", _shown(first), remark)
                 note = functools.partial(self._agent.streams.health.note_trouble, first.node.id, remark=remark)
-                gone = self._is_gone(first.node.id)
-                stream = _Stream(first, requests, context, feed, session, gone, withdrawn, note)
+                gone = self._is_gone(first.node.id, feed)
+                stream = _Stream(first, requests, context, feed, session, gone, feed.until_suspended, note)
                 calls = self._calls[first.node.id] = EnvoyCalls(lambda: session.snapshot, time.time)
                 counting = asyncio.ensure_future(self._count(first.node.id, calls, stream))
                 known = KnownCallers(self._agent.views, stream.look_anew)
@@ -169,7 +171,7 @@ class XdsServer:
         except (NodeError, BadDefinition, TooMuch) as error:
             log.warning("Envoy of %s is turned away: %s", _shown(first), ascii(str(error)[:SHOWN_MAX])[1:-1])
             code = next((name for kind, name in _CODES if isinstance(error, kind)), "UNAVAILABLE")
-            if getattr(error, "http_status", 0) == 403:
+            if isinstance(error, Refused) and error.http_status == 403 and error.reason != TOKEN_UNVERIFIED:
                 code = "PERMISSION_DENIED"
             await _abort(context, grpc.StatusCode[code], str(error)[:1000])
         log.info("the stream of Envoy %s has ended", _shown(first))
@@ -181,7 +183,7 @@ class XdsServer:
             answer = SidecarAnswer(
                 traffic=calls.report(), version=stream.applied(), unknown_keys=calls.unknown_keys()
             )
-            self._agent.streams.answered(sidecar_id, HOLDER, answer)
+            self._agent.streams.answered(sidecar_id, ENVOY_HOLDER, answer)
             if self._agent.streams.traffic.mode(sidecar_id) != before:
                 stream.tell_anew()
             await asyncio.sleep(COUNTED_EVERY_S)
@@ -212,21 +214,20 @@ class XdsServer:
             await _abort(context, grpc.StatusCode.PERMISSION_DENIED, str(error)[:1000])
         return calls
 
-    async def _permit(self, token: str, definition: ServiceDefinition) -> Withdrawn | None:
-        """Return what completes once the token is no longer sufficient. Raises Refused (403) when it is not now."""
+    async def _permit(self, token: str, definition: ServiceDefinition) -> Callable[[], None]:
+        """Return what starts to watch the token. Raises Refused (403) when it is not sufficient."""
         access = self._access
         if access is None:
-            return None
-        needs = registration_needs(self._agent, definition)
+            return lambda: None
+        needs = tuple(registration_needs(self._agent, definition))
         bearer = await access.bearer(token)
         if lacking := first_lacking(bearer, needs):
             raise Refused(lacks(bearer, lacking), http_status=403)
-        hashed = access.hash_for(token)
-        return lambda: access.tokens.until_withdrawn(hashed, lambda held: first_lacking(held, needs) is None)
+        return lambda: self._agent.sidecar_tokens.watch(access, definition.service_id(), token, bearer, needs)
 
-    def _is_gone(self, sidecar_id: str) -> Callable[[], bool]:
-        """Return a function that tells whether the sidecar is no longer registered."""
-        return lambda: sidecar_id not in self._agent.local.services
+    def _is_gone(self, sidecar_id: str, feed: SidecarFeed) -> Callable[[], bool]:
+        """Return a function that tells whether the sidecar was deregistered, or its token rejected."""
+        return lambda: sidecar_id not in self._agent.local.services or bool(feed.token_error)
 
     def _definition(self, first: Any) -> ServiceDefinition:
         """Return the registration of the sidecar that a first request names. Raises NodeError."""

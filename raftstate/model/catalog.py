@@ -9,6 +9,10 @@ from raftstate.model.wire import Row, Wire
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 STATUSES = (PASSING, WARNING, CRITICAL)
+TOKEN_CHECK_SUFFIX = ":acl-token"  # noqa: S105 - no secret
+"""Ends the id of the check that a sidecar has while its ACL token is rejected."""
+ENVOY_NOTE = "Envoy"
+"""The notes of the stream check of a sidecar that is an Envoy."""
 SERF_HEALTH = "serfHealth"
 """Consul's name of the node liveness check; every registered agent node has one."""
 NODE_WARNING = "_node_warning:"

@@ -369,6 +369,8 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     """In place of ``outside``, for a gateway that accepts this: the services that changed; None removes one."""
     hosts: tuple[str, ...] | None = None
     """For the same: the addresses of the mesh's hosts. No name outside may lead there."""
+    token_error: str | None = None
+    """With ``registered`` False: the sidecar is still registered, but its ACL token was rejected, as this says."""
 
 
 def settings_of(config: object) -> dict[str, Any]:

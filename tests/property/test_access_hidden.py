@@ -116,6 +116,7 @@ def bodies(name: str) -> Iterator[tuple[str, Any]]:
 
 
 OTHERS = {
+    "GET /v1/agent/connect/startup/{service}": "lists the host's reserved ports for who may write the service",
     "GET /v1/agent/connect/ca/leaf/{service}": "makes a certificate for who may write the service",
     "GET /v1/mesh/tap/{service}": "a stream, for who may write the service",
 }

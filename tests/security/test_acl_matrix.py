@@ -64,6 +64,7 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("PUT /v1/agent/check/fail/{id}", "/v1/agent/check/fail/service:web-1", None, WEB_W),
     ("PUT /v1/agent/check/update/{id}", "/v1/agent/check/update/service:web-1", {"Status": "passing"}, WEB_W),
     ("GET /v1/agent/connect/ca/leaf/{service}", "/v1/agent/connect/ca/leaf/web", None, WEB_W),
+    ("GET /v1/agent/connect/startup/{service}", "/v1/agent/connect/startup/web", None, WEB_W),
     ("POST /v1/agent/connect/authorize", "", CALL, WEB_W),
     ("PUT /v1/agent/connect/authorize", "", CALL, WEB_W),
     ("PUT /v1/agent/connect/answer/{id}", "/v1/agent/connect/answer/web-1", None, WEB_W),

@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 
+from node.agent.definitions import CheckDefinition
 from node.agent.local import LocalState
 from node.agent.options import AgentOptions
 from node.agent.streams.connected import Connected, ConnectedSidecar
-from raftstate.model.catalog import CRITICAL, PASSING, WARNING
+from raftstate.model.catalog import CRITICAL, PASSING, TOKEN_CHECK_SUFFIX, WARNING
 from raftstate.model.intention import AUDIT
 from raftstate.model.sidecar import SidecarAnswer
 
@@ -41,12 +42,25 @@ class StreamHealth:
     def opened(self, sidecar_id: str) -> None:
         """Record that a sidecar's stream has opened."""
         self.end_grace(stream_check(sidecar_id))
+        self._local.drop_check(_token_check(sidecar_id))
         self._set(sidecar_id, PASSING, HOLDS)
 
     def ended(self, sidecar_id: str) -> None:
         """Record that a sidecar's stream has ended."""
         if not self._closed:
             self._set(sidecar_id, CRITICAL, "the sidecar's stream has ended")
+
+    def token_rejected(self, sidecar_id: str, error: str) -> None:
+        """Make a sidecar critical until it opens a stream again, with a check that names its ACL token."""
+        if sidecar_id not in self._local.services:
+            return
+        log.warning("sidecar %s gets no more configuration: %s", sidecar_id, error)
+        check_id = _token_check(sidecar_id)
+        self._local.put_check(CheckDefinition(check_id=check_id, name="Sidecar ACL Token", service_id=sidecar_id))
+        self._set_check(check_id, CRITICAL, error)
+        self.end_grace(stream_check(sidecar_id))
+        self._set_check(stream_check(sidecar_id), CRITICAL, f"the sidecar gets no configuration: {error}")
+        self._publish(sidecar_id)
 
     def take(self, sidecar: ConnectedSidecar, answer: SidecarAnswer) -> None:
         """Update the check from an acknowledgement."""
@@ -118,7 +132,8 @@ class StreamHealth:
         self._grace.clear()
 
     def _set(self, sidecar_id: str, status: str, output: str) -> None:
-        self._set_check(stream_check(sidecar_id), status, output)
+        if _token_check(sidecar_id) not in self._local.checks:
+            self._set_check(stream_check(sidecar_id), status, output)
 
     def _set_check(self, check_id: str, status: str, output: str) -> None:
         self._local.set_verdict(check_id, status, output, asyncio.get_running_loop().time())
@@ -126,6 +141,10 @@ class StreamHealth:
     def _publish(self, sidecar_id: str) -> None:
         """Sync the check to the catalog: a new output without a new status would wait for minutes."""
         self._local.changed(("check", stream_check(sidecar_id)))
+
+
+def _token_check(sidecar_id: str) -> str:
+    return stream_check(sidecar_id) + TOKEN_CHECK_SUFFIX
 
 
 def _healthy_output(sidecar: ConnectedSidecar) -> str:

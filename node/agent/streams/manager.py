@@ -19,6 +19,7 @@ from node.agent.streams.registration import SidecarDefinitions, UnknownTarget
 from node.agent.streams.traffic import TrafficReports
 from node.errors import NodeError
 from node.tasks import Tasks
+from raftstate.model.reason_codes import STREAM_HELD
 from raftstate.model.sidecar import SidecarAnswer
 
 
@@ -26,6 +27,7 @@ class StreamHeld(NodeError):
     """This sidecar, or another one of the same instance, is connected already; the text names its process."""
 
     http_status = 409
+    reason = STREAM_HELD
 
 
 class SidecarStreams:
@@ -72,12 +74,13 @@ class SidecarStreams:
             before = None
             self._require_free(sidecar_id, definition)
         requested, brought = self.definitions.latest(definition)
-        definition = self.definitions.complete(requested)
+        holder = StreamHolder(pid, time.time())
+        definition = self.definitions.complete(requested, is_envoy=holder.is_envoy)
         assert definition.proxy is not None, "a complete registration has a Proxy"
         sidecar = self._connected[sidecar_id] = ConnectedSidecar(
             sidecar_id,
             self._new_feed(definition),
-            StreamHolder(pid, time.time()),
+            holder,
             definition.proxy.destination_service_id,
             definition.proxy.destination_service_name,
             requested,
@@ -174,6 +177,12 @@ class SidecarStreams:
         for lent_id, feed in self._lent:
             if lent_id == sidecar_id:
                 feed.close(deregistered=True)
+
+    def suspend(self, sidecar_id: str, token_error: str) -> None:
+        """End a sidecar's stream because its ACL token is no longer valid, and say so in its health checks."""
+        self.health.token_rejected(sidecar_id, token_error)
+        if (sidecar := self._connected.get(sidecar_id)) is not None:
+            sidecar.feed.suspend(token_error)
 
     def end_all(self) -> None:
         """End all streams because the agent shuts down. The sidecars keep running, and their checks their status."""

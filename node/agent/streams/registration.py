@@ -11,7 +11,7 @@ from node.agent.local import Brought, LocalState
 from node.agent.streams.connected import Connected, of_instance
 from node.agent.streams.health import stream_check
 from node.errors import NodeError
-from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX
+from raftstate.model.catalog import ENVOY_NOTE, KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX
 
 
 class UnknownTarget(NodeError):
@@ -32,13 +32,13 @@ class SidecarDefinitions:
         digest = hashlib.sha256(msgspec.json.encode(definition)).hexdigest()
         known = self._local.services.get(definition.service_id())
         if known is None or known.brought.digest != digest or known.definition.proxy is None:
-            return definition, Brought(digest)
+            return definition, Brought(digest, declared=known is not None and known.brought.is_declared)
         if known.brought.overruled:
             return known.definition, known.brought
         port = known.definition.proxy.local_service_port  # its app may have another one than the process knows
         return _with_app_port(definition, port), known.brought
 
-    def complete(self, definition: ServiceDefinition) -> ServiceDefinition:
+    def complete(self, definition: ServiceDefinition, *, is_envoy: bool = False) -> ServiceDefinition:
         """Return the registration with its kind and two checks: the stream's, and an alias of the app's."""
         sidecar_id, proxy = definition.service_id(), definition.proxy
         if proxy is None or not proxy.destination_service_id:
@@ -66,7 +66,7 @@ class SidecarDefinitions:
             kind=KIND_CONNECT_PROXY,
             proxy=proxy,
             check=None,
-            checks=_checks(sidecar_id, target),
+            checks=_checks(sidecar_id, target, is_envoy),
             connect=None,
             # Inherited as by Consul's sidecar registrations: subsets are selected by these fields.
             tags=definition.tags or app.tags,
@@ -78,7 +78,7 @@ class SidecarDefinitions:
     def checks_of(self, sidecar_id: str) -> tuple[CheckDefinition, ...]:
         """Return a connected sidecar's checks; none for one that is not connected."""
         sidecar = self._connected.get(sidecar_id)
-        return () if sidecar is None else _checks(sidecar_id, sidecar.instance)
+        return () if sidecar is None else _checks(sidecar_id, sidecar.instance, sidecar.holder.is_envoy)
 
     def updated_sidecar(self, instance: str, port_before: int) -> tuple[ServiceDefinition, Brought] | None:
         """Return the new registration of an instance's sidecar, without checks, if it has registered itself and what
@@ -109,11 +109,11 @@ def _with_app_port(definition: ServiceDefinition, port: int) -> ServiceDefinitio
     return msgspec.structs.replace(definition, proxy=msgspec.structs.replace(proxy, local_service_port=port))
 
 
-def _checks(sidecar_id: str, instance: str) -> tuple[CheckDefinition, ...]:
+def _checks(sidecar_id: str, instance: str, is_envoy: bool) -> tuple[CheckDefinition, ...]:
     """Return the checks of a sidecar that has connected: its stream's, and an alias of its app's."""
-    check_id = stream_check(sidecar_id)
+    check_id, notes = stream_check(sidecar_id), ENVOY_NOTE if is_envoy else ""
     return (
-        CheckDefinition(check_id=check_id, name="Sidecar Stream", status=PASSING, sidecar=True),
+        CheckDefinition(check_id=check_id, name="Sidecar Stream", notes=notes, status=PASSING, sidecar=True),
         CheckDefinition(
             check_id=f"{check_id}:alias", name=f"Connect Sidecar Aliasing {instance}", alias_service=instance
         ),

@@ -21,7 +21,7 @@ from node.http.body import Body
 from node.http.context import GIVEN, OPEN, Context, Route
 from node.http.errors import HttpError
 from node.http.middleware import foreign
-from node.http.permit import BEARER, COVERED, NEEDS, permit
+from node.http.permit import BEARER, COVERED, NEEDS, WATCHED, permit
 from node.tokens import AccessControl, Bearer, bearer_token, caller_token, is_anonymous
 from raftstate.acl import DENY
 
@@ -99,8 +99,8 @@ async def _held(control: AccessControl, secret: str, request: web.Request, handl
 
     async def watch() -> None:
         why = await control.tokens.until_withdrawn(control.hash_for(secret), still)
-        log.info("%s %s was closed: %s", request.method, request.path, why)
-        if request.transport is not None:
+        if request.transport is not None and not request.get(WATCHED):
+            log.info("%s %s was closed: its token %s", request.method, request.path, why)
             request.transport.close()
 
     watcher = asyncio.get_running_loop().create_task(watch())

@@ -20,6 +20,19 @@ class Authorization(TypedDict):
     Reason: str
 
 
+class SidecarStartup(Answer, frozen=True, kw_only=True):
+    """``/v1/agent/connect/startup``."""
+
+    reserved_ports: list[int]
+    """Ports that other services and sidecars of this node are registered with, whether they run or not."""
+    declared: bool
+    """Whether the sidecar was registered by somebody else than its own process."""
+    gateway_kind: str
+    """The kind that a gateway last ran as; empty if that is not known."""
+    proxy_defaults: dict[str, Any] | None
+    """The last known ``Config`` of ``proxy-defaults``; null if it is not cached."""
+
+
 class RootRow(CARoot, frozen=True, kw_only=True):
     """A root certificate in the trust bundle."""
 

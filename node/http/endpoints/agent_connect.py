@@ -11,13 +11,14 @@ from aiohttp import web
 from node.access.needs import service_write
 from node.agent.definitions import ServiceDefinition
 from node.agent.sidecars import SidecarFeed
+from node.http.acl.middleware import shown_token
 from node.http.acl.registration_needs import OF_SERVICE, registration_needs
 from node.http.answers.connect import Authorization, Roots
 from node.http.context import BODY, OPEN, Context, Routes, to_write
 from node.http.endpoints.certificate_authority import roots
 from node.http.errors import BadRequest, NotFound
 from node.http.options import path_part, read_options
-from node.http.permit import permit
+from node.http.permit import BEARER, NEEDS, WATCHED, permit
 from node.http.respond import empty, json_response, query_headers
 from node.http.writing import body_as
 from proxy.authz import compile_policy
@@ -30,6 +31,8 @@ from raftstate.model.wire import Wire, to_json
 
 routes = Routes("agent connect", write=BODY)
 LEAF_WAIT_S = 10.0
+LAST_LINE_S = 0.5
+"""Time for a sidecar to read the last line before its connection is cut: HTTP clients drop what is unread then."""
 PID_HEADER = "X-Lictor-Pid"
 ANSWERS_HEADER = "X-Lictor-Answers"
 """``1``: the sidecar will answer each line, by ``PUT /v1/agent/connect/answer/<sidecar-id>``."""
@@ -43,6 +46,8 @@ ROUTES_HEADER = "X-Lictor-Routes"
 GATEWAYS_HEADER = "X-Lictor-Gateways"
 """``1``: the sidecar can call services outside of the mesh by their gateways."""
 
+STARTING_HEADER = "X-Lictor-Starting"
+"""``1``: the sidecar has no configuration yet."""
 REPLACES_HEADER = "X-Lictor-Replaces"
 """The process of the same sidecar whose stream this one gets."""
 REPLACED_HEADER = "X-Lictor-Replaced"
@@ -121,7 +126,8 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     answers = request.headers.get(ANSWERS_HEADER, "") == "1"
     replaces = request.headers.get(REPLACES_HEADER, "")[:20]
     streams = ctx.agent.streams
-    if request.headers.get(REPLACED_HEADER, "") == "1":
+    is_replaced = request.headers.get(REPLACED_HEADER, "") == "1"
+    if is_replaced:
         holding = streams.lend(sidecar_id)
     else:
         holding = streams.hold(definition, _pid(request), answers=answers, replaces=replaces)
@@ -129,6 +135,12 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         feed.accepts = _accepts(request)
         feed.takes_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
         feed.is_older = not feed.takes_gateways
+        if request.headers.get(STARTING_HEADER, "") == "1":
+            feed.start_anew(takes_over=bool(replaces))
+        if ctx.access is not None and not is_replaced:
+            request[WATCHED] = True
+            secret = shown_token(request)
+            ctx.agent.sidecar_tokens.watch(ctx.access, sidecar_id, secret, request[BEARER], request[NEEDS])
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
         with contextlib.suppress(ConnectionError):  # it may have gone meanwhile
             await response.prepare(request)
@@ -172,5 +184,9 @@ async def _pump(request: web.Request, response: web.StreamResponse, feed: Sideca
             raise
     finally:
         await updates.aclose()
+    if feed.token_error and transport is not None:  # like every stream whose token is revoked, it is cut
+        await asyncio.sleep(LAST_LINE_S)
+        transport.close()
+        return
     with contextlib.suppress(ConnectionError):
         await response.write_eof()

@@ -37,6 +37,8 @@ from raftstate.model.identity import Identity
 from raftstate.model.intention import Intention
 
 routes = Routes("mesh status", read=FILTER)
+Pairs = frozenset[tuple[str, str]]
+"""Sources and destinations."""
 ANSWER_S = 1.5
 """How long a question to the servers may take before they count as unreachable."""
 SILENT_S = 3.0
@@ -101,6 +103,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
     silent = frozenset() if lost_quorum else await _silent_servers(ctx)
     external = [] if lost_quorum else await _external(ctx)
     entries = {} if lost_quorum else await entries_of(ctx.whole)
+    allowed, by_request = await _decided(ctx, traffic["Pairs"])
     mesh = Mesh(
         traffic,
         _is_local(ctx),
@@ -110,10 +113,11 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
         [*checks, *(one for one in warnings.decode(list[Check]) if one.check_id.startswith(NODE_WARNING))],
         instances,
         {node.node: NO_AGENT for node in external if any(check.why == NO_AGENT for check in node.checks)},
-        await _allowed(ctx, traffic["Pairs"]),
+        allowed,
         await certificate_statuses_of(ctx.whole, entries) if ctx.may_read("mesh", "") else (),
         time.time(),
         entries,
+        by_request=by_request,
     )
     counts = {
         "Servers": len(server_nodes),
@@ -169,10 +173,11 @@ async def _instances(ctx: Context, checks: Iterable[Check]) -> list[InstanceHeal
     return rows + [row async for row in CatalogInstances(ctx, sorted(apps - names))]
 
 
-async def _allowed(ctx: Context, pairs: Iterable[dict[str, Any]]) -> frozenset[tuple[str, str]]:
-    """Return the pairs whose calls were refused, or let through by audit mode, and which the intentions allow now."""
+async def _decided(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tuple[Pairs, Pairs]:
+    """Of the pairs whose calls were refused, or let through by audit mode, return those that the intentions allow
+    now, and those for which permissions decide each request."""
     judged = [(one["Source"], one["Destination"]) for one in pairs if one["LastRefusal"] or one["LastAudited"]]
-    found = set()
+    allowed, by_request = set(), set()
     for destination in {to for _, to in judged}:
         params = {"by": "destination", "name": destination, "instance": "*"}
         rows = (await ctx.whole.query("intentions.match", params, mode="stale")).decode(list[Intention])
@@ -180,6 +185,8 @@ async def _allowed(ctx: Context, pairs: Iterable[dict[str, Any]]) -> frozenset[t
         for source, to in judged:
             if to == destination:
                 decision = policy.decide(Identity(service=source), destination, "")
-                if decision.allowed and not decision.permissions:
-                    found.add((source, destination))
-    return frozenset(found)
+                if decision.permissions:
+                    by_request.add((source, destination))
+                elif decision.allowed:
+                    allowed.add((source, destination))
+    return frozenset(allowed), frozenset(by_request)

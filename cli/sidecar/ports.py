@@ -1,0 +1,78 @@
+"""The ports that a sidecar chooses automatically, which must not depend on the order in which sidecars start."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from node.host.service_manager import forget_socket, keep_socket
+from proxy.errors import PortUnavailable
+from proxy.listeners.kept_sockets import KeptSockets
+
+PUBLIC, UPSTREAM = "public", "upstream"
+"""Kinds of sockets, as the proxy names them."""
+RANGE = 1000
+
+
+@dataclass(frozen=True)
+class PortChoice:
+    """Which ports to try for a listener whose port is not specified."""
+
+    reserved: frozenset[int] = frozenset()
+    """Registered for others."""
+    previous: Mapping[tuple[str, str], int] = field(default_factory=dict)
+    """By kind and name: the ports in the sidecar's own registration. Its app may still be using them."""
+    ephemeral_public: bool = False
+    """Whether nobody connects to the mesh port, as with an ingress gateway."""
+
+    def candidates(self, kind: str, name: str, first: int) -> Iterator[int]:
+        """Yield the ports to try, in order; 0 lets the kernel choose."""
+        if kind == PUBLIC and self.ephemeral_public:
+            yield 0
+            return
+        if (own := self.previous.get((kind, name))) and own not in self.reserved:
+            yield own
+        avoided = self.reserved | set(self.previous.values())
+        yield from (port for port in range(first, first + RANGE) if port not in avoided)
+
+
+def ports_of(row: Mapping[str, Any] | None) -> dict[tuple[str, str], int]:
+    """Return the ports in a sidecar's registration, for :attr:`PortChoice.previous`."""
+    if row is None:
+        return {}
+    found = {(PUBLIC, ""): int(row.get("Port") or 0)}
+    for one in (row.get("Proxy") or {}).get("Upstreams") or ():
+        found[UPSTREAM, one.get("UpstreamName") or one.get("DestinationName")] = int(one.get("LocalBindPort") or 0)
+    return found
+
+
+class ChosenSockets(KeptSockets):
+    """Listening sockets whose automatic ports follow a :class:`PortChoice`."""
+
+    def __init__(self, found: Mapping[str, socket.socket], choice: PortChoice) -> None:
+        """``found``: the sockets that the previous process has left."""
+        super().__init__(found, keep_socket, forget_socket)
+        self._choice = choice
+
+    def bind(
+        self, kind: str, name: str, host: str, port: int, first: int = 0, *, shared: bool = False
+    ) -> socket.socket:
+        """See :meth:`KeptSockets.bind`."""
+        if port or not first:
+            return super().bind(kind, name, host, port, first, shared=shared)
+        if (inherited := self.take(kind, name, host, 0)) is not None:
+            return inherited
+        for candidate in self._choice.candidates(kind, name, first):
+            try:
+                return super().bind(kind, name, host, candidate)
+            except PortUnavailable as error:
+                if not _is_taken(error):
+                    raise
+        raise PortUnavailable(f"no free port from {first} to {first + RANGE - 1} on {host}")
+
+
+def _is_taken(error: PortUnavailable) -> bool:
+    return isinstance(cause := error.__cause__, OSError) and cause.errno in (errno.EADDRINUSE, errno.EACCES)

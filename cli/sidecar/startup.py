@@ -1,0 +1,94 @@
+"""What a sidecar or gateway asks its agent before it serves. At boot, agent and servers may start later than it."""
+
+from __future__ import annotations
+
+import math
+import time
+from dataclasses import dataclass, fields, replace
+from typing import Any
+
+import msgspec
+
+from cli.client import Answer, Api, Request, quote
+from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Refused
+from cli.flags import Args
+from cli.output import note, say
+from raftstate.model.reason_codes import TOKEN_UNVERIFIED
+from raftstate.model.wire import Wire
+
+FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.1, 2.0
+ATTEMPT_S = 10.0
+BRIEF_S = 1.0
+"""How long the servers may take to respond where the agent's cache can be used instead."""
+
+
+def is_temporary(error: CliError) -> bool:
+    """Whether an error ends when the agent or the servers have started."""
+    if isinstance(error, Refused):
+        return error.reason == TOKEN_UNVERIFIED
+    return isinstance(error, NoAgent | NoLeader | OutcomeUnknown)
+
+
+@dataclass
+class PatientApi(Api):
+    """Repeats a request for ``patience_s`` while the agent or the servers are down. For idempotent requests only."""
+
+    patience_s: float = math.inf
+
+    @classmethod
+    def waiting(cls, api: Api, args: Args) -> PatientApi:
+        """Return a client like ``api`` that waits as long as ``-wait`` says, by default indefinitely."""
+        patience_s = args.seconds("wait", math.inf)
+        settings = {one.name: getattr(api, one.name) for one in fields(Api)}
+        return cls(**settings | {"wait_s": min(patience_s, ATTEMPT_S)}, patience_s=patience_s)
+
+    def _ask(self, request: Request, accepted: tuple[int, ...], *, once: bool = False, held_s: float = 0.0) -> Answer:
+        deadline, pause_s, reported = time.monotonic() + self.patience_s, FIRST_PAUSE_S, set[type]()
+        while True:
+            try:
+                return super()._ask(request, accepted, once=once, held_s=held_s)
+            except CliError as error:
+                if not is_temporary(error) or time.monotonic() + pause_s > deadline:
+                    raise
+                if type(error) not in reported:
+                    reported.add(type(error))
+                    say(waiting_text(error))
+            time.sleep(pause_s)
+            pause_s = min(pause_s * 1.6, LONGEST_PAUSE_S)
+
+
+def waiting_text(error: CliError) -> str:
+    """Return what is printed when a temporary error delays the start."""
+    if isinstance(error, Refused):
+        return "No server is reachable to verify the ACL token. Waiting for one (-wait TIME bounds that)"
+    return f"{error}. Waiting for it (-wait TIME bounds that)"
+
+
+class Startup(Wire, frozen=True):
+    """What the agent knows about a sidecar before it registers; the defaults stand for an agent before 0.4.0."""
+
+    reserved_ports: frozenset[int] = frozenset()
+    """Registered for other services and sidecars of the host, which may not have started yet."""
+    declared: bool = False
+    """Whether somebody else than the sidecar's own process has registered it."""
+    gateway_kind: str = ""
+    """The kind that a gateway last ran as."""
+    proxy_defaults: dict[str, Any] | None = None
+    """The last known ``Config`` of ``proxy-defaults``."""
+
+
+def startup_of(api: Api, service: str, instance: str) -> Startup:
+    """Ask the agent. Raises :class:`CliError`."""
+    answer = api.get(f"/v1/agent/connect/startup/{quote(service)}", {"instance": instance}, allow_404=True)
+    return msgspec.convert(answer.json(), Startup) if answer.status == 200 else Startup()
+
+
+def briefly(api: Api) -> Api:
+    """Return a client that gives up on the servers soon."""
+    brief = replace(api, wait_s=min(api.wait_s, BRIEF_S))
+    return replace(brief, patience_s=0.0) if isinstance(brief, PatientApi) else brief
+
+
+def note_cached(what: str) -> None:
+    """Say that the agent's cache is used."""
+    note(f"No server is reachable: using {what} from the agent's cache")

@@ -1,0 +1,44 @@
+"""What a new process checks before it accepts connections in place of one that is serving.
+
+The agent sends it nothing until its configuration is complete. The files that the configuration names are checked
+here: the old process keeps serving with what it loaded earlier, which the new one cannot.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Iterator
+
+from raftstate.model.sidecar import SidecarUpdate
+
+CONFIGURED_WITHIN_S = 20.0
+"""How long the new process waits for its configuration once it has the stream; the old one gets none meanwhile."""
+
+
+def unusable_files(update: SidecarUpdate) -> Iterator[str]:
+    """Yield an error for each certificate, key or CA file in an update that cannot be loaded."""
+    for upstream in update.upstreams or ():
+        if upstream.listener is not None and (tls := upstream.listener.tls) is not None:
+            where = f"listener {upstream.name}"
+            for one in tls.certificates:
+                if one.from_files:
+                    yield from _load(where, one.certificate, one.private_key)
+            if tls.client_validation is not None and tls.client_validation.ca_file:
+                yield from _load(where, tls.client_validation.ca_file)
+    for service in update.outside or ():
+        if service.tls is not None and service.tls.cert_file:
+            yield from _load(f"service {service.name}", service.tls.cert_file, service.tls.key_file)
+        if service.tls is not None and service.tls.ca_file:
+            yield from _load(f"service {service.name}", service.tls.ca_file)
+
+
+def _load(where: str, file: str, key_file: str | None = None) -> Iterator[str]:
+    """Load a certificate with its key; without ``key_file``, CA certificates."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    try:
+        if key_file is None:
+            context.load_verify_locations(file)
+        else:
+            context.load_cert_chain(file, key_file or None, password="")
+    except OSError as error:
+        yield f"{where} cannot load {' with '.join(filter(None, (file, key_file)))}: {error.strerror or error}"

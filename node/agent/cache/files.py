@@ -1,0 +1,100 @@
+"""The cache's files: MessagePack, mode 0600, written in the background."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+
+from node.host.files import file_name, remove, write_private
+from node.tasks import Tasks, set_in_time
+from raftstate.model.wire import to_msgpack
+
+log = logging.getLogger("lictor.agent")
+T = TypeVar("T")
+
+PAUSE_FACTOR = 20
+"""Writes that are not urgent take at most a twentieth of the time."""
+PAUSE_MIN_S, PAUSE_MAX_S = 0.2, 5.0
+
+Content = Callable[[], msgspec.Struct]
+"""Returns what a file is to hold. It is called on the event loop; the result is encoded in a thread."""
+
+
+class CacheFiles:
+    """The files below one directory. Of several changes to a file, only the last is written."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._pending: dict[Path, Content | None] = {}
+        """None: remove the file."""
+        self._due, self._urgent = asyncio.Event(), asyncio.Event()
+        self._closing = self._failing = False
+        self._tasks = Tasks("sidecar cache files")
+        self._writer: asyncio.Task[None] | None = None
+
+    def load(self, folder: str, kind: type[T]) -> list[T]:
+        """Return the content of a folder's files, and remove those that are damaged. Blocks on the disk."""
+        found = []
+        for path in sorted((self._directory / folder).glob("*")):
+            try:
+                if path.suffix == ".cache":
+                    found.append(msgspec.msgpack.decode(path.read_bytes(), type=kind))
+                    continue
+            except (OSError, ValueError, msgspec.DecodeError) as error:
+                log.warning("%s cannot be read and is removed from the cache: %s", path, error)
+            with suppress(OSError):
+                path.unlink()  # or the temporary file of an interrupted write, which may hold a key
+        return found
+
+    def put(self, folder: str, key: str, content: Content | None, *, urgent: bool = True) -> None:
+        """Write a file soon, or remove it (None). Unless ``urgent``, the write may be delayed by seconds."""
+        self._pending[(self._directory / folder / file_name(key)).with_suffix(".cache")] = content
+        self._due.set()
+        if urgent:
+            self._urgent.set()
+        if self._writer is None:
+            self._writer = self._tasks.spawn(self._run())
+
+    async def close(self) -> None:
+        """Write what is pending."""
+        self._closing = True
+        self._due.set()
+        self._urgent.set()
+        if self._writer is not None:
+            await asyncio.wait([self._writer])
+        await self._tasks.close()
+
+    async def _run(self) -> None:
+        while self._pending or not self._closing:
+            await self._due.wait()
+            self._due.clear()
+            self._urgent.clear()
+            pending, self._pending = self._pending, {}
+            batch = {path: content() if content is not None else None for path, content in pending.items()}
+            began = time.monotonic()
+            await asyncio.to_thread(self._write, batch)
+            if not self._closing:
+                pause_s = PAUSE_FACTOR * (time.monotonic() - began)
+                await set_in_time(self._urgent, min(max(pause_s, PAUSE_MIN_S), PAUSE_MAX_S))
+
+    def _write(self, batch: Mapping[Path, msgspec.Struct | None]) -> None:
+        for path, content in batch.items():
+            try:
+                if content is None:
+                    remove(path)
+                else:
+                    write_private(path, to_msgpack(content))
+                    self._failing = False
+            except OSError as error:
+                if not self._failing:
+                    log.warning("cannot write %s, so sidecars may need a server to start: %s", path, error)
+                self._failing = True
+                with suppress(OSError):
+                    path.unlink()  # an outdated file could allow what has been denied since

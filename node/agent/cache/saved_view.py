@@ -1,0 +1,124 @@
+"""One view of the cluster's state that is cached on disk."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from node.agent.cache.files import CacheFiles
+from node.agent.views import View, Views
+from node.backend import ViewEvent
+from node.reads.views import canonical, difference
+
+FOLDER = "views"
+CHANGE_OFTEN = ("health.", "catalog.")
+"""Queries for instances. Their files may lag by seconds; all others are written at once."""
+
+
+class CertificateKey(msgspec.Struct, frozen=True):
+    """A gateway's certificate and its private key, both PEM."""
+
+    certificate: str
+    private_key: str
+
+    def __repr__(self) -> str:
+        return "CertificateKey(PEM)"
+
+
+class ViewFile(msgspec.Struct, frozen=True):
+    """The file of a view."""
+
+    name: str
+    params: dict[str, Any]
+    index: int
+    rows: dict[str, Any]
+    key: CertificateKey | None = None
+    """For the view of a certificate. It is removed when the certificate is replaced or deleted."""
+
+
+def certificate_of(view: View) -> str:
+    """Return the PEM in the view of an inline or ACME certificate; empty if there is none."""
+    return view.memo("certificate", lambda: str(msgspec.to_builtins(view.row or {}).get("Certificate", "")))
+
+
+class SavedView:
+    """Follows a view and keeps its file current. ``restored``: the file that the agent found when it started."""
+
+    def __init__(
+        self, views: Views, files: CacheFiles, name: str, params: Mapping[str, Any], restored: ViewFile | None = None
+    ) -> None:
+        self._views, self._files, self._restored = views, files, restored
+        self.id = canonical(name, params)
+        self.users = 0
+        self.key = restored.key if restored is not None else None
+        self.live = views.acquire(name, params)
+        self._stand_in: View | None = None
+        """Has the file's rows until a server has sent current ones, and follows ``live`` from then on."""
+        self._stop_listening = self.live.listen(self._changed)
+        self._changed()
+
+    @property
+    def is_restored(self) -> bool:
+        """Whether the file's rows are still the newest that this agent has."""
+        return self._restored is not None
+
+    def rows(self) -> list[Any] | None:
+        """Return the newest rows that this agent has; None if it has none."""
+        if self._restored is not None:
+            return list(self._restored.rows.values())
+        return list(self.live.rows.values()) if self.live.known else None
+
+    def for_start(self) -> View:
+        """Return the view for a sidecar that has no configuration yet."""
+        if self._restored is None:
+            return self.live
+        if self._stand_in is None:
+            self._stand_in = View(self.live.name, self.live.params)
+        return self._stand_in
+
+    def use_file(self) -> None:
+        """Give the file's rows to starting sidecars: no server is reachable."""
+        if self._restored is not None and self._stand_in is not None and not self._stand_in.known:
+            self._stand_in.take(ViewEvent(self._restored.index, True, self._restored.rows))
+
+    def trust_servers(self) -> None:
+        """Use the servers' rows even if their index is below the file's: the cluster has a leader."""
+        if self._restored is not None and self.live.known:
+            self._restored = None
+            self._changed()
+
+    def keep_key(self, key: CertificateKey) -> None:
+        """Cache the private key of this view's certificate."""
+        if key != self.key and self._restored is None:
+            self.key = key
+            self._files.put(FOLDER, self.id, self._content)
+
+    def close(self) -> None:
+        """Stop following the view. The file stays."""
+        self._stop_listening()
+        self._views.release(self.live)
+
+    def remove(self) -> None:
+        """Stop following the view, and remove the file."""
+        self.close()
+        self._files.put(FOLDER, self.id, None)
+
+    def _changed(self) -> None:
+        live = self.live
+        # A server that has restarted and has no quorum yet may know less than the file.
+        if not live.known or (self._restored is not None and live.index < self._restored.index):
+            return
+        self._restored = None
+        if self.key is not None and self.key.certificate != certificate_of(live):
+            self.key = None
+        self._files.put(FOLDER, self.id, self._content, urgent=not live.name.startswith(CHANGE_OFTEN))
+        if (stand_in := self._stand_in) is not None:
+            if list(stand_in.rows) == list(live.rows):
+                stand_in.take(ViewEvent(live.index, False, *difference(stand_in.rows, live.rows)))
+            else:  # the order of rows counts
+                stand_in.take(ViewEvent(live.index, True, live.rows))
+
+    def _content(self) -> ViewFile:
+        return ViewFile(self.live.name, self.live.params, self.live.index, self.live.rows, self.key)

@@ -1,0 +1,223 @@
+"""The views that each sidecar's configuration is built from, cached on disk.
+
+They are followed and saved for as long as the sidecar is registered, whether it runs or not, so the files are as
+current as the agent is. They are read only for a sidecar that starts while the restarted agent has reached no server.
+A running sidecar keeps its own configuration, and DNS and the HTTP API never answer from the files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from node.agent.cache import saved_view
+from node.agent.cache.files import CacheFiles
+from node.agent.cache.saved_view import CertificateKey, SavedView, ViewFile
+from node.agent.local import LocalState
+from node.agent.options import AgentOptions
+from node.agent.views import View, Views
+from node.backend import Backend
+from node.reads.views import canonical
+from node.tasks import Tasks
+from node.verbs import A, Verb
+
+FOLDER = "sidecars"
+RESTORING_POLL_S = 0.1
+SWEEPS = 10
+"""How many times deregistered sidecars are looked for within the time that their files are kept."""
+
+
+class SidecarFile(msgspec.Struct, frozen=True):
+    """The file of a sidecar."""
+
+    id: str
+    service: str
+    gateway: str = ""
+    """The kind, if it is a gateway."""
+    views: frozenset[str] = frozenset()
+    """Ids of the views that its last complete configuration was built from."""
+
+
+@dataclass(slots=True)
+class _Sidecar:
+    file: SidecarFile
+    unused_s: float = 0.0
+    """For how long it has been deregistered while the cluster had a leader."""
+
+
+class SidecarCache:
+    """The cached views of all sidecars. ``on_forget`` is called with the id of a sidecar that leaves the cache."""
+
+    def __init__(
+        self,
+        options: AgentOptions,
+        backend: Backend,
+        views: Views,
+        local: LocalState,
+        files: CacheFiles,
+        on_forget: Callable[[str], None],
+    ) -> None:
+        self._options, self._backend, self._local, self._files = options, backend, local, files
+        self._on_forget = on_forget
+        self.views = views
+        self._saved: dict[str, SavedView] = {}
+        self._sidecars: dict[str, _Sidecar] = {}
+        self._stopped = False
+        self._tasks = Tasks("sidecar cache")
+
+    def __contains__(self, sidecar_id: object) -> bool:
+        return sidecar_id in self._sidecars
+
+    async def start(self) -> None:
+        """Read the files, and follow their views."""
+        sidecars = await asyncio.to_thread(self._files.load, FOLDER, SidecarFile)
+        self._sidecars = {one.id: _Sidecar(one) for one in sidecars}
+        users = Counter(view_id for one in sidecars for view_id in one.views)
+        for file in await asyncio.to_thread(self._files.load, saved_view.FOLDER, ViewFile):
+            view_id = canonical(file.name, file.params)
+            if users[view_id]:
+                self._saved[view_id] = SavedView(self.views, self._files, file.name, file.params, file)
+                self._saved[view_id].users = users[view_id]
+            else:
+                self._files.put(saved_view.FOLDER, view_id, None)
+        for one in self._sidecars.values():
+            one.file = msgspec.structs.replace(one.file, views=one.file.views.intersection(self._saved))
+        self._tasks.spawn(self._restore())
+        self._tasks.spawn(self._sweep())
+
+    async def stop(self) -> None:
+        """Stop following the views. The files stay."""
+        self._stopped = True
+        await self._tasks.close()
+        for saved in self._saved.values():
+            saved.close()
+
+    def views_for(self, sidecar_id: str, service: str, gateway: str) -> SidecarViews:
+        """Return the source of views for one stream of a sidecar."""
+        known = self._sidecars.setdefault(sidecar_id, _Sidecar(SidecarFile(sidecar_id, service, gateway)))
+        known.unused_s = 0.0
+        return SidecarViews(self, SidecarFile(sidecar_id, service, gateway))
+
+    def gateway_kind(self, sidecar_id: str, service: str) -> str:
+        """Return the kind that a gateway last ran as; empty if that is not known."""
+        known = self._sidecars.get(sidecar_id)
+        return known.file.gateway if known is not None and known.file.service == service else ""
+
+    def rows(self, name: str, params: Mapping[str, Any]) -> list[Any] | None:
+        """Return the last known rows of a query; None if it is not cached."""
+        saved = self._saved.get(canonical(name, params))
+        return saved.rows() if saved is not None else None
+
+    def use(self, name: str, params: Mapping[str, Any]) -> SavedView:
+        """Return a view that is cached until :meth:`release`."""
+        view_id = canonical(name, params)
+        if view_id not in self._saved:
+            self._saved[view_id] = SavedView(self.views, self._files, name, params)
+        self._saved[view_id].users += 1
+        return self._saved[view_id]
+
+    def release(self, view_id: str) -> None:
+        """Release a view; with its last user it leaves the cache."""
+        saved = self._saved[view_id]
+        saved.users -= 1
+        if not saved.users and not self._stopped:
+            self._saved.pop(view_id).remove()
+
+    def keep(self, file: SidecarFile) -> None:
+        """Keep these views for a sidecar, in place of those kept so far. All of them are in use."""
+        known = self._sidecars.get(file.id)
+        if known is None or known.file == file:
+            return
+        before, known.file = known.file, file
+        for view_id in file.views - before.views:
+            self._saved[view_id].users += 1
+        self._files.put(FOLDER, file.id, lambda: file)
+        for view_id in before.views - file.views:
+            self.release(view_id)
+
+    async def _restore(self) -> None:
+        """Let starting sidecars use the files while there is no leader. Ends when the servers have sent all views."""
+        loop = asyncio.get_running_loop()
+        use_from = loop.time() + self._options.cache_after_s
+        restored = list(self._saved.values())
+        while restored := [one for one in restored if one.is_restored and one.users]:
+            has_leader = self._backend.contact().known_leader
+            for saved in restored:
+                if has_leader:
+                    saved.trust_servers()
+                elif loop.time() >= use_from:
+                    saved.use_file()
+            await asyncio.sleep(RESTORING_POLL_S)
+
+    async def _sweep(self) -> None:
+        """Forget deregistered sidecars. A restart deregisters too, so not at once, and not without a leader."""
+        keep_s = self._options.cache_keep_s
+        while True:
+            await asyncio.sleep(keep_s / SWEEPS)
+            for sidecar_id, known in tuple(self._sidecars.items()):
+                if sidecar_id in self._local.services:
+                    known.unused_s = 0.0
+                elif self._backend.contact().known_leader:
+                    known.unused_s += keep_s / SWEEPS
+                if known.unused_s >= keep_s:
+                    self._forget(sidecar_id)
+
+    def _forget(self, sidecar_id: str) -> None:
+        for view_id in self._sidecars.pop(sidecar_id).file.views:
+            self.release(view_id)
+        self._files.put(FOLDER, sidecar_id, None)
+        self._on_forget(sidecar_id)
+
+
+class SidecarViews:
+    """The views of one configuration stream; see :class:`node.agent.views.ViewSource`."""
+
+    def __init__(self, cache: SidecarCache, file: SidecarFile) -> None:
+        self._cache, self._file = cache, file
+        self.is_starting = False
+        """Whether the sidecar has no configuration yet, so that the files are better than nothing."""
+        self._saved: dict[View, SavedView] = {}
+        self._holds = Counter[View]()
+        self._changed = False
+
+    async def ask(self, asked: Verb[A]) -> A:
+        """See :meth:`Views.ask`."""
+        return await self._cache.views.ask(asked)
+
+    def acquire(self, name: str, params: Mapping[str, Any] | None = None) -> View:
+        """Return the view, held until :meth:`release`."""
+        saved = self._cache.use(name, params or {})
+        view = saved.for_start() if self.is_starting else saved.live
+        self._changed |= view not in self._saved
+        self._saved[view] = saved
+        self._holds[view] += 1
+        return view
+
+    def release(self, view: View) -> None:
+        """Release a view from :meth:`acquire`."""
+        self._cache.release(self._saved[view].id)
+        self._holds[view] -= 1
+        if not self._holds[view]:
+            del self._holds[view], self._saved[view]
+            self._changed = True
+
+    def complete(self) -> None:
+        """Record that the views held now make a complete configuration: they stay cached after the stream."""
+        if self._changed:
+            self._changed = False
+            views = frozenset(saved.id for saved in self._saved.values())
+            self._cache.keep(msgspec.structs.replace(self._file, views=views))
+
+    def private_key(self, view: View, certificate: str) -> str:
+        """Return the cached key of the certificate in a view; empty if there is none."""
+        key = self._saved[view].key
+        return key.private_key if key is not None and key.certificate == certificate else ""
+
+    def keep_private_key(self, view: View, certificate: str, private_key: str) -> None:
+        """Cache the key of the certificate in a view."""
+        self._saved[view].keep_key(CertificateKey(certificate, private_key))

@@ -1,0 +1,113 @@
+"""The ACL token of each sidecar: watched for as long as the sidecar is cached, and its permissions saved on disk.
+
+With them a restarted agent can authorize the sidecar without servers. Only the hash of the secret is saved.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Container
+
+import msgspec
+
+from node.access.needs import Need, first_lacking
+from node.agent.cache.files import CacheFiles
+from node.tasks import Tasks
+from node.tokens import AccessControl, Bearer
+from raftstate.model.acl import ANONYMOUS_ID, Grants
+
+FOLDER = "tokens"
+
+
+class TokenFile(msgspec.Struct, frozen=True):
+    """The token that a sidecar last opened its stream with."""
+
+    sidecar_id: str
+    secret_hash: str
+    accessor_id: str
+    needs: tuple[Need, ...]
+    """The permissions that the stream requires."""
+    is_default: bool = False
+    """Whether the sidecar sent no token, so that the agent's default token is used."""
+    grants: Grants | None = None
+    """None once the token has been rejected."""
+
+
+class SidecarTokens:
+    """Watches the tokens. ``on_rejected`` is called with a sidecar's id and a sentence that names its token."""
+
+    def __init__(self, files: CacheFiles, on_rejected: Callable[[str, str], None]) -> None:
+        self._files, self._on_rejected = files, on_rejected
+        self._tokens: dict[str, TokenFile] = {}
+        self._watching: dict[str, asyncio.Task[None]] = {}
+        self._tasks = Tasks("sidecar tokens")
+
+    async def start(self, access: AccessControl, cached: Container[str]) -> None:
+        """Read the files, and watch the tokens of the sidecars that are ``cached``."""
+        access.tokens.saved_grants = self._saved_grants
+        for token in await asyncio.to_thread(self._files.load, FOLDER, TokenFile):
+            if token.sidecar_id in cached:
+                self._begin(access, token)
+            else:
+                self._files.put(FOLDER, token.sidecar_id, None)
+
+    async def stop(self) -> None:
+        """Stop watching. The files stay."""
+        await self._tasks.close()
+
+    def watch(
+        self, access: AccessControl, sidecar_id: str, secret: str, bearer: Bearer, needs: tuple[Need, ...]
+    ) -> None:
+        """Watch the token of a stream that has opened, in place of the sidecar's previous one."""
+        hashed = access.hash_for(secret)
+        grants = self._saved_grants(hashed)
+        self._begin(access, TokenFile(sidecar_id, hashed, bearer.accessor_id, needs, not secret, grants))
+        self._write(sidecar_id)
+
+    def forget(self, sidecar_id: str) -> None:
+        """Stop watching a sidecar's token, and remove its file."""
+        if (task := self._watching.pop(sidecar_id, None)) is not None:
+            task.cancel()
+        self._tokens.pop(sidecar_id, None)
+        self._files.put(FOLDER, sidecar_id, None)
+
+    def _saved_grants(self, hashed: str) -> Grants | None:
+        return next((one.grants for one in self._tokens.values() if one.secret_hash == hashed and one.grants), None)
+
+    def _begin(self, access: AccessControl, token: TokenFile) -> None:
+        if (task := self._watching.get(token.sidecar_id)) is not None:
+            task.cancel()
+        self._tokens[token.sidecar_id] = token
+        self._watching[token.sidecar_id] = self._tasks.spawn(self._watch(access, token.sidecar_id))
+
+    def _update(self, sidecar_id: str, **fields: object) -> None:
+        token = msgspec.structs.replace(self._tokens[sidecar_id], **fields)
+        if token != self._tokens[sidecar_id]:
+            self._tokens[sidecar_id] = token
+            self._write(sidecar_id)
+
+    def _write(self, sidecar_id: str) -> None:
+        token = self._tokens[sidecar_id]
+        self._files.put(FOLDER, sidecar_id, lambda: token)
+
+    async def _watch(self, access: AccessControl, sidecar_id: str) -> None:
+        needs = self._tokens[sidecar_id].needs
+        while True:
+            why = await access.tokens.until_withdrawn(
+                self._tokens[sidecar_id].secret_hash,
+                lambda bearer: first_lacking(bearer, needs) is None,
+                lambda grants: self._update(sidecar_id, grants=grants, accessor_id=grants.accessor_id),
+            )
+            self._update(sidecar_id, grants=None)
+            token = self._tokens[sidecar_id]
+            if not token.is_default or token.secret_hash == access.hash_for(""):
+                break
+            self._update(sidecar_id, secret_hash=access.hash_for(""))  # the agent's default token was rotated
+        self._on_rejected(sidecar_id, f"{_named(token)} {why}")
+
+
+def _named(token: TokenFile) -> str:
+    if token.accessor_id == ANONYMOUS_ID:
+        return "it has no ACL token, and the anonymous token"
+    whose = "the agent's default ACL token" if token.is_default else "its ACL token"
+    return f"{whose} (accessor ID {token.accessor_id})"

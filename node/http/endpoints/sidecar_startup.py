@@ -1,0 +1,40 @@
+"""``GET /v1/agent/connect/startup``: what a sidecar or gateway must know before it registers (Lictor's own)."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from node.http.answers.connect import SidecarStartup
+from node.http.context import Context, Routes, to_write
+from node.http.options import path_part
+from node.http.respond import json_response
+from raftstate.model.catalog import SIDECAR_SUFFIX
+
+routes = Routes("agent connect")
+AUTOMATIC_PORTS = range(20000, 23000)
+"""Where sidecars look for a free port when none is specified."""
+
+
+@routes.add("GET", "/v1/agent/connect/startup/{service:.*}", access=to_write("service"), answer=SidecarStartup)
+async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """What the sidecar or gateway of ``?instance=ID`` must know before it registers. It needs no server."""
+    service = path_part(request, "service", "service name")
+    instance = request.query.get("instance") or service
+    agent, sidecar_id = ctx.agent, instance + SIDECAR_SUFFIX
+    reserved: set[int] = set()
+    declared = False
+    for one in agent.local.services.values():
+        proxy = one.row.proxy
+        if proxy and proxy.destination_service_name == service and proxy.destination_service_id == instance:
+            declared |= one.row.id == sidecar_id and one.brought.is_declared
+        else:
+            reserved |= {one.row.port, *(each.local_bind_port for each in (proxy.upstreams if proxy else ()))}
+    defaults = agent.cache.rows("config.get", {"kind": "proxy-defaults", "name": "global"})
+    return json_response(
+        SidecarStartup(
+            reserved_ports=sorted(port for port in reserved if port in AUTOMATIC_PORTS),
+            declared=declared,
+            gateway_kind=agent.cache.gateway_kind(sidecar_id, service),
+            proxy_defaults=None if defaults is None else next((row.get("Config") or {} for row in defaults), {}),
+        )
+    )

@@ -1,0 +1,31 @@
+"""How to start an instance's sidecar or gateway again without changing what is registered. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+
+from raftstate.model.catalog import ALL_GATEWAYS, ENVOY_NOTE, SIDECAR_SUFFIX, InstanceHealth, ServiceInstance
+from raftstate.model.sidecar import settings_of
+
+
+def restart_command(app: ServiceInstance, proxies: Sequence[InstanceHealth]) -> str:
+    """Return the command for an instance; empty if no sidecar is registered. ``proxies``: its sidecars."""
+    if app.kind in ALL_GATEWAYS:
+        return shlex.join(("lictor", "gateway", *_gateway_words(app, proxies)))
+    if not proxies:
+        return ""
+    row = proxies[0]
+    # Only Envoy runs under another id than the usual one.
+    if row.service.id != app.id + SIDECAR_SUFFIX or any(check.notes == ENVOY_NOTE for check in row.checks):
+        return shlex.join(("lictor", "connect", "envoy", "-proxy-id", row.service.id))
+    return shlex.join(("lictor", "connect", "-sidecar-for", app.id))
+
+
+def _gateway_words(gateway: ServiceInstance, proxies: Sequence[InstanceHealth]) -> list[str]:
+    """Return name and flags. Address and port are kept from the registration."""
+    words = [gateway.service, *(("-id", gateway.id) if gateway.id != gateway.service else ())]
+    proxy = proxies[0].service.proxy if proxies else None
+    if proxy is not None and (address := settings_of(proxy.config).get("bind_address")):
+        words += "-bind-address", str(address)
+    return words

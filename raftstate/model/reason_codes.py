@@ -1,0 +1,19 @@
+"""Reason codes of the HTTP API's error responses, for clients that act on the cause and must not parse the text."""
+
+from __future__ import annotations
+
+REASON_HEADER = "X-Lictor-Reason"
+
+TOKEN_UNVERIFIED = "token-unverified"  # noqa: S105 - no secret
+"""403: no server is reachable to verify the ACL token, which may well be valid."""
+STREAM_HELD = "stream-held"
+"""409: another process has the configuration stream of this sidecar or its instance."""
+CODES = frozenset({TOKEN_UNVERIFIED, STREAM_HELD})
+
+_OLDER_TEXTS = {TOKEN_UNVERIFIED: "the token cannot be checked now", STREAM_HELD: "stop that process"}
+"""Agents before 0.4.0 send no codes. Their texts do not change any more."""
+
+
+def reason_code(header: str | None, text: str) -> str:
+    """Return the code of an error response with this header and text; empty if it has none."""
+    return header or next((code for code, words in _OLDER_TEXTS.items() if words in text), "")
