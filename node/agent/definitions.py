@@ -133,7 +133,7 @@ class CheckDefinition(Wire, frozen=True):
                 parse_url(self.http)
             except ValueError as error:
                 return f"HTTP: {error}"
-        if self.method and not _METHOD.fullmatch(self.method):
+        if self.http and self.method and not _METHOD.fullmatch(self.method):
             return f"Method: {self.method[:80]!r} is no method of HTTP"
         return ""
 
@@ -240,7 +240,7 @@ class ServiceDefinition(Wire, frozen=True):
                 proxy,
                 local_service_address=proxy.local_service_address or "127.0.0.1",
                 upstreams=tuple(
-                    msgspec.structs.replace(one, destination_type=one.destination_type or "service")
+                    msgspec.structs.replace(one, destination_type=one.destination_type.lower() or "service")
                     for one in proxy.upstreams
                 ),
             )

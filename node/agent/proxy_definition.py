@@ -46,7 +46,7 @@ class ProxyDefinition(ServiceProxy, frozen=True):
         for one in self.upstreams:
             if not one.destination_name and not one.destination_port:
                 return "upstream destination name cannot be empty"
-            if one.destination_type not in ("", "service"):
+            if one.destination_type.lower() not in ("", "service"):
                 problem = (
                     f"upstream {one.destination_name!r}: DestinationType {one.destination_type[:80]!r} is not "
                     "supported: name a service, whose service-resolver may say where else calls go"
@@ -80,4 +80,4 @@ class ProxyDefinition(ServiceProxy, frozen=True):
     def foreign_datacenter(self, own: str) -> str:
         """Return the datacenter of an upstream that leads to another one than ``own``, or an empty text."""
         named = (one.datacenter for one in self.upstreams)
-        return next((name for name in named if name and name.lower() != own.lower()), "")
+        return next((name for name in named if name.lower() not in ("", "default", own.lower())), "")

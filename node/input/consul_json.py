@@ -97,6 +97,7 @@ UNUSED_FIELDS: dict[str, str] = {
 _CLEANERS = {NAME: clean_name, HOST: clean_host, ADDRESS: clean_address, TAGGED_ADDRESS: clean_tagged_address}
 
 T = TypeVar("T")
+_EMPTY: tuple[object, ...] = (None, "", [])
 _MAX_DEPTH = 32
 _FAULTS_MAX = 10
 """So many wrong fields are named at once."""
@@ -256,10 +257,9 @@ def _conform_struct(
         if known is None:
             if _fold(str(key)) in getattr(kind, "internal", ()) and is_neutral(item):
                 continue  # programs of ours send their structs whole
-            if instead := getattr(kind, "misplaced", {}).get(_fold(str(key))):
+            fault = _fault(str(key), item, fields)
+            if fault and (instead := getattr(kind, "misplaced", {}).get(_fold(str(key)))):
                 fault = f"unknown field {str(key)!r}: {instead}"
-            else:
-                fault = _fault(str(key), item, fields)
             if fault and len(faults) < _FAULTS_MAX:
                 faults.append(fault)
             continue
@@ -267,7 +267,10 @@ def _conform_struct(
         if item is None and not nullable:
             continue
         conformed = _within(f".{name}", item, hint, depth, faults)
-        if result.get(name, conformed) != conformed and not tolerated(f"{name} is given twice; {LAST_WINS}"):
+        earlier = result.get(name, conformed)
+        if conformed in _EMPTY:  # clients that know two names of a field may send the unused one empty
+            conformed = earlier
+        if earlier not in (conformed, *_EMPTY) and not tolerated(f"{name} is given twice; {LAST_WINS}"):
             raise _Misread(f".{name}", f"it is given twice, here as {str(key)[:80]!r}")
         result[name] = conformed
     return result

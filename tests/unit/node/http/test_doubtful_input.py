@@ -109,3 +109,19 @@ async def test_a_method_may_be_listed_twice(tmp_path: Path) -> None:
             ("/v1/connect/intentions/exact?source=b&destination=web", permissions),
         ):
             assert await warnings_of(node, path, json=body) == ["Methods has GET more than once"]
+
+
+async def test_fields_that_ask_for_nothing_are_accepted(tmp_path: Path) -> None:
+    upstream = {"DestinationName": "db", "LocalBindPort": 9001, "DestinationType": "Service", "Datacenter": "default"}
+    web = {
+        "Name": "web",
+        "Port": 80,
+        "Checks": [{"ID": "", "CheckID": "a", "TTL": "1m"}, {"CheckID": "b", "ID": "", "TTL": "1m", "Method": " "}],
+        "Connect": {"SidecarService": {"Proxy": {"Upstreams": [upstream]}}},
+    }
+    async with serving(tmp_path) as node:
+        await node.put(REGISTER, web)
+        assert {"a", "b"} <= node.agent.local.checks.keys()
+        await node.put(
+            "/v1/catalog/register", {"Node": "far", "Address": "far", "Check": {"Name": "up", "Shell": ""}}
+        )
