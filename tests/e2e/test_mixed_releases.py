@@ -1,4 +1,4 @@
-"""Servers of the last release beside new ones, while writes go on: an upgrade server by server, and no way back."""
+"""A rolling upgrade of the servers from each earlier release, under writes; afterwards old servers cannot rejoin."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from node.client.backend import RpcBackend
 from node.errors import NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.protocol import APPLY, ApplyReply, ApplyRequest, decode, encode
 from node.server.node import ServerNode
+from raftstate.model.intention import Intention
 from raftstate.model.levels import LEVEL
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
@@ -26,7 +27,7 @@ from raftstate.state.machine import StateMachine
 from tests.support.cluster import Cluster, make_config
 from tests.support.newer import KIND, new_field, new_kind
 from tests.support.promises import PATIENCE_S
-from tests.support.released import Agent, agents, released, stored_digest
+from tests.support.released import RELEASES, Agent, Release, agents, released, stored_digest
 from tests.support.rpc import eventually
 
 NAMES = ("server-1", "server-2", "server-3")
@@ -50,14 +51,14 @@ async def hand_on(backend: RpcBackend, command: c.Command) -> None:
 
 
 @asynccontextmanager
-async def writing(backend: RpcBackend) -> AsyncIterator[list[str]]:
+async def writing(backend: RpcBackend, prefix: str) -> AsyncIterator[list[str]]:
     """Write without end, among it a kind of entry that only new servers know; yield the keys that are there."""
     written: list[str] = []
 
     async def write() -> None:
         for number in itertools.count():
-            (await backend.apply(c.KVSet(f"k/{number}", b"x"), timeout_s=PATIENCE_S)).unwrap()
-            written.append(f"k/{number}")
+            (await backend.apply(c.KVSet(f"{prefix}/{number}", b"x"), timeout_s=PATIENCE_S)).unwrap()
+            written.append(f"{prefix}/{number}")
             await hand_on(backend, c.SetConfigEntry(KIND, str(number), {"Port": 80}))
             await asyncio.sleep(0.01)
 
@@ -68,6 +69,39 @@ async def writing(backend: RpcBackend) -> AsyncIterator[list[str]]:
         task.cancel()
         await asyncio.wait([task])
         assert task.cancelled(), task.exception()
+
+
+async def write_changed_behaviour(backend: RpcBackend, name: str) -> None:
+    """Write commands that releases apply differently. Until all servers are upgraded, the old behaviour must hold."""
+    provider = {"Issuer": "sso", "JSONWebKeySet": {"Remote": {"URI": "https://sso.example/keys"}}}
+    sources = [{"Name": "web", "Action": "allow"}]
+    listeners = [{"Name": "web", "Port": 8080, "Protocol": "http"}]
+    route = {
+        "Parents": [{"Name": "edge"}],
+        "Hostnames": [f"{name}.example"],
+        "Rules": [{"Services": [{"Name": name}]}],
+    }
+    for command in (
+        c.SetConfigEntry("service-defaults", name, {"Protocol": "http"}),
+        c.SetConfigEntry("jwt-provider", name, provider),
+        c.SetConfigEntry("service-intentions", name, {"JWT": {"Providers": [{"Name": name}]}, "Sources": sources}),
+        c.UpsertIntention(Intention(id=str(uuid.uuid4()), source_name="api", destination_name=name, action="allow")),
+        c.DeleteConfigEntry("jwt-provider", name),
+        c.SetConfigEntry("api-gateway", "edge", {"Listeners": listeners}),
+        c.SetConfigEntry("http-route", name, route),
+    ):
+        (await backend.apply(command, timeout_s=PATIENCE_S)).unwrap()
+
+
+async def rejected_for_old_servers(backend: RpcBackend, old: list[str]) -> None:
+    """A write that needs the new level is rejected, and once the old servers respond, the error names one of them."""
+    async with asyncio.timeout(PATIENCE_S):
+        while True:
+            with pytest.raises(Refused, match="cannot be stored yet") as refused:
+                await backend.apply(NEW)
+            if any(f"{name} runs an older release" in str(refused.value) for name in old):
+                return
+            await asyncio.sleep(0.05)
 
 
 async def state_of_all(servers: list[ServerNode], last_index: int) -> tuple[int, str]:
@@ -108,37 +142,42 @@ async def no_way_back(running: Cluster, tree: Path, old: dict[str, Agent], caplo
     await eventually(lambda: server.level.reached == LEVEL)
 
 
-async def test_an_upgrade_server_by_server_under_writes(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    tree = released(tmp_path / "released")
+@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
+async def test_an_upgrade_server_by_server_under_writes(
+    release: Release, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    tree = released(tmp_path / "released", release)
     running = Cluster(make_config(tmp_path, 3, 1))
     config = running.config
-    with agents() as old, new_field(), new_kind():
+    with agents() as old, new_field(release.level + 1), new_kind(release.level + 1):
         try:
             for name in NAMES:
                 old[name] = Agent(tree, config.path, name)
             client = (await running.start_client("client-1")).backend
             (await client.apply(c.KVSet("first"), timeout_s=PATIENCE_S)).unwrap()
+            acknowledged: list[str] = []
             for name in NAMES:
-                async with writing(client) as written:
+                async with writing(client, name) as written:
                     await eventually(lambda: len(written) > 20)
-                    with pytest.raises(Refused, match="cannot be stored yet") as refused:
-                        await client.apply(NEW)
-                    assert any(f"{one} runs an older release" in str(refused.value) for one in old)
-                    if name == NAMES[-1]:
-                        break
-                    await asyncio.to_thread(old.pop(name).end)
-                    replica = (await running.start_server(name)).replica
-                    await eventually(lambda replica=replica: replica.leader and replica.applied_index > len(written))
+                    if release == RELEASES[-1]:  # earlier ones have neither JWTs nor gateways
+                        await write_changed_behaviour(client, name)
+                    await rejected_for_old_servers(client, list(old))
+                    if name != NAMES[-1]:
+                        await asyncio.to_thread(old.pop(name).end)
+                        replica = (await running.start_server(name)).replica
+                        await eventually(lambda new=replica: new.leader and new.applied_index > len(written))
+                acknowledged += written
 
             last = await client.apply(c.KVSet("last"), timeout_s=PATIENCE_S)
             state = await state_of_all(list(running.servers.values()), last.index)
             await asyncio.to_thread(old.pop(NAMES[-1]).end, signal.SIGKILL)
             assert await asyncio.to_thread(stored_digest, tree, config.node(NAMES[-1]).data_dir) == state
-            assert {server.level.reached for server in running.servers.values()} == {0}
+            assert {server.level.reached for server in running.servers.values()} == {release.level}
 
             await running.start_server(NAMES[-1])
             (await client.apply(NEW, timeout_s=PATIENCE_S)).unwrap()
             await eventually(lambda: all(server.level.reached == LEVEL for server in running.servers.values()))
+            assert set(acknowledged) <= set((await client.query("kv.keys", {"prefix": ""}, mode="consistent")).value)
 
             await no_way_back(running, tree, old, caplog)
         finally:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import ClassVar
 
 import pytest
@@ -57,18 +58,18 @@ RECORD = Kind(
 
 
 @contextmanager
-def new_kind() -> Iterator[None]:
-    """Have a kind of configuration entry that needs the feature level 1: one record is all that it takes."""
+def new_kind(level: int = 1) -> Iterator[None]:
+    """Have a kind of configuration entry that needs a feature level: one record is all that it takes."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setitem(KINDS, KIND, RECORD)
+        patch.setitem(KINDS, KIND, replace(RECORD, level=level))
         yield
 
 
 @contextmanager
-def new_field() -> Iterator[None]:
-    """Have the flags of a key need the feature level 1."""
+def new_field(level: int = 1) -> Iterator[None]:
+    """Have the flags of a key need a feature level."""
     with pytest.MonkeyPatch.context() as patch:
-        field_levels: Mapping[str, int] = {"flags": 1}
+        field_levels: Mapping[str, int] = {"flags": level}
         patch.setattr(c.KVSet, "field_levels", field_levels, raising=False)
         levels._fields.cache_clear()
         yield

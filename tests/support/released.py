@@ -1,4 +1,4 @@
-"""The last release, taken from the history of this checkout, to run beside the present code."""
+"""Earlier releases, taken from the history of this checkout, to run beside the current code."""
 
 from __future__ import annotations
 
@@ -10,24 +10,40 @@ import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
 from cli.compiled import PACKAGES, ROOT
 from tests.support.archives import unpack
 
-RELEASED = "0ee5e60"
+
+class Release(NamedTuple):
+    """A released version."""
+
+    commit: str
+    level: int
+    """The highest feature level that its servers know."""
+    reported_version: str
 
 
-def released(directory: Path) -> Path:
+RELEASES = (Release("0ee5e60", 0, "0.1.0"), Release("f33bbde", 1, "0.1.0"))
+"""The releases from which a rolling upgrade is tested, oldest first."""
+
+
+def released(directory: Path, release: Release = RELEASES[-1]) -> Path:
     """Unpack the release's packages; return where. Skips the test where the history does not reach so far."""
     packed = subprocess.run(
-        ["git", "-C", str(ROOT), "archive", RELEASED, *PACKAGES], capture_output=True, check=False
+        ["git", "-C", str(ROOT), "archive", release.commit, *PACKAGES], capture_output=True, check=False
     )
     if packed.returncode:
-        pytest.skip(f"needs the commit {RELEASED}, which this checkout lacks: git fetch --unshallow")
+        pytest.skip(f"needs the commit {release.commit}, which this checkout lacks: git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
         unpack(archive, directory)
+    # Releases before 0.4.0 read their version from the package metadata, and must not find the current one.
+    metadata = directory / f"lictor-{release.reported_version}.dist-info" / "METADATA"
+    metadata.parent.mkdir()
+    metadata.write_text(f"Metadata-Version: 2.1\nName: lictor\nVersion: {release.reported_version}\n")
     # Compiled once, and not by each of the processes that start together.
     subprocess.run(command(directory, "-c", "import node.main, node.host_services, node.server.node"), check=True)
     return directory

@@ -1,0 +1,82 @@
+"""Until the feature level is raised, the state machine applies every log exactly as the last release does."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from raftstate.chain import KINDS
+from raftstate.chain.form import shape_of
+from raftstate.state import commands as c
+from raftstate.state.envelope import Envelope, encode_envelope
+from raftstate.state.levels import KEY, needed_by
+from raftstate.state.machine import StateMachine
+from tests.support import state_commands
+from tests.support.random_config import NAMES, Generator, example_entries
+from tests.support.released import RELEASES, command, released
+
+LEVEL = RELEASES[-1].level
+REPLAY = """
+import sys, msgspec
+from raftstate.state.machine import StateMachine
+for line in sys.stdin:
+    machine = StateMachine()
+    for index, entry in enumerate(msgspec.json.decode(line, type=list[bytes]), 1):
+        machine.apply(index, entry)
+        print(machine.digest())
+    sys.stdout.flush()
+"""
+
+
+@contextlib.contextmanager
+def last_release(directory: Path) -> Iterator[subprocess.Popen[str]]:
+    """Run a process that replays logs, one per line, and prints the digest after each command."""
+    arguments = command(released(directory), "-c", REPLAY)
+    with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        yield process
+
+
+def assert_same_states(release: subprocess.Popen[str], log: list[c.Command]) -> None:
+    assert release.stdin is not None
+    assert release.stdout is not None
+    log = [c.KVSet(KEY, str(LEVEL).encode()), *(one for one in log if needed_by(one).level <= LEVEL)]
+    entries = [encode_envelope(Envelope("", "2026-01-01T00:00:00Z", one)) for one in log]
+    print(msgspec.json.encode(entries).decode(), file=release.stdin, flush=True)
+    digests = [release.stdout.readline().strip() for _ in log]
+    machine = StateMachine()
+    for index, (one, entry, digest) in enumerate(zip(log, entries, digests, strict=True), 1):
+        applied = machine.apply(index, entry)
+        assert machine.digest() == digest, f"{one}: {applied.refusal or 'accepted'}"
+
+
+def configuration_log(seed: int) -> Iterator[c.Command]:
+    """Write entries of all kinds, which often refer to each other, among intentions and deletions."""
+    generator = Generator(seed, ("web", "gateway", NAMES[seed % len(NAMES)]))
+    entries = example_entries()
+    yield c.SetConfigEntry("proxy-defaults", "global", entries["proxy-defaults"])
+    entries["service-intentions"] = dict(KINDS["service-intentions"].page.fresh)
+    for _ in range(200):
+        kind = generator.random.choice(list(entries))
+        name = KINDS[kind].only_name or generator.name()
+        varied = generator.value(shape_of(KINDS[kind].form), entries[kind])
+        writes = (c.SetConfigEntry(kind, name, entries[kind]), c.SetConfigEntry(kind, name, varied))
+        yield generator.random.choice((*writes, *writes, c.DeleteConfigEntry(kind, name), generator.intention()))
+
+
+def test_random_commands_give_the_same_state(tmp_path: Path) -> None:
+    with last_release(tmp_path) as release:
+
+        @settings(max_examples=40, derandomize=True)
+        @given(st.lists(state_commands.commands, min_size=10, max_size=60))
+        def check(log: list[c.Command]) -> None:
+            assert_same_states(release, [*state_commands.SETUP, *log])
+
+        check()
+        for seed in range(10):
+            assert_same_states(release, list(configuration_log(seed)))
