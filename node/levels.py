@@ -28,6 +28,15 @@ def needed_by_encoded(command: bytes | msgspec.Raw) -> Needed:
         return NOTHING  # the state machine has the words for what is wrong
 
 
+def check_leader(needed: Needed, known: int | None) -> None:
+    """Raise Refused if the leader is too old. ``known`` is its response to `node.verbs.ReachLevel`.
+
+    A leader checks only the other servers. Release 0.3.0 knows level 1, and responds with None.
+    """
+    if needed.level > (known or 1):
+        raise too_new(needed.by, ["the leader runs an older release"])
+
+
 def too_new(what: str, older: Iterable[str]) -> Refused:
     """Return the refusal of a write; ``older`` describes the servers that keep it from being made."""
     return Refused(

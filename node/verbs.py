@@ -200,8 +200,11 @@ class AskLevel(Verb[int], frozen=True):
     verb = "level.known"
 
 
-class ReachLevel(Verb[None], frozen=True):
-    """Raise the cluster's feature level now, as a write needs it. Refused with the names of the older servers."""
+class ReachLevel(Verb[int | None], frozen=True):
+    """Raise the cluster's feature level now, as a write needs it. Refused with the names of the older servers.
+
+    The result is the level that the leader itself knows, which the caller must check: see `node.levels.check_leader`.
+    """
 
     verb = "level.reach"
     level: int

@@ -28,7 +28,7 @@ from node.backend import (
 from node.client.query_cache import CachedQuery, QueryCache
 from node.client.server_link import ServerLink
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
-from node.levels import needed_by_encoded, too_new
+from node.levels import check_leader, needed_by_encoded, too_new
 from node.mesh.reports import REPORT, TRY
 from node.protocol import (
     TOKEN_QUERIES,
@@ -143,7 +143,7 @@ class RpcBackend:
         """
         if needed.level:
             try:
-                await ask(self, ReachLevel(needed.level, needed.by))
+                check_leader(needed, await ask(self, ReachLevel(needed.level, needed.by)))
             except BadRequest:
                 raise too_new(needed.by, [f"{self.link.server} runs an older release"]) from None
 

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from node.errors import BadRequest, NodeError, Refused
-from node.levels import needed_by_encoded, too_new
+from node.levels import check_leader, needed_by_encoded, too_new
 from node.protocol import OPERATOR, OperatorRequest, encode
 from node.server.peers import PeerConnections
 from node.verbs import AskLevel, ReachLevel
@@ -69,7 +69,7 @@ class FeatureLevel:
     async def require(self, needed: Needed) -> None:
         """Return once the cluster has a level. Raises Refused, which names the servers that do not know it."""
         try:
-            await self._operator(ReachLevel.verb, {"level": needed.level, "by": needed.by})
+            check_leader(needed, await self._operator(ReachLevel.verb, {"level": needed.level, "by": needed.by}))
         except BadRequest:  # the leader is older and does not know the verb
             raise too_new(needed.by, _behind(await self._ask_all(), needed.level)) from None
 
@@ -131,10 +131,11 @@ class FeatureLevel:
                     log.debug("server: the feature level stays %d: %s", self.reached, error)
             await asyncio.sleep(CHECK_S * random.uniform(0.5, 1.5))
 
-    async def reach(self, asked: ReachLevel) -> None:
-        """Raise the level now if all servers know it. Raises Refused."""
+    async def reach(self, asked: ReachLevel) -> int:
+        """Raise the level now if the other servers know it, and return this server's own. Raises Refused."""
         if self.reached < asked.level and (behind := _behind(await self._raise(), asked.level)):
             raise too_new(asked.by, behind)
+        return LEVEL
 
     async def _raise(self) -> dict[str, int | None]:
         """Raise the level to the highest that all servers know; return the answers of the others."""

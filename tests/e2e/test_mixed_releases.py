@@ -8,17 +8,19 @@ import shutil
 import signal
 import uuid
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import cast
 
 import msgspec
 import pytest
 
+from node.backend import Backend
 from node.client.backend import RpcBackend
-from node.errors import NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
+from node.errors import NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.protocol import APPLY, ApplyReply, ApplyRequest, decode, encode
 from node.server.node import ServerNode
+from node.verbs import TransferLeader, ask
 from raftstate.model.intention import Intention
 from raftstate.model.levels import LEVEL
 from raftstate.model.wire import to_msgpack
@@ -93,13 +95,13 @@ async def write_changed_behaviour(backend: RpcBackend, name: str) -> None:
         (await backend.apply(command, timeout_s=PATIENCE_S)).unwrap()
 
 
-async def rejected_for_old_servers(backend: RpcBackend, old: list[str]) -> None:
-    """A write that needs the new level is rejected, and once the old servers respond, the error names one of them."""
+async def rejected_for_old_servers(backend: Backend, old: list[str]) -> None:
+    """A write that needs the new level is rejected, and once the old servers respond, the error points to one."""
     async with asyncio.timeout(PATIENCE_S):
         while True:
             with pytest.raises(Refused, match="cannot be stored yet") as refused:
                 await backend.apply(NEW)
-            if any(f"{name} runs an older release" in str(refused.value) for name in old):
+            if any(f"{name} runs an older release" in str(refused.value) for name in (*old, "the leader")):
                 return
             await asyncio.sleep(0.05)
 
@@ -167,6 +169,16 @@ async def test_an_upgrade_server_by_server_under_writes(
                         replica = (await running.start_server(name)).replica
                         await eventually(lambda new=replica: new.leader and new.applied_index > len(written))
                 acknowledged += written
+
+            # The only old server leads, and all the servers that it would ask know the new level.
+            async with asyncio.timeout(PATIENCE_S):
+                while any(server.replica.leader != NAMES[-1] for server in running.servers.values()):
+                    with suppress(NodeError):
+                        await ask(client, TransferLeader(NAMES[-1]))
+                    await asyncio.sleep(0.05)
+            await rejected_for_old_servers(client, list(old))
+            for server in running.servers.values():
+                await rejected_for_old_servers(server.backend, list(old))
 
             last = await client.apply(c.KVSet("last"), timeout_s=PATIENCE_S)
             state = await state_of_all(list(running.servers.values()), last.index)
