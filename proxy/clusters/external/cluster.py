@@ -229,6 +229,8 @@ class _Lease:
     def __init__(self, cluster: ExternalCluster, dialed: _Dialed) -> None:
         self._cluster, self._host, self._instance = cluster, dialed.host, dialed.instance
         self._address: Address = dialed.connected.address
+        self._dns_answer = dialed.host.known
+        """Only a later answer retires the connection: some names resolve differently on every query."""
         self._sessions = cluster.tls.sessions if cluster.tls is not None else None
         """Identifies the TLS context that verified the server."""
         self._spec: OutsideService | None = None
@@ -246,7 +248,7 @@ class _Lease:
         cluster, instance = self._cluster, self._instance
         if self._sessions is not (cluster.tls.sessions if cluster.tls is not None else None):
             return False
-        if self._address not in self._host.known:
+        if self._host.known is not self._dns_answer and self._address not in self._host.known:
             return False
         if instance is None:
             return True
