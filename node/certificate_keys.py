@@ -9,8 +9,9 @@ import msgspec
 
 from node.errors import BadRequest
 from node.verbs import SealKey, ask
+from raftstate.chain.key_material import sanitized
 from raftstate.chain.kinds.acme_certificate import ACCOUNT_KEY, ACME_CERTIFICATE, EXTERNAL, EXTERNAL_KEY
-from raftstate.chain.kinds.certificates import INLINE_CERTIFICATE, SEALED
+from raftstate.chain.kinds.certificates import INLINE_CERTIFICATE
 from raftstate.chain.kinds.certificates import KEY_FIELD as FIELD
 from raftstate.state.commands import Batch, SetConfigEntry
 
@@ -55,9 +56,11 @@ async def _with_sealed_account(backend: Reads, command: SetConfigEntry) -> SetCo
 
 
 def without_key(entry: dict[str, Any]) -> dict[str, Any]:
-    """Return an entry as it is shown."""
-    return {
-        name: without_key(value) if name == EXTERNAL and isinstance(value, dict) else value
-        for name, value in entry.items()
-        if name not in (FIELD, EXTERNAL_KEY) or not str(value).startswith(SEALED)
-    }
+    """Return an entry as the API shows it: without its secret, and without keys that an older server returns."""
+    kind = entry.get("Kind", INLINE_CERTIFICATE.name)
+    shown = sanitized(kind, entry)
+    if kind == INLINE_CERTIFICATE.name:
+        shown.pop(FIELD, None)
+    elif kind == ACME_CERTIFICATE.name and shown.get(EXTERNAL):
+        shown[EXTERNAL] = {name: value for name, value in shown[EXTERNAL].items() if name != EXTERNAL_KEY}
+    return shown

@@ -24,6 +24,7 @@ from node.acme.schedule import OrderError
 from node.version import LICTOR_VERSION
 from proxy.net.memory_file import memory_file
 from raftstate.chain.kinds.acme_certificate import TLS_ALPN_01, AcmeEntry
+from raftstate.model import pem
 from raftstate.model.public_certificate import AcmeChallenge
 
 T = TypeVar("T")
@@ -185,7 +186,7 @@ class Directory:
         if not self._form.directory_ca_cert:
             yield
             return
-        with memory_file(self._form.directory_ca_cert.encode()) as path:
+        with memory_file(pem.certificates(self._form.directory_ca_cert).encode()) as path:
             cast(Any, self._net).verify_ssl = path
             yield
 

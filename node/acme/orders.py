@@ -12,6 +12,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from typing import Any, Protocol
+from weakref import WeakValueDictionary
 
 import msgspec
 from msgspec.structs import replace
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 from node.acme import reach, schedule
 from node.errors import NodeError
 from node.tasks import Tasks
+from node.tls.served_certificates import key_problem
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, AcmeEntry, challenge_for
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.errors import RaftError
@@ -73,6 +75,10 @@ class CertificateOrders:
         self._slots, self._accounts = asyncio.Semaphore(AT_ONCE_MAX), asyncio.Lock()
         self._asked_at: dict[str, float] = {}
         """When the directory was asked last about a certificate's renewal."""
+        self._same_hosts: WeakValueDictionary[tuple[str, frozenset[str]], asyncio.Lock] = WeakValueDictionary()
+        """Locks by directory and hosts."""
+        self._usable: dict[str, tuple[int, bool]] = {}
+        """Whether each stored certificate can be served, with the ModifyIndex at which that was checked."""
 
     async def run(self) -> None:
         """Order what is due, for ever."""
@@ -96,16 +102,17 @@ class CertificateOrders:
 
     async def _look(self, entries: Mapping[tuple[str, str], ConfigEntry], now: float) -> None:
         for name in self._store().of(PublicCertificates).rows.keys() - {name for _, name in entries}:
+            self._usable.pop(name, None)
             await self._try(DeletePublicCertificate(name))
-        for (_, name), entry in entries.items():
-            if name not in self._under_way and (work := self._due(name, entry, now)) is not None:
+        for (_, name), entry in list(entries.items()):
+            if name not in self._under_way and (work := await self._due(name, entry, now)) is not None:
                 self._under_way[name] = entry.modify_index, self._tasks.spawn(work)
 
-    def _due(self, name: str, entry: ConfigEntry, now: float) -> Coroutine[Any, Any, None] | None:
+    async def _due(self, name: str, entry: ConfigEntry, now: float) -> Coroutine[Any, Any, None] | None:
         """Return the work that a certificate needs now, if any."""
         form, row = msgspec.convert(entry.entry, AcmeEntry), self._row(name)
-        if row.certificate and not self._can_open(issued_name(name), row.sealed_key):
-            row = replace(row, certificate="")  # a backup of another cluster was restored
+        if row.certificate and not await self._is_usable(row):
+            row = replace(row, certificate="")
         if schedule.due_s(form, entry.modify_index, row) <= now:
             listeners = self._listeners(name)
             challenge = challenge_for(form, listeners)
@@ -124,6 +131,19 @@ class CertificateOrders:
             if any((ref.kind, ref.name) == (ACME_CERTIFICATE.name, name) for ref in named):
                 found += listeners
         return found
+
+    async def _is_usable(self, row: PublicCertificate) -> bool:
+        """Whether gateways can serve a stored certificate. The keys in a backup of another cluster cannot be
+        opened, and an older release may have stored a certificate for another key."""
+        index, usable = self._usable.get(row.name, (None, False))
+        if index != row.modify_index:
+            try:
+                key = self._secrets.opened(issued_name(row.name), row.sealed_key)
+            except ValueError:
+                key = ""
+            usable = not await asyncio.to_thread(key_problem, row.certificate, key)
+            self._usable[row.name] = row.modify_index, usable
+        return usable
 
     def _can_open(self, name: str, sealed: bytes) -> bool:
         """Whether this cluster has encrypted a secret."""
@@ -149,7 +169,9 @@ class CertificateOrders:
     async def _order(self, name: str, form: AcmeEntry, index: int) -> None:
         """Order a certificate, and write what becomes of it."""
         try:
-            row = await self._ordered(name, form)
+            # Let's Encrypt returns an open order again for the same hosts, and only one key can finalize it.
+            async with self._same_hosts.setdefault((form.url, frozenset(form.names)), asyncio.Lock()):
+                row = await self._ordered(name, form)
             log.info("acme: %s has a new certificate, which is renewed about %s", name, row.renew_at)
         except (NodeError, RaftError) as error:
             log.warning("acme: no certificate for %s: %s", name, error)
@@ -174,6 +196,8 @@ class CertificateOrders:
             await self._await_answers(name, challenges, form.challenge)
         async with self._slots:
             chain = await directory.finish(order)
+        if problem := await asyncio.to_thread(key_problem, chain, key):
+            raise schedule.OrderError(f"{form.url} issued an unusable certificate: {problem}", refused=False)
         renew_s, ends_s = schedule.life_of(chain, random.random())
         return PublicCertificate(
             name,

@@ -1,12 +1,12 @@
 """The keys with which providers sign tokens: this host fetches each set once, for all of its sidecars.
 
-A set that was fetched is kept on disk, and serves on while its source is away, also after a restart.
+A set that was fetched is kept on disk, and serves on while its source is away, also after a restart. A set that
+arrives replaces it even if it has no usable key, because that is how an issuer withdraws its last one.
 """
 
 from __future__ import annotations
 
 import asyncio
-import base64
 import logging
 import random
 import ssl
@@ -20,9 +20,10 @@ from node.errors import Refused
 from node.host.files import file_name, write_public
 from node.login.fetch import TIMEOUT_S, Allowance, checked_url, fetch_json, trusting
 from node.tasks import Tasks
-from proxy.authz.jwks import BadKeySet, read_key_set
+from proxy.authz.jwks import NoSigningKey, read_key_set
 from raftstate.chain.kinds.jwt_provider import KeySource, LocalKeys, RemoteKeys, key_set_text
 from raftstate.model.durations import parse_duration_s
+from raftstate.model.private_keys import from_base64
 
 log = logging.getLogger("lictor.agent")
 
@@ -40,7 +41,8 @@ BACKOFF_S = 1.0
 class KeySet(Followed):
     """One key set, followed as long as somebody holds it.
 
-    ``text`` is JSON. Where it is empty there is no set, and ``problem`` says why.
+    ``text`` is JSON, with the public keys for signatures only. Where it is empty there are none,
+    and ``problem`` says why.
     """
 
     def __init__(self, source: KeySource, kept_at: Path, tasks: Tasks) -> None:
@@ -49,6 +51,8 @@ class KeySet(Followed):
         self.problem = "they are being fetched"
         self.holders = 0
         self._path = kept_at
+        self._saved = ""
+        """What the file at ``kept_at`` holds."""
         self._missed = asyncio.Event()
         """Set when a token came whose key is not in the set."""
         self._again = Allowance()
@@ -73,10 +77,15 @@ class KeySet(Followed):
             self._task.cancel()
 
     def _take(self, text: str) -> None:
-        """Take a new set. Raises BadKeySet, and keeps what is held."""
-        if text != self.text:
-            read_key_set(text)
-            self.text, self.problem = text, ""
+        """Replace the keys. Raises BadKeySet for a text that is no key set, and then keeps them."""
+        try:
+            text, problem = msgspec.json.encode({"keys": [one.jwk for one in read_key_set(text)]}).decode(), ""
+        except NoSigningKey as error:
+            text, problem = "", str(error)
+        if (text, problem) != (self.text, self.problem):
+            if problem:
+                log.warning("JWTs are rejected: %s", problem)
+            self.text, self.problem = text, problem
             self.notify()
         self._logged = ""
 
@@ -102,7 +111,7 @@ class KeySet(Followed):
                 mark = found.st_mtime_ns, found.st_size, found.st_ino
                 if mark != seen:
                     seen = mark
-                    self._take(await asyncio.to_thread(_read, path))
+                    self._take((await asyncio.to_thread(_read, path)).decode("utf-8-sig"))
             except (OSError, ValueError) as error:
                 text = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
                 if text != seen:
@@ -112,14 +121,15 @@ class KeySet(Followed):
 
     async def _follow_address(self, remote: RemoteKeys) -> None:
         try:
-            self._take(await asyncio.to_thread(_read, self._path))
+            self._saved = (await asyncio.to_thread(_read, self._path)).decode()
+            self._take(self._saved)
         except (OSError, ValueError):
             pass  # it was never fetched, or is fetched now
         cache_s = max(parse_duration_s(remote.cache_duration) or CACHE_S, CACHE_S_MIN)
         while True:
             self._missed.clear()
             fetched = await self._fetch(remote)
-            pause_s = cache_s if fetched else min(cache_s, AWAY_S)
+            pause_s = cache_s if fetched and self.text else min(cache_s, AWAY_S)
             try:
                 async with asyncio.timeout(pause_s):
                     await self._missed.wait()
@@ -143,11 +153,10 @@ class KeySet(Followed):
                 text = msgspec.json.encode(
                     await fetch_json(url, tls, timeout_s=timeout_s, connect_timeout_s=connect_s)
                 ).decode()
-                if text != self.text:
-                    self._take(text)
-                    await asyncio.to_thread(write_public, self._path, text.encode())
+                self._take(text)
+                await self._save()
                 return True
-            except (Refused, BadKeySet, OSError) as error:
+            except (Refused, ValueError, OSError) as error:
                 if left <= 0:
                     self._fail(str(error), str(URL(remote.uri).with_query(None)))
                     return False
@@ -155,13 +164,21 @@ class KeySet(Followed):
             await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
             pause_s = min(pause_s * 2, longest_s)
 
+    async def _save(self) -> None:
+        """Keep the keys on disk. The old file is removed first, so that a failed write leaves no withdrawn key."""
+        if self.text != self._saved:
+            await asyncio.to_thread(self._path.unlink, missing_ok=True)
+            if self.text:
+                await asyncio.to_thread(write_public, self._path, self.text.encode())
+            self._saved = self.text
 
-def _read(path: Path) -> str:
+
+def _read(path: Path) -> bytes:
     with path.open("rb") as file:
         data = file.read(FILE_BYTES_MAX + 1)
     if len(data) > FILE_BYTES_MAX:
         raise ValueError(f"has more than {FILE_BYTES_MAX} bytes")
-    return data.decode()
+    return data
 
 
 def _tls(remote: RemoteKeys) -> ssl.SSLContext:
@@ -169,11 +186,9 @@ def _tls(remote: RemoteKeys) -> ssl.SSLContext:
     ca = certificates.trusted_ca if certificates is not None else None
     if ca is None:
         return trusting("", "")
-    pem = ca.inline_string
-    if ca.inline_bytes:
-        pem = base64.b64decode(ca.inline_bytes).decode()
-    if ca.filename:
-        pem = _read(Path(ca.filename))
+    pem = _read(Path(ca.filename)) if ca.filename else from_base64(ca.inline_bytes) or ca.inline_string
+    if not pem:  # `trusting` would fall back on the system's CAs
+        raise Refused("TrustedCA is empty")
     return trusting(pem, "TrustedCA")
 
 

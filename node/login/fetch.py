@@ -16,14 +16,17 @@ import msgspec
 from yarl import URL
 
 from node.errors import Refused, reason_of
-from proxy.net.tls_client import tls_client_context, untrusting_context
+from proxy.net.tls_client import tls_client_context, trust_pem, untrusting_context
 from raftstate.model.address import without_password
 
 log = logging.getLogger("lictor.acl")
 
 TIMEOUT_S = 10.0
 BYTES_MAX = 1024 * 1024
-KEPT_S = 3600.0
+KEPT_S = 600.0
+"""How long a document is used, and so how long a withdrawn key stays valid at most."""
+RETRY_S = 10.0
+"""How long an expired document is used again after its source could not be reached."""
 AGAIN_S, AGAIN_MAX = 5.0, 5
 """A document is fetched anew for a caller whom the held one did not serve: so many times at once, then once in this
 time, as anybody may send a token that no known key has signed."""
@@ -51,14 +54,14 @@ def checked_url(text: str, what: str) -> URL:
     return url
 
 
-def trusting(ca_pem: str, what: str) -> ssl.SSLContext:
+def trusting(ca_pem: str | bytes, what: str) -> ssl.SSLContext:
     """Return a TLS context that trusts these CAs, or the system's for an empty text. Raises Refused."""
     if not ca_pem:
         return tls_client_context()
     context = untrusting_context()
     try:
-        context.load_verify_locations(cadata=ca_pem)
-    except (ssl.SSLError, ValueError):
+        trust_pem(context, ca_pem)
+    except ValueError:
         raise Refused(f"{what} holds no certificate in PEM format") from None
     return context
 
@@ -142,10 +145,10 @@ class Document:
     """A document that is kept for `KEPT_S`. While its source is gone, the old one serves on."""
 
     def __init__(self, url: URL, tls: ssl.SSLContext, clock: Callable[[], float] = time.monotonic) -> None:
-        self._url, self._tls, self._clock = url, tls, clock
+        self.url, self._tls, self._clock = url, tls, clock
         self._lock = asyncio.Lock()
         self._held: dict[str, Any] | None = None
-        self._fetched_s = clock()
+        self._expires_s = clock()
         self._again = Allowance(clock)
 
     async def get(self, instead_of: dict[str, Any] | None = None) -> dict[str, Any]:
@@ -157,17 +160,15 @@ class Document:
         async with self._lock:
             if self._held is not None and not self._is_due(self._held, instead_of):
                 return self._held
-            self._fetched_s = self._clock()
             try:
-                self._held = await fetch_json(self._url, self._tls)
+                self._held = await fetch_json(self.url, self._tls)
+                self._expires_s = self._clock() + KEPT_S
             except Refused as error:
                 if self._held is None:
                     raise
+                self._expires_s = max(self._expires_s, self._clock() + RETRY_S)
                 log.warning("acl: an identity provider's document is kept as it was: %s", error)
             return self._held
 
     def _is_due(self, held: dict[str, Any], instead_of: dict[str, Any] | None) -> bool:
-        now_s = self._clock()
-        if now_s - self._fetched_s >= KEPT_S or held is not instead_of:
-            return now_s - self._fetched_s >= KEPT_S
-        return self._again.take()
+        return self._clock() >= self._expires_s or (held is instead_of and self._again.take())

@@ -16,6 +16,7 @@ from yarl import URL
 from node.errors import Refused
 from node.login.fetch import BadStatus, Document, checked_url, fetch_json, trusting
 from node.login.verify import BadToken, UnknownKey, key_id, keys_of, pem_key, verified
+from proxy.authz.jwks import BadKeySet, signing_keys
 from raftstate.model.auth_method import OIDC, AuthMethod
 
 log = logging.getLogger("lictor.acl")
@@ -64,7 +65,10 @@ class Provider:
 
     async def _claims(self, token: str, key_set: dict[str, Any]) -> dict[str, Any]:
         config, kid = self._config, key_id(token)
-        chosen = [key for id, key in keys_of(key_set) if not kid or id in ("", kid)]
+        try:
+            chosen = [one.key for one in signing_keys(key_set) if not kid or one.id in ("", kid)]
+        except BadKeySet:
+            raise UnknownKey from None  # so that the set is fetched again
         if self._discovery is None:
             return verified(token, chosen, config, issuer=config.bound_issuer, now_s=time.time())
         found = await self._found()
@@ -95,8 +99,11 @@ class Provider:
         return checked_url(str((await self._found()).get(name) or ""), f"the provider's {name}")
 
     async def _key_set(self) -> Document:
-        if self._keys is None:
-            self._keys = Document(await self._endpoint("jwks_uri"), self._tls)
+        if self._discovery is not None:
+            url = await self._endpoint("jwks_uri")
+            if self._keys is None or self._keys.url != url:  # keys at the former address are withdrawn
+                self._keys = Document(url, self._tls)
+        assert self._keys is not None
         return self._keys
 
     # -- by browser ------------------------------------------------------------------------------------------------

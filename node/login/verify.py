@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 from node.errors import Refused
 from proxy.authz.jwks import BadKeySet, signing_keys
+from raftstate.model import pem
 from raftstate.model.auth_method import MethodConfig
 from raftstate.model.durations import stored_duration_s
 
@@ -40,9 +41,9 @@ class UnknownKey(BadToken):
         super().__init__("no known key has signed it")
 
 
-def pem_key(pem: str) -> Any:
+def pem_key(text: str) -> Any:
     """Return the public key of a PEM text, which may be a certificate. Raises Refused."""
-    data = pem.encode()
+    data = pem.normalized(text.encode())
     try:
         if b"BEGIN CERTIFICATE" in data:
             return x509.load_pem_x509_certificate(data).public_key()

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from node.mesh import credentials
 from node.mesh.older import Entries, not_in_force
 from node.mesh.pairs import errors_per_s, failing_per_s, refusals_per_s
 from node.mesh.parties import Party, hindrances, party_of, stands_for, token_error, token_reason, unfitness
@@ -27,6 +28,7 @@ from raftstate.model.catalog import (
     Check,
     InstanceHealth,
 )
+from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.request_tests import CopyCounts, joined_copies
 from raftstate.model.wire import Wire
 
@@ -50,7 +52,7 @@ class Trouble(Wire, frozen=True):
 
     cause: str
     """From `node.mesh.why.CAUSES`, or ``quorum``, ``server``, ``left-out``, ``silent``, ``warning``, ``audited``,
-    ``tested``, ``older``."""
+    ``tested``, ``older``, ``exposed-key``, ``missing-entry``."""
     level: int
     text: str
     remedy: str = ""
@@ -94,6 +96,8 @@ class Mesh:
     entries: Entries = field(default_factory=dict)
     by_request: frozenset[tuple[str, str]] = frozenset()
     """Pairs whose calls were refused, and whose intention has permissions that decide each request."""
+    exposed_keys: Sequence[ExposedKey] | None = None
+    """None if the caller may not read certificates and JWT providers."""
 
 
 def troubles(mesh: Mesh) -> list[Trouble]:
@@ -383,6 +387,11 @@ def _notes(mesh: Mesh, found: Mapping[Key, Trouble]) -> Iterator[Trouble]:
             level = NOTED if not status.problem else WEAKENED if status.shown else STOPPED
             text = f"the certificate {status.name}: {status.text}"
             yield Trouble("certificate", level, text, REMEDY if status.problem else "")
+    if mesh.exposed_keys is not None:
+        for text, remedy in credentials.exposed_keys(mesh.exposed_keys, mesh.entries):
+            yield Trouble("exposed-key", WEAKENED, text, remedy)
+        for text, remedy in credentials.missing_references(mesh.entries):
+            yield Trouble("missing-entry", WEAKENED, text, remedy)
     for check in mesh.checks:
         if check.check_id.startswith(NODE_WARNING):
             remedy = CLOCK_REMEDY if check.check_id == f"{NODE_WARNING}clock" else f"on {check.node}: lictor check"

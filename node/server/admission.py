@@ -14,9 +14,11 @@ from typing import Any
 import msgspec
 
 from node.protocol import command_name
+from node.server.key_admission import KeyAdmission
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, check_entry
 from raftstate.chain.entry_limits import intention_entry, limit_problem
 from raftstate.chain.plan_limits import size_problem
+from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state import config_entries, intentions
 from raftstate.state.refusal import INVALID, Refused
@@ -39,6 +41,8 @@ class Admission:
     def __init__(self, store: Callable[[], Store]) -> None:
         self._store = store
         self._entry_write = asyncio.Lock()
+        self.keys: KeyAdmission | None = None
+        """Set once the server has its cluster key, which is before it accepts any write."""
 
     def turn(self, command: msgspec.Raw) -> AbstractAsyncContextManager[Any]:
         """Return what to hold from a command's admission until it is applied. Entries are checked against the stored
@@ -52,7 +56,8 @@ class Admission:
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
             return encoded  # the state machine reports what is malformed
         require_within_limits(self._store(), command)
-        return encoded
+        admitted = command if self.keys is None else await self.keys.admit(command)
+        return encoded if admitted == command else msgspec.Raw(to_msgpack(admitted))
 
 
 def require_within_limits(store: Store, command: Admitted) -> None:

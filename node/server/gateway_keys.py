@@ -10,10 +10,13 @@ import msgspec
 
 from node.errors import BadRequest, Refused
 from node.server.token_secrets import TokenSecrets
+from node.tls.served_certificates import key_problem
 from node.verbs import OpenKeys, SealKey
+from raftstate.chain.key_material import SECRET_FIELDS
 from raftstate.chain.kinds.acme_certificate import ACCOUNT_KEY, ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, CertificateRef, GatewayEntry
-from raftstate.chain.kinds.certificates import INLINE_CERTIFICATE, KEY_FIELD, SEALED
+from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD, SEALED
+from raftstate.model import pem
 from raftstate.model.catalog import GATEWAYS
 from raftstate.model.public_certificate import issued_name
 from raftstate.state.public_certificates import PublicCertificates
@@ -27,20 +30,39 @@ class GatewayKeys:
         self._store, self._secrets = store, secrets
 
     async def seal(self, asked: SealKey) -> str:
-        """Return the key of a certificate encrypted; one that is stored already is given as it is stored. Raises
-        BadRequest for one that is not the certificate's."""
+        """Return the sealed key of a certificate or an account; the same key is always sealed alike.
+
+        Raises BadRequest for a pair that a gateway could not serve, unless exactly this pair is stored already.
+        """
         name, key = asked.name, asked.key
-        bound = account_name(name) if asked.account else _bound(name)
-        entry = f"{(ACME_CERTIFICATE if asked.account else INLINE_CERTIFICATE).name} {name!r}"
+        kind = (ACME_CERTIFICATE if asked.account else INLINE_CERTIFICATE).name
+        if not asked.account and self._is_stored(name, asked.certificate, key):
+            return key if key.startswith(SEALED) else self.sealed(kind, name, key)
         if key.startswith(SEALED):
             try:
-                key = self.opened(bound, key)
+                key = self.opened(account_name(name) if asked.account else _bound(name), key)
             except ValueError:
-                field = ACCOUNT_KEY if asked.account else "PrivateKey"
-                raise BadRequest(f"{entry}: {field} was stored by another cluster") from None
-        if problem := await asyncio.to_thread(key_problem, asked.certificate, key) if not asked.account else "":
-            raise BadRequest(f"{entry}: {problem}")
-        return SEALED + base64.b64encode(self._secrets.seal(bound, key)).decode()
+                raise BadRequest(f"{kind} {name!r}: {SECRET_FIELDS[kind]} was stored by another cluster") from None
+        if not asked.account and (problem := await asyncio.to_thread(key_problem, asked.certificate, key)):
+            raise BadRequest(f"{kind} {name!r}: {problem}")
+        return self.sealed(kind, name, key)
+
+    def sealed(self, kind: str, name: str, key: str) -> str:
+        """Return the value of an entry's secret field, sealed and not validated."""
+        if kind == ACME_CERTIFICATE.name:
+            data = self._secrets.seal(account_name(name), key)
+        else:
+            data = self._secrets.seal(_bound(name), pem.private_keys(key) or key)
+        return SEALED + base64.b64encode(data).decode()
+
+    def _is_stored(self, name: str, certificate: str, key: str) -> bool:
+        entries = self._store().config_entries
+        row = entries.rows.get((INLINE_CERTIFICATE.name, name))
+        if row is None or entries.readable(row)[CERTIFICATE_FIELD] != certificate:
+            return False
+        stored = str(row.entry.get(KEY_FIELD, ""))
+        sealed = [one if one.startswith(SEALED) else self.sealed(row.kind, name, one) for one in (stored, key)]
+        return sealed[0] == sealed[1]
 
     def opened(self, bound: str, key: str) -> str:
         """Return a key that was sealed under a name. Raises ValueError."""
@@ -76,8 +98,9 @@ def _stored(store: Store, one: CertificateRef) -> Iterator[tuple[str, str, bytes
             yield issued_name(one.name), issued.certificate, issued.sealed_key
     row = store.config_entries.rows.get((one.kind, one.name))
     if row is not None and one.kind == INLINE_CERTIFICATE.name:
-        sealed = str(row.entry.get(KEY_FIELD, "")).removeprefix(SEALED)
-        yield _bound(one.name), str(row.entry["Certificate"]), base64.b64decode(sealed)
+        entry = store.config_entries.readable(row)
+        sealed = str(entry.get(KEY_FIELD, "")).removeprefix(SEALED)
+        yield _bound(one.name), str(entry[CERTIFICATE_FIELD]), base64.b64decode(sealed)
 
 
 def account_name(name: str) -> str:
@@ -87,25 +110,3 @@ def account_name(name: str) -> str:
 
 def _bound(name: str) -> str:
     return f"certificate/{name}"
-
-
-def key_problem(certificate: str, key: str) -> str:
-    """Return why a key can't be used with a certificate, or an empty text."""
-    from cryptography import x509
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
-
-    try:
-        leaf = x509.load_pem_x509_certificates(certificate.encode())[0]
-    except (ValueError, IndexError) as error:
-        return f"Certificate can't be read: {error}"
-    try:
-        private = load_pem_private_key(key.encode(), None)
-    except TypeError:
-        return "PrivateKey has a passphrase: give it without one"
-    except (ValueError, UnsupportedAlgorithm) as error:
-        return f"PrivateKey can't be read: {error}"
-    form = (Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-    if private.public_key().public_bytes(*form) != leaf.public_key().public_bytes(*form):
-        return "PrivateKey is not the key of Certificate, whose first certificate must be the site's own"
-    return ""

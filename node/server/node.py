@@ -31,6 +31,8 @@ from node.server.feature_level import FeatureLevel
 from node.server.forced_recovery import read_recovery
 from node.server.founding import AskStanding
 from node.server.gateway_keys import GatewayKeys
+from node.server.key_admission import KeyAdmission
+from node.server.key_repair import KeyRepair
 from node.server.known_nodes import KnownNodes
 from node.server.leader_duties import LeaderDuties
 from node.server.leader_route import LeaderRoute
@@ -174,6 +176,7 @@ class ServerNode:
         secrets = TokenSecrets(cluster_key)
         access = self._make_access(verbs, secrets)
         keys = GatewayKeys(lambda: self.nodes.store, secrets)
+        self.backend.writes.admission.keys = KeyAdmission(lambda: self.nodes.store, keys)
         verbs.add(SealKey, keys.seal)
         verbs.add(OpenKeys, keys.open)
         verbs.add(ShareLimits, SharedLimits().run, on_leader=True)
@@ -217,6 +220,7 @@ class ServerNode:
             give_cluster_id(self.replica, self.peers),
             self.level.keep_current(self.transport.drop_refused),
             self._make_orders(secrets, keys).run(),
+            KeyRepair(lambda: self.nodes.store, self.backend.apply, keys).run(self._has_caught_up),
         ):
             self._tasks.spawn(work)
         self._running = True
@@ -273,6 +277,13 @@ class ServerNode:
             apply=self.backend.apply,
             domains=(self.config.dns_domain, self.config.dns.alt_domain),
         )
+
+    def _has_caught_up(self) -> bool:
+        """Whether this server knows a leader and has applied all that it knows to be committed."""
+        if not self.replica.started or self.replica.leader is None:
+            return False
+        status = self.replica.status()
+        return status.applied_index >= status.commit_index
 
     def _make_level(self, verbs: OperatorVerbs) -> FeatureLevel:
         level = verbs.level = self.backend.writes.level = FeatureLevel(

@@ -92,7 +92,7 @@ class ServerWrites:
         """Greatest index of this server's own writes."""
         self.newest_grant_index = 0
         """The same of those that may have changed what a token permits."""
-        self._admission = Admission(lambda: replica.machine.store)
+        self.admission = Admission(lambda: replica.machine.store)
         self._tasks = Tasks("writes")
         self._loop = asyncio.get_running_loop()
         self._tick = (-1.0, "")
@@ -246,9 +246,9 @@ class ServerWrites:
         if not needs_admission(_name(request.command)):
             return await self._replicate(request, left_s)
         deadline = self._loop.time() + left_s
-        async with self._admission.turn(request.command):
+        async with self.admission.turn(request.command):
             try:
-                admitted = await self._admission.admit(request.command)
+                admitted = await self.admission.admit(request.command)
             except Refused as error:
                 refusal = error.refusal
                 return ApplyReply(0, None, (refusal.code, refusal.message, refusal.http_status))

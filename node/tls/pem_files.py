@@ -9,6 +9,7 @@ from pathlib import Path
 
 from node.errors import PkiError
 from proxy.net.memory_file import memory_file
+from raftstate.model import pem
 
 BYTES_MAX = 1024 * 1024
 CERTIFICATE, KEY = "certificate", "private key"
@@ -78,7 +79,7 @@ def _trusts(context: ssl.SSLContext, certificates: bytes) -> bool:
 
 
 def _read(path: str | Path, wanted: str) -> bytes:
-    """Return a PEM file's bytes, its lines without the blanks around them. Raises PkiError."""
+    """Return a PEM file's blocks, without the text around them. Raises PkiError."""
     try:
         with open(path, "rb") as file:
             data = file.read(BYTES_MAX)
@@ -86,7 +87,7 @@ def _read(path: str | Path, wanted: str) -> bytes:
         raise PkiError(f"{path} cannot be read: {error.strerror}") from None
     if not _BLOCK[wanted].search(data):
         raise PkiError(f"{path} {_fault(data, wanted)}")
-    return b"\n".join(line.strip() for line in data.splitlines()) + b"\n"
+    return pem.normalized(data)
 
 
 def _fault(data: bytes, wanted: str) -> str:

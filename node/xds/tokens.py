@@ -22,11 +22,20 @@ UNKNOWN_KEY = "Jwks doesn't have key"
 """Begins what it says of a token that is signed by a key which is not known."""
 KEPT = 1000
 """Verified tokens that each thread of an Envoy keeps."""
+_UNUSABLE_KEY = {
+    "kty": "EC",
+    "crv": "P-256",
+    "kid": "none",
+    "x": "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAU",
+    "y": "RZJDuapYGAb-kTvOmYF63hHKUDxk2aPFM0FcCDJI-8w",
+}
+"""The point of P-256 with x = 5, whose private key nobody knows. Envoy rejects an empty key set, and without the
+provider it would treat a JWT as missing, which ``AllowMissing`` lets through."""
 
 
 def verification(providers: Iterable[SidecarJwtProvider]) -> Rule:
     """Return the filter."""
-    known = {one.name: _provider(one) for one in providers if one.key_set}
+    known = {one.name: _provider(one) for one in providers}
     each = [
         {"requires_any": {"requirements": [{"provider_name": name}, {"allow_missing_or_failed": {}}]}}
         for name in known
@@ -62,8 +71,8 @@ def _provider(one: SidecarJwtProvider) -> Rule:
 
 def _public(key_set: str) -> str:
     """Return a key set without shared secrets, with which callers could sign."""
-    keys = json.loads(key_set).get("keys", [])
-    return json.dumps({"keys": [key for key in keys if key.get("kty") != "oct"]})
+    keys = json.loads(key_set).get("keys", []) if key_set else []
+    return json.dumps({"keys": [key for key in keys if key.get("kty") != "oct"] or [_UNUSABLE_KEY]})
 
 
 def _claims(provider: str) -> str:

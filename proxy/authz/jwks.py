@@ -11,6 +11,8 @@ from typing import Any
 
 import msgspec
 
+from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS
+
 TOKEN_BYTES_MAX = 16 * 1024
 OF_RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 OF_CURVES = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
@@ -22,7 +24,11 @@ _SIGNATURE_ALONE: Any = dict.fromkeys(
 
 
 class BadKeySet(ValueError):
-    """A key set has no key that could sign a token."""
+    """A document cannot be used as a key set."""
+
+
+class NoSigningKey(BadKeySet):
+    """A well-formed key set has no usable key: its issuer has withdrawn all that it had."""
 
 
 class BadSignature(ValueError):
@@ -41,32 +47,44 @@ class SigningKey:
     algorithms: tuple[str, ...]
     """What it may sign with."""
     key: Any
+    jwk: Mapping[str, Any]
+    """Its public members."""
 
 
 def signing_keys(document: Mapping[str, Any]) -> list[SigningKey]:
-    """Return the public keys for signatures of a JSON Web Key Set. Raises BadKeySet if it has none."""
-    import jwt  # only where tokens are checked: it takes 2 MiB
+    """Return the public keys for signatures of a JSON Web Key Set. Raises BadKeySet, NoSigningKey.
 
-    try:
-        found = jwt.PyJWKSet.from_dict(dict(document)).keys
-    except (jwt.PyJWTError, TypeError, AttributeError, ValueError) as error:
-        raise BadKeySet(f"the key set cannot be used: {error}") from None
-    keys = [
-        SigningKey(one.key_id or "", algorithms, one.key)
-        for one in found
-        if one.key_type != "oct" and one.public_key_use in (None, "sig") and (algorithms := _algorithms(one))
-    ]
+    Keys that cannot be used are skipped (RFC 7517, section 5).
+    """
+    members = document.get("keys", "")
+    if not isinstance(members, list | None):  # Go encodes an empty list as null
+        raise BadKeySet('the key set cannot be used: it has no list "keys"')
+    keys = [key for one in members or () if (key := _signing_key(one)) is not None]
     if not keys:
-        raise BadKeySet("the key set has no public key for signatures")
+        raise NoSigningKey("the key set has no public key for signatures")
     return keys
 
 
 def read_key_set(text: str) -> list[SigningKey]:
-    """Return the keys of a JSON text. Raises BadKeySet."""
+    """Return the keys of a JSON text. Raises BadKeySet, NoSigningKey."""
     try:
         return signing_keys(msgspec.json.decode(text, type=dict[str, Any]))
     except (msgspec.MsgspecError, UnicodeError, RecursionError):
         raise BadKeySet("the key set is no JSON object") from None
+
+
+def _signing_key(member: Any) -> SigningKey | None:
+    import jwt  # only where tokens are checked: it takes 2 MiB
+
+    if not isinstance(member, dict) or member.get("use") not in (None, "sig"):
+        return None
+    public = {name: value for name, value in member.items() if name not in JWK_PRIVATE_MEMBERS}
+    try:
+        found = jwt.PyJWK(public)
+    except (jwt.PyJWTError, TypeError, AttributeError, ValueError, KeyError):
+        return None
+    algorithms = _algorithms(found)
+    return SigningKey(found.key_id or "", algorithms, found.key, public) if algorithms else None
 
 
 def _algorithms(found: Any) -> tuple[str, ...]:

@@ -23,6 +23,8 @@ from proxy.identity.certificate_files import file_stamp, no_password
 from proxy.identity.challenge_tls import ClientHello
 from proxy.identity.ticket_keys import share_tickets
 from proxy.net.memory_file import memory_file
+from proxy.net.tls_client import trust_pem
+from raftstate.model import pem
 from raftstate.model.sidecar import ClientValidation, ListenerCertificate, ListenerTls
 from raftstate.model.tls_suites import openssl_names
 
@@ -166,7 +168,7 @@ def _ask_clients(context: ssl.SSLContext, validation: ClientValidation) -> None:
     """Ask clients for certificates. Raises BadPublicCertificate."""
     context.verify_mode = ssl.CERT_OPTIONAL if validation.allow_missing else ssl.CERT_REQUIRED
     try:
-        context.load_verify_locations(cadata=validation.ca_cert or _read_file(validation.ca_file).decode("ascii"))
+        trust_pem(context, validation.ca_cert or _read_file(validation.ca_file))
     except (OSError, ValueError) as error:  # those of TLS too
         why = f"{validation.ca_file or 'CACert'} has no certificate in PEM format"
         if isinstance(error, OSError) and not isinstance(error, ssl.SSLError):
@@ -316,7 +318,7 @@ def _why(error: ssl.SSLError) -> str:
 
 
 def _content(one: ListenerCertificate, part: str) -> bytes:
-    return _read_file(part) if one.from_files else part.encode()
+    return pem.normalized(_read_file(part) if one.from_files else part.encode())
 
 
 def _read_file(path: str) -> bytes:

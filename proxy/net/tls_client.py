@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import ssl
 
+from proxy.net.memory_file import memory_file
+from raftstate.model import pem
+
 
 def tls_client_context() -> ssl.SSLContext:
     """Return a context that trusts the system's authorities. Reading them takes tenths of a second."""
@@ -21,3 +24,15 @@ def untrusting_context() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
+
+
+def trust_pem(context: ssl.SSLContext, bundle: str | bytes) -> None:
+    """Have a context trust the CA certificates of a PEM text, whatever else it contains. Raises ValueError."""
+    certificates = pem.certificates(bundle)
+    if not certificates:
+        raise ValueError("has no certificate in PEM format")
+    with memory_file(certificates.encode()) as path:  # `cadata` skips blocks labelled TRUSTED CERTIFICATE
+        try:
+            context.load_verify_locations(path)
+        except ssl.SSLError:
+            raise ValueError("has a damaged certificate") from None

@@ -14,6 +14,7 @@ from typing import Any
 from raftstate.chain.entry_limits import too_costly_to_compile
 from raftstate.chain.form import BadEntry, Problems, converted, shape_of
 from raftstate.chain.given import given_entry
+from raftstate.chain.key_material import private_key_problems, with_normalized_certificates
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.kinds.record import Kind
 from raftstate.chain.kinds.service_intentions import SERVICE_INTENTIONS, legacy_meta
@@ -45,7 +46,9 @@ def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str,
     and all of it is acted on."""
     if advice := KINDS[kind].refused_names.get(name):
         raise BadEntry(kind, name, "Name", advice)
-    spelt = check_entry(kind, name, given_entry(entry, shape_of(KINDS[kind].form), kind, name))
+    given = with_normalized_certificates(kind, given_entry(entry, shape_of(KINDS[kind].form), kind, name))
+    _refuse(kind, name, private_key_problems(kind, given))  # first, because other errors quote the value
+    spelt = check_entry(kind, name, given)
     _refuse(kind, name, _mode(KINDS[kind], spelt))
     if not too_costly_to_compile(spelt):  # else the limits reject it, unless it is stored already
         _refuse(kind, name, unserved_in(read_entry(kind, name, spelt)))

@@ -116,12 +116,13 @@ class StoredEntries:
         """Return an entry, or None."""
         self.watch["config", kind, name] = None
         row = self._store.config_entries.rows.get((kind, name))
-        return None if row is None else row.entry
+        return None if row is None else self._store.config_entries.readable(row)
 
     def listing(self, kind: str) -> list[tuple[str, Mapping[str, Any]]]:
         """Return the entries of a kind with their names."""
         self.watch["config-kind", kind] = None
-        return [(row.name, row.entry) for row in self._store.config_entries.by_kind.get(kind, {}).values()]
+        entries = self._store.config_entries
+        return [(row.name, entries.readable(row)) for row in entries.by_kind.get(kind, {}).values()]
 
     def services(self) -> Iterator[str]:
         """Yield the services of the mesh."""
@@ -155,9 +156,9 @@ def gateway_plan(store: Store, service: str, datacenter: str = "") -> Answer:
     return store.answer(plan, *source.watch)
 
 
-def _shown(row: ConfigEntry) -> dict[str, Any]:
+def _shown(store: Store, row: ConfigEntry) -> dict[str, Any]:
     indexes = {"CreateIndex": row.create_index, "ModifyIndex": row.modify_index}
-    return {"Kind": row.kind, "Name": row.name, **row.entry, **indexes}
+    return {"Kind": row.kind, "Name": row.name, **store.config_entries.readable(row), **indexes}
 
 
 def get(store: Store, kind: str, name: str) -> Answer:
@@ -165,7 +166,7 @@ def get(store: Store, kind: str, name: str) -> Answer:
     if kind == service_intentions.KIND:
         return service_intentions.get(store, name)
     row = store.config_entries.rows.get((kind, name))
-    return store.answer(None if row is None else _shown(row), ("config", kind, name))
+    return store.answer(None if row is None else _shown(store, row), ("config", kind, name))
 
 
 def list_kind(store: Store, kind: str = "") -> Answer:
@@ -174,4 +175,4 @@ def list_kind(store: Store, kind: str = "") -> Answer:
         return service_intentions.list_all(store)
     rows = store.config_entries.by_kind.get(kind, {}) if kind else store.config_entries.rows
     watch = ("config-kind", kind) if kind else ("config-all",)
-    return store.answer([*map(_shown, in_order(rows))], watch)
+    return store.answer([_shown(store, row) for row in in_order(rows)], watch)

@@ -23,6 +23,7 @@ from raftstate.state import (
     config_entries,
     digest,
     entry_jwt,
+    exposed_keys,
     intentions,
     kv,
     outside,
@@ -125,6 +126,10 @@ FAMILIES: dict[str, Family] = {
             "discovery.chain": config_entries.chain, "gateway.services": outside.services_of,
             "gateway.plan": config_entries.gateway_plan,
         },
+    ),
+    "exposed keys": Family(
+        queries={"config.exposed_keys": exposed_keys.list_all},
+        read="mesh",
     ),
     "autopilot": Family(
         commands={c.SetAutopilot: autopilot.put},

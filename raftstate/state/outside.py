@@ -55,7 +55,7 @@ def _has_destination(store: Store, service: str) -> bool:
 def services_of(store: Store, gateway: str) -> Answer:
     """The services to which a gateway leads calls, as its entry says; ``*`` stands for each that has no sidecar."""
     row = store.config_entries.rows.get((KIND, gateway))
-    form = msgspec.convert(row.entry, TerminatingEntry) if row is not None else TerminatingEntry()
+    form = msgspec.convert(store.config_entries.readable(row) if row is not None else {}, TerminatingEntry)
     named = {one.name.lower(): one for one in form.services or () if one.name != ALL}
     links = [made_from(GatewayLink, one, service=one.name) for one in named.values()]
     watch: list[WatchKey] = [("config", KIND, gateway)]

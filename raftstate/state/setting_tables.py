@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from raftstate.chain.key_material import sanitized
 from raftstate.chain.listener_plan import ListenerCompiler
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.certificates import CAConfig, CARoot, Revocation
@@ -67,6 +68,18 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
         self.by_kind: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
         self.listeners = ListenerCompiler()
         """Caches the parts of gateways' plans. It is no part of the state: only queries use it."""
+        self.sanitized: dict[tuple[str, str], dict[str, Any]] = {}
+        """The readable form of entries that an older release stored with a private key or with malformed PEM."""
+
+    def readable(self, row: ConfigEntry) -> dict[str, Any]:
+        """Return a row's entry as queries return it."""
+        return self.sanitized.get((row.kind, row.name), row.entry)
+
+    def reindex(self, key: tuple[str, str], old: ConfigEntry | None, new: ConfigEntry | None) -> None:
+        super().reindex(key, old, new)
+        self.sanitized.pop(key, None)
+        if new is not None and (entry := sanitized(new.kind, new.entry)) != new.entry:
+            self.sanitized[key] = entry
 
     def groups(self, row: ConfigEntry) -> Iterable[Group[tuple[str, str], ConfigEntry]]:
         yield self.by_kind, row.kind

@@ -294,6 +294,15 @@ def test_by_header(sidecars: Sidecars) -> None:
     assert not wrong, json.dumps(wrong, indent=1)
 
 
+def test_a_provider_without_keys_accepts_no_jwt(sidecars: Sidecars, tmp_path: Path) -> None:
+    """Not even where a request without a JWT is allowed."""
+    (keys := tmp_path / "keys.json").write_text('{"keys": []}')
+    sidecars.put({"Kind": "jwt-provider", "Name": "emptied", "JSONWebKeySet": {"Local": {"Filename": str(keys)}}})
+    needed = [{"Providers": [{"Name": "emptied"}], "AllowMissing": missing} for missing in (False, True)]
+    wrong = sidecars.compare([[{**ALL, "JWT": jwt}] for jwt in needed], WITH_TOKENS, [])
+    assert not wrong, json.dumps(wrong, indent=1)
+
+
 def test_by_token(sidecars: Sidecars) -> None:
     keys = base64.b64encode(json.dumps({"keys": [SIGNER.jwk()]}).encode()).decode()
     for name in ("login", "other"):

@@ -11,7 +11,7 @@ import msgspec
 from aiohttp import web
 
 from node.config import is_loopback
-from node.errors import NodeError, NoLeader
+from node.errors import BadRequest, NodeError, NoLeader
 from node.external.verbs import NO_AGENT, ExternalNode, ListExternal
 from node.http.answers.mesh import MeshStatus
 from node.http.context import FILTER, Context, Routes
@@ -33,6 +33,7 @@ from raftstate.model.catalog import (
     InstanceHealth,
 )
 from raftstate.model.durations import parse_duration_s
+from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.identity import Identity
 from raftstate.model.intention import Intention
 
@@ -118,6 +119,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
         time.time(),
         entries,
         by_request=by_request,
+        exposed_keys=await _exposed_keys(ctx) if not lost_quorum and ctx.may_read("mesh", "") else None,
     )
     counts = {
         "Servers": len(server_nodes),
@@ -144,6 +146,14 @@ async def _external(ctx: Context) -> list[ExternalNode]:
     except (NodeError, TimeoutError):
         return []
     return [node for node in found if ctx.may_read("node", node.node)]
+
+
+async def _exposed_keys(ctx: Context) -> list[ExposedKey]:
+    """Return the private keys that were stored in plain text; none if an older server answers."""
+    try:
+        return (await ctx.whole.query("config.exposed_keys", mode="stale")).decode(list[ExposedKey])
+    except BadRequest:
+        return []
 
 
 def _is_sidecars(name: str, services: Container[str]) -> bool:

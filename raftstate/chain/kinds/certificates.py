@@ -7,7 +7,7 @@ from raftstate.chain.kinds.record import Kind, Page
 
 SEALED = "sealed:"
 """Begins a private key that is stored encrypted under the cluster key."""
-KEY_FIELD = "PrivateKey"
+CERTIFICATE_FIELD, KEY_FIELD = "Certificate", "PrivateKey"
 _BEGINS, _KEY = "-----BEGIN CERTIFICATE-----", "PRIVATE KEY-----"
 
 

@@ -17,12 +17,11 @@ from raftstate.chain.form import Duration, Entry, Part, Problems, count
 from raftstate.chain.http_parts import TOKEN
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.jwt import TokenForwarding, TokenLocation
+from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS
 from raftstate.model.wire import Wire
 
 DISCOVERY_TYPES = ("STRICT_DNS", "LOGICAL_DNS", "STATIC")
 """Ways in which Envoy finds an address; they all mean what is done here."""
-_PRIVATE = ("d", "k")
-"""Members of a key that only its owner may have (RFC 7518, section 6)."""
 _MADE_BY_PROXIES = ("host", "connection", "content-length", "transfer-encoding", "upgrade", "te", "trailer", "expect")
 
 
@@ -49,7 +48,7 @@ class LocalKeys(Part, frozen=True):
         keys = found.get("keys") if isinstance(found, dict) else None
         if not isinstance(keys, list) or not keys or not all(isinstance(key, dict) for key in keys):
             yield "JWKS", 'must be a JSON Web Key Set: {"keys": […]}'
-        elif any(part in key for key in keys for part in _PRIVATE):
+        elif any(part in key for key in keys for part in JWK_PRIVATE_MEMBERS):
             yield "JWKS", "has a private or shared key: give the public keys alone"
 
 

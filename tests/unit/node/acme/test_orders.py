@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from node.acme import orders, reach
+from node.acme import directory, orders, reach
 from node.acme.orders import CertificateOrders
 from node.acme.schedule import seconds_of
 from node.server.gateway_keys import key_problem
@@ -20,6 +20,7 @@ from raftstate.errors import RaftError
 from raftstate.model.public_certificate import PublicCertificate, issued_name
 from raftstate.state.commands import DeleteConfigEntry, SetConfigEntry, SetPublicCertificate
 from raftstate.state.public_certificates import AcmeAccounts, PublicCertificates
+from tests.support.key_pairs import Pair
 from tests.support.pebble import LocalPebble, local_pebble
 from tests.support.rpc import eventually
 from tests.support.state_log import Log
@@ -115,6 +116,7 @@ async def test_a_certificate_is_ordered_kept_and_replaced(leader: Leader) -> Non
         leader.want("shop.example", "www.shop.example")
         await eventually(lambda: leader.row.certificate != first.certificate)
         assert len(leader.log.machine.store.of(AcmeAccounts).rows) == 1
+        leader.log.do(DeleteConfigEntry("api-gateway", "edge"))
         leader.log.do(DeleteConfigEntry("acme-certificate", "shop"))
         await eventually(lambda: not leader.row.name)
 
@@ -201,3 +203,45 @@ async def test_the_next_leader_begins_anew_where_one_was_lost(leader: Leader) ->
         await eventually(lambda: bool(leader.row.certificate))
     assert not leader.row.challenges or left.certificate
     assert len(leader.log.machine.store.of(AcmeAccounts).rows) == 1
+
+
+async def test_a_certificate_for_another_key_is_not_stored(leader: Leader, monkeypatch: pytest.MonkeyPatch) -> None:
+    request = directory.signing_request
+    monkeypatch.setattr(directory, "signing_request", lambda form: (Pair().key, request(form)[1]))
+    leader.want("shop.example")
+    async with leader.leading():
+        await eventually(lambda: bool(leader.row.problem))
+    assert "not the key of Certificate" in leader.row.problem
+    assert not leader.row.certificate
+
+
+async def test_a_stored_certificate_for_another_key_is_replaced(leader: Leader) -> None:
+    leader.want("shop.example")
+    async with leader.leading():
+        await eventually(lambda: bool(leader.row.certificate))
+        wrong = replace(leader.row, certificate=Pair().certificate)
+        leader.log.do(SetPublicCertificate(wrong))
+        await eventually(lambda: leader.row.certificate != wrong.certificate)
+
+
+async def test_entries_with_the_same_hosts_are_ordered_in_turn(
+    leader: Leader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A directory may return the first order, while it is open, for the second request too."""
+    steps: list[str] = []
+
+    async def ordered(_: CertificateOrders, name: str, form: Any) -> PublicCertificate:
+        steps.append("begin")
+        await asyncio.sleep(0)
+        steps.append("end")
+        raise RaftError("not issued")
+
+    monkeypatch.setattr(CertificateOrders, "_ordered", ordered)
+    references = [{"Kind": "acme-certificate", "Name": name} for name in ("one", "two")]
+    listener = {"Name": "web", "Port": 443, "TLS": {"Certificates": references}}
+    leader.log.do(SetConfigEntry("api-gateway", "edge", {"Listeners": [listener]}))
+    leader.log.do(SetConfigEntry("acme-certificate", "one", {"Hosts": ["a.example", "b.example"]}))
+    leader.log.do(SetConfigEntry("acme-certificate", "two", {"Hosts": ["B.example", "a.example"]}))
+    async with leader.leading():
+        await eventually(lambda: len(steps) == 4)
+    assert steps == ["begin", "end", "begin", "end"]

@@ -1,0 +1,84 @@
+"""The admission step that keeps private keys, and certificates that cannot be loaded, out of the log.
+
+Agents of this release have already normalized and sealed what they send. Older ones pass entries on unchanged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from node.errors import BadRequest
+from node.server.gateway_keys import GatewayKeys
+from node.tls.served_certificates import ca_problem
+from node.verbs import SealKey
+from raftstate.chain import KINDS, BadEntry, key_material
+from raftstate.chain.form import shape_of
+from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
+from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD, SEALED
+from raftstate.chain.spelling import spell
+from raftstate.model.private_keys import redacted
+from raftstate.state import commands as c
+from raftstate.state.config_entries import own_fields
+from raftstate.state.refusal import INVALID, Refused
+from raftstate.state.store import Store
+
+
+class KeyAdmission:
+    """Seals, removes or rejects the private keys in a write."""
+
+    def __init__(self, store: Callable[[], Store], keys: GatewayKeys) -> None:
+        self._store, self._keys = store, keys
+
+    async def admit(self, command: Any) -> Any:
+        """Return the command as it may be logged. Raises the state machine's ``Refused``."""
+        try:
+            match command:
+                case c.Batch():
+                    changes = [replace(one, command=await self.admit(one.command)) for one in command.changes]
+                    return replace(command, changes=tuple(changes))
+                case c.SetConfigEntry():
+                    return await self._entry(command)
+                case c.UpsertIntention():
+                    _reject_keys("intention", command.intention.id, msgspec.to_builtins(command.intention))
+        except (BadEntry, BadRequest) as error:
+            raise Refused(INVALID, str(error)) from None
+        return command
+
+    async def _entry(self, command: c.SetConfigEntry) -> c.SetConfigEntry:
+        kind, name = command.kind, command.name
+        _reject_keys(kind, name, {"Name": name})
+        if kind not in KINDS or not KINDS[kind].stored:
+            _reject_keys(kind, name, command.entry)
+            return command
+        given = spell(own_fields(command.entry), shape_of(KINDS[kind].form), kind, name)
+        entry = key_material.with_normalized_certificates(kind, given)
+        _reject_keys(kind, name, entry)
+        row = self._store().config_entries.rows.get((kind, name))
+        stored = self._store().config_entries.readable(row) if row is not None else {}
+        if kind == INLINE_CERTIFICATE.name:
+            key = str(entry.get(KEY_FIELD) or stored.get(KEY_FIELD, ""))
+            entry[KEY_FIELD] = await self._keys.seal(SealKey(name, str(entry.get(CERTIFICATE_FIELD, "")), key))
+        else:
+            await _require_loadable_cas(kind, name, entry, stored)
+        secret = key_material.secret_of(kind, entry)
+        if kind == ACME_CERTIFICATE.name and secret and not secret.startswith(SEALED):
+            entry = key_material.with_secret(kind, entry, lambda _: self._keys.sealed(kind, name, secret))
+        return command if entry == given else replace(command, entry=entry)
+
+
+def _reject_keys(kind: str, name: str, entry: dict[str, Any]) -> None:
+    for field, text in key_material.private_key_problems(kind, entry):
+        raise BadEntry(kind, redacted(name), field, text)
+
+
+async def _require_loadable_cas(kind: str, name: str, entry: dict[str, Any], stored: dict[str, Any]) -> None:
+    """Reject a CA bundle that cannot be loaded, unless the stored entry has it already."""
+    unchanged = set(key_material.certificate_fields(kind, stored))
+    for field, bundle in key_material.certificate_fields(kind, entry):
+        if (field, bundle) not in unchanged and (problem := await asyncio.to_thread(ca_problem, bundle)):
+            raise BadEntry(kind, name, field, problem)

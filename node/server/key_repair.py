@@ -1,0 +1,111 @@
+"""Removes private keys that older releases stored in plain text, and records them for ``lictor status``.
+
+A repair is an ordinary check-and-set batch, so servers of every release apply it alike. Every server may propose it,
+because during an upgrade the leader may be an older one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+
+import msgspec
+
+from node.backend import Applied
+from node.errors import NodeError
+from node.server.gateway_keys import GatewayKeys
+from node.tls import fingerprints
+from raftstate.chain import key_material
+from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, SEALED
+from raftstate.model.exposed_key import INTENTION, ExposedKey
+from raftstate.model.intention import Intention
+from raftstate.state import commands as c
+from raftstate.state import exposed_keys
+from raftstate.state.levels import level_of
+from raftstate.state.refusal import CONFLICT
+from raftstate.state.setting_tables import ConfigEntry
+from raftstate.state.store import Store
+
+log = logging.getLogger("lictor.server")
+
+CHECK_S = 0.25
+RETRY_S = 5.0
+_INTENTIONS_PER_TURN = 200
+
+
+class KeyRepair:
+    """The repairs of one server."""
+
+    def __init__(
+        self, store: Callable[[], Store], apply: Callable[[c.Command], Awaitable[Applied]], keys: GatewayKeys
+    ) -> None:
+        self._store, self._apply, self._keys = store, apply, keys
+        self._scanned: tuple[int, int] | None = None
+        """The store's identity and feature level when its intentions were last found to hold no key."""
+
+    async def run(self, is_current: Callable[[], bool]) -> None:
+        """Repair whatever needs it, for ever. ``is_current``: whether this server has caught up with a leader."""
+        while True:
+            await asyncio.sleep(CHECK_S)
+            if is_current() and not await self.repair():
+                await asyncio.sleep(RETRY_S)
+
+    async def repair(self) -> bool:
+        """Repair everything once; return whether all of it succeeded."""
+        store = self._store()
+        rows = [store.config_entries.rows[key] for key in store.config_entries.sanitized]
+        written = [await self._write(f"{row.kind} {row.name!r}", *self._entry_changes(row)) for row in rows]
+        return await self._repair_intentions(store) and all(written)
+
+    async def _repair_intentions(self, store: Store) -> bool:
+        """Scan the intentions after a start, a restore or an upgrade: there are too many to scan on every check."""
+        state, succeeded = (id(store), level_of(store)), True
+        if state == self._scanned:
+            return True
+        for number, row in enumerate(list(store.intentions.rows.values())):
+            if changes := tuple(_intention_changes(row)):
+                succeeded &= await self._write(f"intention {row.id}", *changes)
+            if number % _INTENTIONS_PER_TURN == 0:
+                await asyncio.sleep(0)
+        self._scanned = state if succeeded else None
+        return succeeded
+
+    def _entry_changes(self, row: ConfigEntry) -> Iterator[c.BatchChange]:
+        entry = key_material.sanitized(row.kind, row.entry)
+        secret = key_material.secret_of(row.kind, row.entry)
+        if secret and not secret.startswith(SEALED):
+            entry = key_material.with_secret(row.kind, entry, lambda _: self._keys.sealed(row.kind, row.name, secret))
+        yield c.BatchChange(c.SetConfigEntry(row.kind, row.name, entry), row.modify_index)
+        if key_material.exposes_key(row.kind, row.entry):
+            exposed = ExposedKey(row.kind, row.name, _affected_certificates(row))
+            yield c.BatchChange(exposed_keys.recorded(exposed, row.modify_index))
+
+    async def _write(self, what: str, *changes: c.BatchChange) -> bool:
+        try:
+            refusal = (await self._apply(c.Batch(changes))).refusal
+        except NodeError as error:
+            log.warning("server: %s is not repaired yet: %s", what, error)
+            return False
+        if refusal is None and len(changes) > 1:
+            log.warning("server: removed a private key that %s stored unencrypted; replace that key", what)
+        elif refusal is not None and refusal.code != CONFLICT:  # a conflict: another server was faster
+            log.warning("server: %s is not repaired yet: %s", what, refusal.message)
+        return refusal is None
+
+
+def _intention_changes(row: Intention) -> Iterator[c.BatchChange]:
+    stored = msgspec.to_builtins(row)
+    if (clean := key_material.without_private_keys(stored)) != stored:
+        yield c.BatchChange(c.UpsertIntention(msgspec.convert(clean, Intention), resolve=False), row.modify_index)
+        yield c.BatchChange(exposed_keys.recorded(ExposedKey(INTENTION, row.id), row.modify_index))
+
+
+def _affected_certificates(row: ConfigEntry) -> tuple[str, ...]:
+    """Return the fingerprints of the entry's certificates whose private keys it exposes."""
+    texts = "\n".join(text for _, text in key_material.certificate_fields(row.kind, row.entry))
+    keys = set(fingerprints.of_private_keys(texts))
+    found = tuple(one for one in fingerprints.of_certificates(texts) if one in keys)
+    if not found and row.kind == INLINE_CERTIFICATE.name:  # the key is elsewhere in the entry, or has a passphrase
+        return tuple(fingerprints.of_certificates(row.entry[CERTIFICATE_FIELD]))[:1]
+    return found

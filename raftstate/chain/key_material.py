@@ -1,0 +1,162 @@
+"""Certificates and private keys in configuration entries. Pure.
+
+Only the fields in `SECRET_FIELDS` may hold a private key, and they are sealed before they reach the log. A key that
+is pasted with its certificate is removed from a certificate field; in any other field it is rejected.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from raftstate.chain.form import Problems
+from raftstate.chain.kinds.acme_certificate import ACCOUNT_KEY, ACME_CERTIFICATE
+from raftstate.chain.kinds.api_gateway import API_GATEWAY
+from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD, SEALED
+from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
+from raftstate.model import pem
+from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS, from_base64, has_private_key, redacted
+
+Entry = Mapping[str, Any]
+
+SECRET_FIELDS = {INLINE_CERTIFICATE.name: KEY_FIELD, ACME_CERTIFICATE.name: ACCOUNT_KEY}
+"""By kind, the path of the field that is stored sealed."""
+_TRUSTED_CA = "JSONWebKeySet.Remote.JWKSCluster.TLSCertificates.TrustedCA"
+_IN_BASE64 = f"{_TRUSTED_CA}.InlineBytes"
+_CERTIFICATE_FIELDS = {
+    INLINE_CERTIFICATE.name: (CERTIFICATE_FIELD,),
+    ACME_CERTIFICATE.name: ("DirectoryCACert",),
+    API_GATEWAY.name: ("Listeners.TLS.ClientValidation.CACert",),
+    JWT_PROVIDER.name: (f"{_TRUSTED_CA}.InlineString", _IN_BASE64),
+}
+"""By kind, the paths of the fields that hold certificates in PEM format."""
+_EXPOSED = (
+    "has a private or shared key, which would be stored unencrypted and returned by the API: remove it. A gateway's "
+    f"key belongs in {KEY_FIELD} of an {INLINE_CERTIFICATE.name}"
+)
+
+
+def with_normalized_certificates(kind: str, entry: Entry) -> dict[str, Any]:
+    """Return a new entry whose certificate fields hold only certificates, in a form that every parser reads.
+
+    An ``inline-certificate`` without a ``PrivateKey`` gets the key that is found in its ``Certificate``.
+    """
+    result = _normalized(kind, entry)
+    lacks_key = kind == INLINE_CERTIFICATE.name and not entry.get(KEY_FIELD)
+    if lacks_key and (key := pem.private_keys(str(entry.get(CERTIFICATE_FIELD)))):
+        result[KEY_FIELD] = key
+    return result
+
+
+def private_key_problems(kind: str, entry: Entry) -> Problems:
+    """Yield each field that holds a private key and would not be sealed. Paths never contain the key."""
+    return ((path, _EXPOSED) for path in _key_paths(with_secret(kind, entry, lambda secret: "")))
+
+
+def exposes_key(kind: str, entry: Entry) -> bool:
+    """Whether a stored entry holds a private key or a secret in plain text."""
+    return any(private_key_problems(kind, entry)) or with_secret(kind, entry, _only_sealed) != entry
+
+
+def sanitized(kind: str, entry: Entry) -> dict[str, Any]:
+    """Return a stored entry as it may be read: with normalized certificates, and without any unsealed key."""
+    result: dict[str, Any] = without_private_keys(with_secret(kind, _normalized(kind, entry), _only_sealed))
+    return result
+
+
+def secret_of(kind: str, entry: Entry) -> str:
+    """Return the value of an entry's secret field, or ""."""
+    return next(_values(entry, SECRET_FIELDS[kind].split(".")), "") if kind in SECRET_FIELDS else ""
+
+
+def with_secret(kind: str, entry: Entry, change: Callable[[str], str]) -> dict[str, Any]:
+    """Return an entry with its secret field changed, if it has one."""
+    return dict(_changed(entry, SECRET_FIELDS[kind].split("."), change) if kind in SECRET_FIELDS else entry)
+
+
+def certificate_fields(kind: str, entry: Entry) -> Iterator[tuple[str, str]]:
+    """Yield the path and the PEM text of each certificate field that is set."""
+    for path in _CERTIFICATE_FIELDS.get(kind, ()):
+        for value in filter(None, _values(entry, path.split("."))):
+            yield path, _decoded(value) if path == _IN_BASE64 else value
+
+
+def without_private_keys(value: Any) -> Any:
+    """Return a JSON value with the private keys removed from all of its strings."""
+    if isinstance(value, str):
+        return redacted(value)
+    if isinstance(value, list | tuple):
+        return type(value)(map(without_private_keys, value))
+    if isinstance(value, Mapping):
+        private = JWK_PRIVATE_MEMBERS if "kty" in value else ()
+        return {redacted(key): without_private_keys(one) for key, one in value.items() if key not in private}
+    return value
+
+
+def _key_paths(entry: Entry) -> Iterator[str]:
+    pending: list[tuple[str, Any]] = [("", entry)]  # no recursion: the depth of a new entry is not bounded yet
+    while pending:
+        at, value = pending.pop()
+        if isinstance(value, str) and has_private_key(value):
+            yield at
+        elif isinstance(value, list | tuple):
+            pending += ((f"{at}[{number}]", one) for number, one in enumerate(value))
+        elif isinstance(value, Mapping):
+            for key, one in value.items():
+                if has_private_key(str(key)) or ("kty" in value and key in JWK_PRIVATE_MEMBERS):
+                    yield at
+                else:
+                    pending.append((f"{at}.{key}" if at else str(key), one))
+
+
+def _only_sealed(secret: str) -> str:
+    return secret if secret.startswith(SEALED) else ""
+
+
+def _normalized(kind: str, entry: Entry) -> dict[str, Any]:
+    for path in _CERTIFICATE_FIELDS.get(kind, ()):
+        entry = _changed(entry, path.split("."), _normalized_base64 if path == _IN_BASE64 else _normalized_pem)
+    return dict(entry)
+
+
+def _normalized_pem(text: str) -> str:
+    """Return only the certificates of a text. One that needs no change keeps its comments and line endings."""
+    found = [one for one in pem.blocks(text) if one.is_certificate and not has_private_key(one.text)]
+    if not found or pem.is_truncated(text):
+        return text  # validation rejects it
+    lines = "\n" + text.replace("\r\n", "\n") + "\n"
+    is_strict = all(f"\n{one.text}" in lines for one in found)
+    return text if is_strict and text.isascii() and not has_private_key(text) else pem.joined(found)
+
+
+def _normalized_base64(encoded: str) -> str:
+    text = _decoded(encoded)
+    result = _normalized_pem(text)
+    return encoded if result == text else base64.b64encode(result.encode()).decode()
+
+
+def _decoded(encoded: str) -> str:
+    return from_base64(encoded).decode(errors="replace")
+
+
+def _values(value: Any, path: list[str]) -> Iterator[str]:
+    """Yield the strings at a path, which leads through every item of a list."""
+    if isinstance(value, list | tuple):
+        for one in value:
+            yield from _values(one, path)
+    elif path and isinstance(value, Mapping):
+        yield from _values(value.get(path[0]), path[1:])
+    elif not path and isinstance(value, str):
+        yield value
+
+
+def _changed(value: Any, path: list[str], change: Callable[[str], str]) -> Any:
+    """Return a value with the strings at a path changed."""
+    if not path:
+        return change(value) if isinstance(value, str) else value
+    if isinstance(value, list | tuple):
+        return type(value)(_changed(one, path, change) for one in value)
+    if isinstance(value, Mapping) and path[0] in value:
+        return {**value, path[0]: _changed(value[path[0]], path[1:], change)}
+    return value

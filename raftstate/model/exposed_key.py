@@ -1,0 +1,18 @@
+"""A private key that was stored in plain text."""
+
+from __future__ import annotations
+
+from raftstate.model.wire import Wire
+
+INTENTION = "intention"
+
+
+class ExposedKey(Wire, frozen=True):
+    """Where a key was found. It holds no secret."""
+
+    kind: str
+    """The kind of the configuration entry, or `INTENTION`."""
+    name: str
+    """The name of the entry, or the ID of the intention."""
+    public_keys: tuple[str, ...] = ()
+    """Fingerprints of those of the entry's certificates that the key belongs to."""

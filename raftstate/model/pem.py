@@ -1,0 +1,81 @@
+"""PEM text as people supply it: with comments, indentation, CRLF line endings or a byte order mark. Pure.
+
+Source: RFC 7468, whose section 2 allows any text between blocks.
+"""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+_BLOCK = re.compile(
+    # A block that is commented out must not be read, so only blanks or the end of another block may precede it.
+    r"(?:^|(?<=-----))[ \t\ufeff]*-----BEGIN ([A-Z0-9 ]{1,64})-----([^-]*(?:-[^-]+)*)-----END \1-----",
+    re.MULTILINE,
+)
+_CERTIFICATE_LABELS = ("CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE")
+_LINE_CHARS = 64
+
+
+@dataclass(frozen=True)
+class Block:
+    """One block. Its content is not validated: whatever loads it reports damage."""
+
+    label: str
+    body: str
+
+    @property
+    def is_certificate(self) -> bool:
+        """Whether the label is that of a certificate."""
+        return self.label in _CERTIFICATE_LABELS
+
+    @property
+    def is_private_key(self) -> bool:
+        """Whether the label is that of a private key."""
+        return self.label.endswith("PRIVATE KEY")
+
+    @property
+    def text(self) -> str:
+        """The block in the strict form that every parser reads."""
+        if ":" in self.body:  # the headers of an encrypted key (RFC 1421)
+            lines = textwrap.dedent(self.body).strip().splitlines()
+        else:
+            data = "".join(self.body.split())
+            lines = [data[at : at + _LINE_CHARS] for at in range(0, len(data), _LINE_CHARS)]
+        return "\n".join([f"-----BEGIN {self.label}-----", *lines, f"-----END {self.label}-----", ""])
+
+
+def blocks(pem: str | bytes) -> Iterator[Block]:
+    """Yield the blocks of a PEM text."""
+    text = pem.decode(errors="replace") if isinstance(pem, bytes) else pem
+    return (Block(*found.groups()) for found in _BLOCK.finditer(text.replace("\r\n", "\n").replace("\r", "\n")))
+
+
+def joined(found: Iterable[Block]) -> str:
+    """Return blocks as one text."""
+    return "".join(block.text for block in found)
+
+
+def certificates(pem: str | bytes) -> str:
+    """Return the certificates of a PEM text in strict form, without anything else."""
+    return joined(block for block in blocks(pem) if block.is_certificate)
+
+
+def private_keys(pem: str | bytes) -> str:
+    """Return the private keys of a PEM text in strict form, without anything else."""
+    return joined(block for block in blocks(pem) if block.is_private_key)
+
+
+def is_truncated(pem: str) -> bool:
+    """Whether a certificate begins and does not end, so that `blocks` skips it."""
+    begun = len(re.findall(r"(?:^|(?<=-----))[ \t\ufeff]*-----BEGIN CERTIFICATE-----", pem, re.MULTILINE))
+    return begun > sum(block.label == "CERTIFICATE" for block in blocks(pem))
+
+
+def normalized(pem: bytes) -> bytes:
+    """Return all blocks of a file in strict form. A file without any, or with a truncated certificate, is returned
+    unchanged, so that its parser reports the error."""
+    text = pem.decode(errors="replace")
+    return pem if is_truncated(text) else joined(blocks(text)).encode() or pem

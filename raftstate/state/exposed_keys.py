@@ -1,0 +1,42 @@
+"""Records of private keys that were stored in plain text, and that older backups therefore still contain.
+
+They are internal KV entries, which servers of every release can store. Each is written in one batch with the repair
+of the entry that held the key.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from raftstate.model.exposed_key import INTENTION, ExposedKey
+from raftstate.model.kv import INTERNAL_PREFIX
+from raftstate.state.answer import Answer
+from raftstate.state.commands import KVSet
+from raftstate.state.store import Store
+
+PREFIX = INTERNAL_PREFIX + "exposed-keys/"
+
+
+def recorded(exposed: ExposedKey, index: int) -> KVSet:
+    """Return the command that records a key. ``index``: the ModifyIndex of the row that held it."""
+    return KVSet(f"{PREFIX}{index}/{exposed.kind}/{exposed.name}", msgspec.json.encode(exposed))
+
+
+def list_all(store: Store) -> Answer:
+    """The keys that may still be in use: those of certificates, and the others until their entry changes."""
+    found = []
+    for key in store.kv.order.with_prefix(PREFIX):
+        record = store.kv.rows[key]
+        exposed = msgspec.json.decode(record.value or b"", type=ExposedKey)
+        if exposed.public_keys or _modify_index(store, exposed) == record.modify_index:
+            found.append(exposed)
+    return store.answer(found, ("config-all",), ("intentions",))
+
+
+def _modify_index(store: Store, exposed: ExposedKey) -> int:
+    row = (
+        store.intentions.by_id.get(exposed.name)
+        if exposed.kind == INTENTION
+        else store.config_entries.rows.get((exposed.kind, exposed.name))
+    )
+    return 0 if row is None else row.modify_index
