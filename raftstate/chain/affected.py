@@ -13,6 +13,7 @@ from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER
 from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER
+from raftstate.model.keyed_changes import with_items
 
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 Changes = Mapping[tuple[str, str], Mapping[str, Any] | None]
@@ -22,7 +23,7 @@ _CHAIN = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
 
 def changed_by(changes: Changes, entries: Entries) -> dict[tuple[str, str], Mapping[str, Any]]:
     """Return the entries as they are after the changes."""
-    return {key: entry for key, entry in {**entries, **changes}.items() if entry is not None}
+    return with_items(dict(entries), changes)
 
 
 def affected_by(changes: Changes, entries: Entries) -> list[str]:

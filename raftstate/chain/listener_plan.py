@@ -8,11 +8,11 @@ and cached, so a change compiles only the entry that changed.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 import msgspec
 
-from raftstate.chain.compiler import DEFAULTS, RESOLVER, ROUTER, compile_plan
+from raftstate.chain.compiler import DEFAULTS, GLOBAL, RESOLVER, ROUTER, SPLITTER, compile_plan
 from raftstate.chain.form import BadEntry
 from raftstate.chain.gateway_routes import AttachedRoutes, Entry, hosts_of
 from raftstate.chain.gateway_rules import compiled_rule, ingress_route, with_listener_jwt
@@ -22,9 +22,11 @@ from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.chain.kinds.ingress_gateway import IngressListener
 from raftstate.chain.listener_name import FOR_AUTHORITIES, is_listener
 from raftstate.model.jwt import JwtRequirement
-from raftstate.model.plan import GatewayRoute, Plan
+from raftstate.model.keyed_changes import changed_items, with_items
+from raftstate.model.plan import GatewayRoute, GatewayRule, Plan
 
 _NO_JWT, _DEFAULT_JWT, _OVERRIDE_JWT = range(3)
+_CHAIN_KINDS = (GLOBAL, DEFAULTS, ROUTER, SPLITTER, RESOLVER)
 
 
 class Source(Protocol):
@@ -40,36 +42,72 @@ class Source(Protocol):
         """Return the services of the mesh, for wildcard listeners."""
 
 
+class _Variants(dict[tuple[str, int], GatewayRoute]):
+    """A route by the hostname of a listener, and by the kind of its JWT requirement. Each is made on first use."""
+
+    def __init__(self, hostnames: Iterable[str], rules: tuple[GatewayRule, ...]) -> None:
+        self._hostnames = tuple(name.lower() for name in hostnames)
+        self._rules = {_NO_JWT: rules}
+
+    def __missing__(self, key: tuple[str, int]) -> GatewayRoute:
+        hostname, jwt = key
+        if jwt not in self._rules:
+            overrides = jwt == _OVERRIDE_JWT
+            self._rules[jwt] = tuple(with_listener_jwt(one, overrides=overrides) for one in self._rules[_NO_JWT])
+        self[key] = GatewayRoute(tuple(hosts_of(hostname, self._hostnames)), self._rules[jwt])
+        return self[key]
+
+
 class _Route:
     """An ``http-route`` entry, compiled."""
 
     def __init__(self, entry: Entry) -> None:
         form = msgspec.convert(entry, HttpRouteEntry)
-        self.entry = entry
+        rules = tuple(map(compiled_rule, form.rules))
         self.parents = frozenset((one.name, one.section_name) for one in form.parents)
-        self._hostnames = tuple(name.lower() for name in form.hostnames)
-        self._rules = {_NO_JWT: tuple(map(compiled_rule, form.rules))}
-        self._at: dict[tuple[str, int], GatewayRoute] = {}
-        self.services = tuple({one.service: None for rule in self._rules[_NO_JWT] for one in rule.backends})
-
-    def at(self, hostname: str, jwt: int) -> GatewayRoute:
-        """Return the route at a listener with this hostname and kind of JWT requirement."""
-        found = self._at.get((hostname, jwt))
-        if found is None:
-            if jwt not in self._rules:
-                overrides = jwt == _OVERRIDE_JWT
-                self._rules[jwt] = tuple(with_listener_jwt(one, overrides=overrides) for one in self._rules[_NO_JWT])
-            hosts = tuple(hosts_of(hostname, self._hostnames))
-            found = self._at[hostname, jwt] = GatewayRoute(hosts, self._rules[jwt])
-        return found
+        self.services = tuple({one.service: None for rule in rules for one in rule.backends})
+        self.at = _Variants(form.hostnames, rules)
 
 
-class _Service(NamedTuple):
-    """A service's plan, with the entries (or their absence) that it was compiled from."""
+class _ServicePlans:
+    """The plans of the services behind gateways. A plan is dropped when an entry that it was compiled from
+    changes."""
 
-    plan: Plan
-    datacenter: str
-    read: list[tuple[str, str, Entry | None]]
+    def __init__(self) -> None:
+        self.plans: dict[str, Plan] = {}
+        self._datacenter = ""
+        self._entries: dict[str, dict[str, Entry]] = {kind: {} for kind in _CHAIN_KINDS}
+        self._readers: dict[tuple[str, str], set[str]] = {}
+        """By entry, present or not: the services whose plans depend on it."""
+
+    def refresh(self, source: Source, datacenter: str) -> None:
+        """Take the current entries."""
+        if datacenter != self._datacenter:
+            self._datacenter, self.plans, self._readers = datacenter, {}, {}
+        for kind, before in self._entries.items():
+            self._entries[kind] = dict(source.listing(kind))
+            for name in changed_items(before, self._entries[kind]):
+                for service in self._readers.pop((kind, name), ()):
+                    self.plans.pop(service, None)
+
+    def compile(self, service: str) -> Plan:
+        """Return a service's plan, and keep it; one with ``error`` if there can be none."""
+
+        def lookup(kind: str, name: str) -> Entry | None:
+            self._readers.setdefault((kind, name), set()).add(service)
+            return self._entries[kind].get(name)
+
+        try:
+            plan = compile_plan(service, lookup, self._datacenter, at_gateway=True)
+        except BadEntry as error:
+            plan = Plan(service, default=False, error=str(error))
+        self.plans[service] = plan
+        return plan
+
+    def retain(self, services: set[str]) -> None:
+        """Drop the plans of all other services."""
+        self.plans = {name: plan for name, plan in self.plans.items() if name in services}
+        self._readers = {key: kept for key, names in self._readers.items() if (kept := names & services)}
 
 
 class ListenerCompiler:
@@ -77,7 +115,8 @@ class ListenerCompiler:
 
     def __init__(self) -> None:
         self._routes: dict[str, _Route] = {}
-        self._services: dict[str, _Service] = {}
+        self._route_entries: dict[str, Entry] = {}
+        self._services = _ServicePlans()
         self._prune_at = 0
         """The number of cached services at which those that no route names are dropped."""
 
@@ -96,28 +135,6 @@ class ListenerCompiler:
         except BadEntry as error:
             return Plan(service, default=False, error=str(error))
 
-    def service_plan(self, service: str, source: Source, datacenter: str) -> Plan:
-        """Return the plan of a service behind a gateway; one with ``error`` if there can be none."""
-        held = self._services.get(service)
-        if held is not None and held.datacenter == datacenter:
-            for kind, name, entry in held.read:
-                if source.lookup(kind, name) is not entry:
-                    break
-            else:
-                return held.plan
-        read: list[tuple[str, str, Entry | None]] = []
-
-        def lookup(kind: str, name: str) -> Entry | None:
-            read.append((kind, name, source.lookup(kind, name)))
-            return read[-1][2]
-
-        try:
-            plan = compile_plan(service, lookup, datacenter, at_gateway=True)
-        except BadEntry as error:
-            plan = Plan(service, default=False, error=str(error))
-        self._services[service] = _Service(plan, datacenter, read)
-        return plan
-
     def _of_api_gateway(self, service: str, gateway: str, listener: Listener, source: Source, dc: str) -> Plan:
         if listener.protocol == "tcp":
             routes = AttachedRoutes(gateway, source.listing).at(listener)
@@ -127,7 +144,7 @@ class ListenerCompiler:
         found: dict[str, GatewayRoute] = {}
         services: list[str] = []
         for name, route in self._current_routes(source).items():
-            if not route.parents.isdisjoint(parents) and (here := route.at(hostname, kind)).hosts:
+            if not route.parents.isdisjoint(parents) and (here := route.at[hostname, kind]).hosts:
                 found[name] = here
                 services += route.services
         return msgspec.structs.replace(self._of_http(service, found, services, source, dc), jwt=jwt)
@@ -143,24 +160,25 @@ class ListenerCompiler:
     ) -> Plan:
         own = _synthetic(service, _NO_ROUTES, source, datacenter)
         nodes, targets, entrances = own.nodes, own.targets, {}
+        self._services.refresh(source, datacenter)
         for name in dict.fromkeys(services):
-            plan = self.service_plan(name, source, datacenter)
+            plan = self._services.plans.get(name) or self._services.compile(name)
             if not plan.error:  # a service without a plan does not affect the other routes
                 nodes.update(plan.nodes)
                 targets.update(plan.targets)
                 entrances[name] = plan.start
-        if len(self._services) > self._prune_at:
-            used = {name for route in self._routes.values() for name in route.services}.union(entrances)
-            self._services = {name: held for name, held in self._services.items() if name in used}
-            self._prune_at = 2 * len(self._services)
+        if len(self._services.plans) > self._prune_at:
+            self._services.retain(
+                {name for route in self._routes.values() for name in route.services}.union(entrances)
+            )
+            self._prune_at = 2 * len(self._services.plans)
         return msgspec.structs.replace(own, http_routes=routes, entrances=entrances)
 
     def _current_routes(self, source: Source) -> dict[str, _Route]:
-        before = self._routes
-        self._routes = {
-            name: held if (held := before.get(name)) is not None and held.entry is entry else _Route(entry)
-            for name, entry in source.listing(HTTP_ROUTE.name)
-        }
+        before, self._route_entries = self._route_entries, dict(source.listing(HTTP_ROUTE.name))
+        changes = changed_items(before, self._route_entries)
+        compiled = {name: None if entry is None else _Route(entry) for name, entry in changes.items()}
+        self._routes = with_items(self._routes, compiled)
         return self._routes
 
 

@@ -11,12 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 from raftstate.chain.affected import Changes, Entries, affected_by, changed_by
 from raftstate.chain.compiler import NESTING_MAX, Budget, OverBudget, compile_plan
 from raftstate.chain.form import BadEntry
-from raftstate.chain.gateway_routes import Entry, listing_of
+from raftstate.chain.gateway_routes import Entry
 from raftstate.chain.ingress import INGRESS
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.chain.listener_name import listener_service
@@ -48,7 +49,14 @@ class _Source:
         return self.entries.get((kind, name))
 
     def listing(self, kind: str) -> Iterable[tuple[str, Entry]]:
-        return listing_of(self.entries)(kind)
+        return self._by_kind.get(kind, {}).items()
+
+    @cached_property
+    def _by_kind(self) -> dict[str, dict[str, Entry]]:
+        found: dict[str, dict[str, Entry]] = {}
+        for (kind, name), entry in self.entries.items():
+            found.setdefault(kind, {})[name] = entry
+        return found
 
 
 def size_problem(
