@@ -422,6 +422,8 @@ class OpenKeys(Verb[dict[str, str]], frozen=True):
     verb = "certificate.open"
     gateway: str = ""
     node: str = ""
+    names: tuple[str, ...] = ()
+    """Only the keys of the entries with these names; empty: all. Servers of release 0.3.0 always return all."""
 
 
 # -- shared limits -------------------------------------------------------------------------------------------------

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Protocol
 
 from node.agent.cache.saved_view import certificate_of
@@ -53,9 +54,16 @@ class GatewayCertificates:
         ``ingress-gateway`` present."""
         self._own, self._cache = own, cache
         self._gateway, self._node, self._ask, self._held, self._changed = gateway, node, ask, held, changed
-        self._entries: dict[CertificateRef, View] = {}
-        self._keys: dict[str, str] = {}
-        """By certificate."""
+        self._entries: dict[CertificateRef, tuple[View, Callable[[], None]]] = {}
+        """Each view with how to stop listening to it."""
+        self._ready: dict[CertificateRef, tuple[ListenerCertificate, ...]] = {}
+        """What `_stored` returned, until its view changes."""
+        self._with_keys: dict[CertificateRef, ListenerCertificate] = {}
+        """The last certificate of each entry whose key is known."""
+        self._keyless: dict[CertificateRef, str] = {}
+        """Certificates whose keys must be fetched."""
+        self._fetched: dict[str, str] = {}
+        """The keys in the last response, by certificate."""
         self._pending: set[CertificateRef] = set()
         self._tasks = Tasks("gateway certificates")
         self._asking = False
@@ -75,7 +83,11 @@ class GatewayCertificates:
         named = {one for listener in listeners for one in _named_by(listener)}
         self._pending &= named
         for unused in self._entries.keys() - named:
-            self._held.release(self._entries.pop(unused))
+            view, stop_listening = self._entries.pop(unused)
+            stop_listening()
+            self._held.release(view)
+            for table in (self._ready, self._with_keys, self._keyless):
+                table.pop(unused, None)
 
     def of(self, listener: Listener) -> tuple[ListenerCertificate, ...] | None:
         """Return a listener's certificates in its order, without those that do not exist; None while one is
@@ -83,6 +95,9 @@ class GatewayCertificates:
         found: list[ListenerCertificate] = []
         complete = True
         for one in _named_by(listener):
+            if one in self._ready:
+                found += self._ready[one]
+                continue
             resolved = self._mesh_certificate() if one.kind == INGRESS else self._stored(one)
             if resolved is None:
                 self._pending.add(one)
@@ -103,46 +118,64 @@ class GatewayCertificates:
         view = self._view(one)
         if not view.known:
             return None
+        self._keyless.pop(one, None)
         if not (certificate := certificate_of(view)):
-            return ()
-        from_files = one.kind == FILE_SYSTEM_CERTIFICATE.name
-        key = str(view.row[KEY_FIELD]) if from_files else self._key(view, certificate)
-        if not key:
-            self._ask_for_keys(certificate)
-            return None
-        return view.memo(("with key", key), lambda: (ListenerCertificate(certificate, key, from_files=from_files),))
+            self._ready[one] = ()
+        elif one.kind == FILE_SYSTEM_CERTIFICATE.name:
+            self._ready[one] = (ListenerCertificate(certificate, str(view.row[KEY_FIELD]), from_files=True),)
+        elif key := self._key(one, view, certificate):
+            found = self._with_keys[one] = ListenerCertificate(certificate, key)
+            if not self._keep(view, found):
+                return (found,)
+            self._ready[one] = (found,)
+        else:
+            self._keyless[one] = certificate
+            self._ask_for_keys()
+        return self._ready.get(one)
 
-    def _key(self, view: View, certificate: str) -> str:
-        key = self._keys.get(certificate, "")
+    def _key(self, one: CertificateRef, view: View, certificate: str) -> str:
+        """Return a certificate's key; empty if it must be fetched."""
+        if (last := self._with_keys.get(one)) is not None and last.certificate == certificate:
+            return last.private_key
+        cached = self._cache.private_key(view, certificate) if self._cache is not None else ""
+        return self._fetched.get(certificate) or cached
+
+    def _keep(self, view: View, found: ListenerCertificate) -> bool:
+        """Cache a key for the gateway's next start; return False if that must be tried again."""
         if self._cache is None:
-            return key
-        if key:
-            self._cache.keep_private_key(view, certificate, key)
-        return key or self._cache.private_key(view, certificate)
+            return True
+        self._cache.keep_private_key(view, found.certificate, found.private_key)
+        return bool(self._cache.private_key(view, found.certificate))
 
     def _view(self, one: CertificateRef) -> View:
         """Return the view of a certificate's entry; for an ACME certificate, of what has been issued."""
         if one not in self._entries:
             if one.kind == ACME_CERTIFICATE.name:
-                self._entries[one] = self._held.hold("public_certificates.get", {"name": one.name})
+                view = self._held.hold("public_certificates.get", {"name": one.name})
             else:
-                self._entries[one] = self._held.hold("config.get", {"kind": one.kind, "name": one.name})
-        return self._entries[one]
+                view = self._held.hold("config.get", {"kind": one.kind, "name": one.name})
+            self._entries[one] = view, view.listen(partial(self._forget, one))
+        return self._entries[one][0]
 
-    def _ask_for_keys(self, certificate: str) -> None:
+    def _forget(self, one: CertificateRef) -> None:
+        self._ready.pop(one, None)
+
+    def _ask_for_keys(self) -> None:
         if not self._asking:
             self._asking = True
-            self._tasks.spawn(self._take_keys(certificate))
+            self._tasks.spawn(self._take_keys())
 
-    async def _take_keys(self, certificate: str) -> None:
-        """Fetch the keys of all certificates; the server that responds may not have this one yet."""
+    async def _take_keys(self) -> None:
+        """Fetch the missing keys; the server that responds may not have all of these certificates yet."""
+        wanted = dict(self._keyless)
         try:
-            self._keys = await self._ask(OpenKeys(self._gateway, self._node))
+            self._fetched = await self._ask(OpenKeys(self._gateway, self._node, tuple(one.name for one in wanted)))
         except NodeError as error:
             log.warning("gateway %s: cannot get the private keys of its certificates: %s", self._gateway, error)
-        if certificate in self._keys:
+        if self._fetched.keys() >= set(wanted.values()):
             self._retry_s = RETRY_MIN_S
         else:
+            self._changed()  # the keys that did arrive need not wait
             await asyncio.sleep(self._retry_s)
             self._retry_s = min(2 * self._retry_s, RETRY_MAX_S)
         self._asking = False

@@ -58,6 +58,7 @@ class GatewayListeners:
         self._entry: View = held.hold("config.get", {"kind": API_GATEWAY.name, "name": source.service})
         self._older: View = held.hold("config.get", {"kind": INGRESS, "name": source.service})
         self._feeds: dict[str, tuple[Listener, UpstreamFeed]] = {}
+        self._retained: GatewayEntry | None = None
 
     @property
     def known(self) -> bool:
@@ -84,15 +85,25 @@ class GatewayListeners:
         return [feed for _, feed in self._feeds.values()]
 
     def _form(self) -> GatewayEntry:
-        entry, older = self._entry.row, self._older.row
-        hosts: tuple[str, ...] | None = None
-        if entry is None and older is not None:
-            entry, hosts = listeners_of(self._source.service, older), certified_hosts(older)
-        pattern, _ = ingress_names(CONSUL_DOMAIN, self._options.datacenter)
-        self._name_hosts(frozenset() if hosts is None else frozenset((*hosts, pattern)))
-        form = msgspec.convert(entry or {}, GatewayEntry)
-        self._certificates.retain(form.listeners)
+        if self._entry.row is None and self._older.row is not None:
+            form, hosts = self._older.memo("listeners", self._of_ingress)
+        else:
+            form, hosts = self._entry.memo("listeners", self._of_api_gateway)
+        self._name_hosts(hosts)
+        if form is not self._retained:
+            self._retained = form
+            self._certificates.retain(form.listeners)
         return form
+
+    def _of_api_gateway(self) -> tuple[GatewayEntry, frozenset[str]]:
+        return msgspec.convert(self._entry.row or {}, GatewayEntry), frozenset()
+
+    def _of_ingress(self) -> tuple[GatewayEntry, frozenset[str]]:
+        """Return the listeners of the ``ingress-gateway``, and the hosts that its mesh certificate must name."""
+        form = msgspec.convert(listeners_of(self._source.service, self._older.row), GatewayEntry)
+        hosts = certified_hosts(self._older.row)
+        pattern, _ = ingress_names(CONSUL_DOMAIN, self._options.datacenter)
+        return form, frozenset() if hosts is None else frozenset((*hosts, pattern))
 
     async def close(self) -> None:
         """Ask for no more keys."""

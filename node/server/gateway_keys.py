@@ -85,6 +85,8 @@ class GatewayKeys:
         row = store.config_entries.rows.get((API_GATEWAY.name, gateway))
         form = msgspec.convert(row.entry, GatewayEntry) if row is not None else GatewayEntry()
         refs = {one for listener in form.listeners if listener.tls is not None for one in listener.tls.certificates}
+        if names := set(asked.names):
+            refs = {one for one in refs if one.name in names}
         stored = {name: (certificate, key) for one in refs for name, certificate, key in _stored(store, one)}
         opened = self._secrets.open({name: key for name, (_, key) in stored.items()})
         return {stored[name][0]: key for name, key in opened.items()}

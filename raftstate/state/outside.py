@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from operator import attrgetter
 
 import msgspec
+from msgspec.structs import replace
 
 from raftstate.chain.destination import place_of
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
@@ -23,17 +24,12 @@ def gateways_to(store: Store, service: str) -> tuple[list[str], list[WatchKey]]:
     """Return the gateways whose entries name a service, or ``*`` and the service has no sidecar; and what that
     depends on."""
     watch: list[WatchKey] = [("config-kind", KIND)]
-    found = []
-    wanted = service.lower()
-    for (_, gateway), row in sorted(store.config_entries.by_kind.get(KIND, {}).items()):
-        names = {str(one.get("Name", "")).lower() for one in row.entry.get("Services") or ()}
-        if gateway.lower() == wanted:
-            continue  # no gateway leads to itself
-        if wanted in names or (ALL in names and _is_outside(store, service)):
-            found.append(gateway)
-        if ALL in names:
-            watch += [("service", service), ("config", SERVICE_DEFAULTS.name, service)]
-    return found, watch
+    wanted, entries = service.lower(), store.config_entries.by_external
+    found = {gateway for _, gateway in entries.get(wanted, ())}
+    if of_all := [gateway for _, gateway in entries.get(ALL, ()) if gateway.lower() != wanted]:
+        watch += [("service", service), ("config", SERVICE_DEFAULTS.name, service)]
+        found.update(of_all if _is_outside(store, service) else ())
+    return sorted(gateway for gateway in found if gateway.lower() != wanted), watch  # none leads to itself
 
 
 def _is_outside(store: Store, service: str) -> bool:
@@ -61,15 +57,18 @@ def services_of(store: Store, gateway: str) -> Answer:
     watch: list[WatchKey] = [("config", KIND, gateway)]
     if (others := next((one for one in form.services or () if one.name == ALL), None)) is not None:
         watch += [("services",), ("service-places",), ("config-kind", SERVICE_DEFAULTS.name)]
-        links += [
-            made_from(GatewayLink, others, service=name, from_wildcard=True)
-            for name in _all_outside(store)
-            if name.lower() not in named and name.lower() != gateway.lower()
-        ]
-    return store.answer(sorted(links, key=lambda link: link.service), *watch)
+        link = made_from(GatewayLink, others, service=ALL, from_wildcard=True)
+        taken = {*named, gateway.lower()}
+        links += [replace(link, service=name) for name in _all_outside(store) if name.lower() not in taken]
+    return store.answer(sorted(links, key=attrgetter("service")), *watch)
 
 
-def _all_outside(store: Store) -> Iterator[str]:
-    entries = store.config_entries.by_kind.get(SERVICE_DEFAULTS.name, {})
-    known = {*store.services.by_name, *(name for _, name in entries)} - {"consul"}
-    return (name for name in sorted(known) if _is_outside(store, name))
+def _all_outside(store: Store) -> set[str]:
+    """Return the services for which `_is_outside` holds."""
+    services = store.services
+    in_mesh = set(map(str.lower, services.by_destination))
+    with_port = {row.service.lower() for rows in services.by_port.values() for row in rows.values()}
+    entries = store.config_entries.by_kind.get(SERVICE_DEFAULTS.name, {}).values()
+    found = {name for name in (*services.by_name, *[row.name for row in entries]) if name.lower() in with_port}
+    found.update([row.name for row in entries if row.entry.get("Destination") and place_of(row.entry) is not None])
+    return {name for name in found if name.lower() not in in_mesh} - {"consul"}

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from raftstate.chain.key_material import sanitized
+from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.listener_plan import ListenerCompiler
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.certificates import CAConfig, CARoot, Revocation
@@ -66,6 +67,8 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
     def __init__(self, journal: Journal) -> None:
         super().__init__(journal)
         self.by_kind: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
+        self.by_external: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
+        """``terminating-gateway`` entries by each service that they name, in lower case, ``*`` included."""
         self.listeners = ListenerCompiler()
         """Caches the parts of gateways' plans. It is no part of the state: only queries use it."""
         self.sanitized: dict[tuple[str, str], dict[str, Any]] = {}
@@ -83,3 +86,6 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
 
     def groups(self, row: ConfigEntry) -> Iterable[Group[tuple[str, str], ConfigEntry]]:
         yield self.by_kind, row.kind
+        if row.kind == TERMINATING_GATEWAY.name:
+            for name in {str(one.get("Name", "")).lower() for one in row.entry.get("Services") or ()}:
+                yield self.by_external, name

@@ -142,6 +142,9 @@ class LocalBackend:
             return await GatewayKeys(lambda: self.machine.store, self.secrets).seal(
                 v.asked_as(v.SealKey, params or {})
             )
+        if verb == v.OpenKeys.verb:
+            keys = GatewayKeys(lambda: self.machine.store, self.secrets)
+            return await keys.open(v.asked_as(v.OpenKeys, params or {}))
         logins = {
             v.Login: self.logins.login,
             v.Logout: self.logins.logout,

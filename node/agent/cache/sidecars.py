@@ -210,7 +210,7 @@ class SidecarViews:
         """Record that the views held now make a complete configuration: they stay cached after the stream."""
         if self._changed:
             self._changed = False
-            views = frozenset(saved.id for saved in self._saved.values())
+            views = frozenset({saved.id for saved in self._saved.values()})
             self._cache.keep(msgspec.structs.replace(self._file, views=views))
 
     def private_key(self, view: View, certificate: str) -> str:
