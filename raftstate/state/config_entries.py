@@ -122,7 +122,7 @@ class StoredEntries:
         """Return the entries of a kind with their names."""
         self.watch["config-kind", kind] = None
         entries = self._store.config_entries
-        return [(row.name, entries.readable(row)) for row in entries.by_kind.get(kind, {}).values()]
+        return [(key[1], entries.sanitized.get(key, row.entry)) for key, row in entries.by_kind.get(kind, {}).items()]
 
     def services(self) -> Iterator[str]:
         """Yield the services of the mesh."""
