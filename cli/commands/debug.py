@@ -8,7 +8,8 @@ import re
 import tarfile
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -83,11 +84,22 @@ class Archive:
         data = text.encode(errors="backslashreplace")
         entry = tarfile.TarInfo(f"{self._top}/{name}")
         entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
-        self._tar.addfile(entry, io.BytesIO(data))
+        with self._writing():
+            self._tar.addfile(entry, io.BytesIO(data))
 
     def close(self) -> None:
         """Write the end of the file."""
-        self._tar.close()
+        with self._writing():
+            self._tar.close()
+
+    @contextmanager
+    def _writing(self) -> Iterator[None]:
+        """Remove the archive if a write fails: a truncated one cannot be read. Raises CliError."""
+        try:
+            yield
+        except OSError as error:
+            self.path.unlink(missing_ok=True)
+            raise CliError(f"can't write {self.path}: {error.strerror}") from None
 
 
 class _Log(threading.Thread):
@@ -126,10 +138,12 @@ class _Capture:
 
     def _add(self, name: str, file: str, read: Callable[[], str]) -> None:
         try:
-            self._archive.add(file, read())
+            text = read()
         except CliError as error:
             self.missing[name] = redacted_text(str(error), self.secrets)
             note(f"Without {name}: {error}")
+        else:
+            self._archive.add(file, text)
 
 
 @commands.add(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import resource
 import subprocess
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+import cli
 from tests.support.fake_agent import agent
 
 FILE_BYTES_MAX = 1000
@@ -37,3 +39,20 @@ def test_truncated_output_is_an_error(typed: str, unbuffered: str, tmp_path: Pat
         )
     assert done.returncode == 1
     assert done.stderr == "Error: cannot write to stdout: File too large. The output is incomplete\n"
+
+
+def test_a_truncated_debug_archive_is_removed(tmp_path: Path) -> None:
+    noise = json.dumps({"Noise": os.urandom(20_000).hex()}).encode()
+    with agent(lambda n, path: (200, noise)) as fake:
+        typed = ["debug", "-duration=1s", "-interval=1s", "-output=capture", "-http-addr", fake.address]
+        done = subprocess.run(
+            [sys.executable, "-B", "-m", "cli", *typed],
+            capture_output=True,
+            cwd=tmp_path,
+            env=os.environ | {"PYTHONPATH": str(Path(cli.__file__).parents[1])},
+            preexec_fn=limit_file_size,
+            text=True,
+            check=False,
+        )
+    assert (done.returncode, list(tmp_path.iterdir())) == (1, [])
+    assert "Error: can't write capture.tar.gz: File too large" in done.stderr
