@@ -132,8 +132,9 @@ class HostServices:
     async def _warn_of_tokens(agent: LocalAgent, access: AccessControl) -> None:
         """Show by a check which of the agent's own tokens are not valid."""
         while True:
-            with suppress(NodeError):  # without servers the warning stays as it is
-                agent.set_node_warning("acl-token", await access.own_tokens_warning())
+            if agent.sync.has_leader:  # else the warning stays as it is
+                with suppress(NodeError):
+                    agent.set_node_warning("acl-token", await access.own_tokens_warning())
             await asyncio.sleep(WARN_EVERY_S)
 
     async def _serve_http(self, backend: Backend, agent: LocalAgent, access: AccessControl | None) -> None:

@@ -23,6 +23,7 @@ from cli.cluster.layout import HOST, Plan
 from cli.cluster.processes import LICTOR
 from cli.errors import CliError
 from cli.output import Styled, note, say
+from cli.sidecar.ready_line import introduction
 
 COMMAND_TIMEOUT_S = 60.0
 POLL_S = 0.02
@@ -180,14 +181,12 @@ class DemoRunner:
         background = Background(instance, process, log)
         self.backgrounds.append(background)
         deadline = time.monotonic() + self.ready_timeout_s
-        while "is ready" not in background.text():
+        while not (lines := introduction(background.text())):
             if process.poll() is not None or time.monotonic() > deadline:
                 raise StepFailed(f"the sidecar of {instance} did not become ready:\n{background.text()}")
             time.sleep(POLL_S)
-        said = background.text().splitlines()
-        for line in said[next(n for n, one in enumerate(said) if "is ready" in one) :]:
-            if line.startswith(("Sidecar", "  ")):
-                say(f"   {line}")
+        for line in lines:
+            say(f"   {line}")
         return background
 
     def call(self, address: str) -> subprocess.CompletedProcess[str]:

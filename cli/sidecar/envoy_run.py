@@ -20,6 +20,7 @@ from typing import Any, TextIO
 from cli.client import Api, quote
 from cli.errors import CliError, Refused
 from cli.output import say
+from cli.sidecar.ready_line import READY
 from cli.sidecar.run import DEREGISTER_WAIT_S
 from node.installation import envoy_install_command
 from node.version import unsupported_envoy
@@ -145,7 +146,7 @@ class EnvoyRun:
         row = self.plan.row
         proxy = row["Proxy"]
         service, instance = proxy["DestinationServiceName"], proxy["DestinationServiceID"]
-        say(f"Envoy of {service} ({instance}) is ready, pid {os.getpid()}")
+        say(f"Envoy of {service} ({instance}) {READY}, pid {os.getpid()}")
         say(f"  public    {host_port(self.plan.listens, row['Port'])}")
         for one in proxy["Upstreams"] or ():
             name = one.get("UpstreamName") or one["DestinationName"]

@@ -21,6 +21,7 @@ from cli.output import say
 from cli.sidecar.config_stream import UpdateStream
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import ChosenSockets
+from cli.sidecar.ready_line import READY
 from cli.sidecar.sign_of_life import keep_passing
 from cli.sidecar.successor import Predecessor, predecessor, start_successor
 from cli.sidecar.takeover import CONFIGURED_WITHIN_S, unusable_files
@@ -387,7 +388,7 @@ class Runner:
         plan = self.plan
         workers = f", {plan.workers} workers" if plan.workers > 1 else ""
         what = "Gateway" if plan.gateway else "Sidecar of"
-        say(f"{what} {plan.service} ({plan.service_id}) is ready, pid {os.getpid()}{workers}")
+        say(f"{what} {plan.service} ({plan.service_id}) {READY}, pid {os.getpid()}{workers}")
         say(f"  identity  {leaf.service_uri if leaf else '?'}")
         if plan.gateway:
             self._introduce_admin()

@@ -85,6 +85,8 @@ def test_no_way_of_looking_shows_the_key(lictor: Mesh, tmp_path: Path) -> None:
             seen[f"debug {member.name}"] = file.read().decode() if file is not None else ""
     seen["gateway's log"] = log.read_text()
     for file in lictor.layout.directory.rglob("*"):  # journals, snapshots and logs of all nodes
-        if file.is_file():
+        if file.is_relative_to(lictor.layout.directory / "data" / "client-1" / "agent" / "cache"):
+            assert file.is_dir() or file.stat().st_mode & 0o777 == 0o600  # for the next start of its gateway
+        elif file.is_file():
             seen[str(file)] = file.read_bytes().decode("latin-1")
     assert [name for name, text in seen.items() if any(secret in text for secret in secrets)] == []

@@ -19,6 +19,7 @@ from raftstate.model.wire import to_msgpack
 log = logging.getLogger("lictor.agent")
 T = TypeVar("T")
 
+BATCH = 16
 PAUSE_FACTOR = 20
 """Writes that are not urgent take at most a twentieth of the time."""
 PAUSE_MIN_S, PAUSE_MAX_S = 0.2, 5.0
@@ -55,7 +56,9 @@ class CacheFiles:
 
     def put(self, folder: str, key: str, content: Content | None, *, urgent: bool = True) -> None:
         """Write a file soon, or remove it (None). Unless ``urgent``, the write may be delayed by seconds."""
-        self._pending[(self._directory / folder / file_name(key)).with_suffix(".cache")] = content
+        path = (self._directory / folder / file_name(key)).with_suffix(".cache")
+        self._pending.pop(path, None)
+        self._pending[path] = content
         self._due.set()
         if urgent:
             self._urgent.set()
@@ -76,10 +79,12 @@ class CacheFiles:
             await self._due.wait()
             self._due.clear()
             self._urgent.clear()
-            pending, self._pending = self._pending, {}
-            batch = {path: content() if content is not None else None for path, content in pending.items()}
             began = time.monotonic()
-            await asyncio.to_thread(self._write, batch)
+            for _ in range(0, len(self._pending), BATCH):
+                # Newest first: a revoked intention must not wait for the first files of a large gateway.
+                pending = [self._pending.popitem() for _ in range(min(BATCH, len(self._pending)))]
+                batch = {path: content() if content is not None else None for path, content in pending}
+                await asyncio.to_thread(self._write, batch)
             if not self._closing:
                 pause_s = PAUSE_FACTOR * (time.monotonic() - began)
                 await set_in_time(self._urgent, min(max(pause_s, PAUSE_MIN_S), PAUSE_MAX_S))

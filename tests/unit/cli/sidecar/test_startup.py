@@ -1,0 +1,138 @@
+"""Before a sidecar serves: waiting for the agent, choosing ports, keeping a registration, and taking over."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import os
+import socket
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cli.client import Api
+from cli.errors import CliError, Refused
+from cli.main import main
+from cli.sidecar import run
+from cli.sidecar.plan import SidecarPlan
+from cli.sidecar.ports import PUBLIC, UPSTREAM, ChosenSockets, PortChoice
+from cli.sidecar.startup import PatientApi, Startup, startup_of
+from cli.sidecar.successor import Predecessor
+from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls, SidecarUpdate, SidecarUpstream
+from tests.support import fake_agent
+from tests.support.http_api import Node, serving
+from tests.support.ports import free_ports
+from tests.unit.cli.sidecar.test_run import scripted
+
+UNVERIFIED = [
+    (403, b"reworded", {"X-Lictor-Reason": "token-unverified"}),
+    (403, b"Permission denied: the token cannot be checked now, as no server answers; try again", {}),
+]
+DECLARED = {
+    "Name": "web", "Port": 8080,
+    "Connect": {"SidecarService": {
+        "Port": 20100, "Tags": ["blue"],
+        "Proxy": {"Upstreams": [{"DestinationName": "api", "LocalBindPort": 21960}], "Config": {"protocol": "http"}},
+    }},
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("reply", UNVERIFIED, ids=["code", "older agent"])
+def test_a_token_that_cannot_be_verified_yet_is_waited_for(reply: fake_agent.Reply) -> None:
+    with fake_agent.agent(lambda count, _: reply if count < 3 else (200, b"{}")) as agent:
+        assert PatientApi(agent.address).get("/v1/agent/services").json() == {}
+    with fake_agent.agent(lambda *_: reply) as agent, pytest.raises(Refused):
+        PatientApi(agent.address, patience_s=0.2).get("/v1/agent/services")
+
+
+def test_a_wrong_token_is_not() -> None:
+    with fake_agent.agent(lambda *_: (403, b"ACL not found")) as agent, pytest.raises(Refused):
+        PatientApi(agent.address).get("/v1/agent/services")
+
+
+def test_an_older_agent_has_nothing_to_add() -> None:
+    with fake_agent.agent(lambda *_: (404, b"Invalid URL path")) as agent:
+        assert startup_of(Api(agent.address), "web", "web") == Startup()
+
+
+def test_automatic_ports_leave_those_of_others_and_return_to_their_own() -> None:
+    first, own = free_ports(2)
+
+    def port(choice: PortChoice, kind: str = UPSTREAM) -> int:
+        with ChosenSockets({}, choice).bind(kind, "db", "127.0.0.1", 0, first) as sock:
+            return int(sock.getsockname()[1])
+
+    assert port(PortChoice()) == first
+    assert port(PortChoice(reserved=frozenset({first}))) > first
+    assert port(PortChoice(previous={(UPSTREAM, "db"): own})) == own
+    assert port(PortChoice(previous={(UPSTREAM, "cache"): first})) > first
+    assert not first <= port(PortChoice(ephemeral_public=True), PUBLIC) < first + 1000
+    with socket.create_server(("127.0.0.1", own)):
+        assert port(PortChoice(previous={(UPSTREAM, "db"): own})) == first
+
+
+async def plan_of(node: Node, monkeypatch: pytest.MonkeyPatch, *words: str) -> SidecarPlan:
+    """Return what a command would run."""
+    plans: list[SidecarPlan] = []
+
+    def note(plan: SidecarPlan, *_: Any, **__: Any) -> int:
+        plans.append(plan)
+        return 0
+
+    monkeypatch.setattr(run, "run_sidecar", note)
+    assert await asyncio.to_thread(main, [*words, "-http-addr", node.url]) == 0
+    return plans[0]
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+async def test_a_registration_by_somebody_else_is_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], has_run: bool
+) -> None:
+    async with serving(tmp_path) as node:
+        await node.put("/v1/agent/service/register", DECLARED)
+        if has_run:
+            row = await node.get("/v1/agent/service/web-sidecar-proxy")
+            body = {"Name": row["Service"], **{key: row[key] for key in ("Kind", "Port", "Tags", "Proxy")}}
+            (await node.stream("/v1/agent/connect/proxy/web-sidecar-proxy/stream", body)).close()
+        plan = await plan_of(node, monkeypatch, "connect", "-register", "-name", "web", "-service-id", "web")
+        assert [(one.name, one.bind_port) for one in plan.upstreams] == [("api", 21960)]
+        assert (plan.public.port, plan.protocol) == (20100, "http")
+        assert plan.registered is not None
+        assert plan.registered["Tags"] == ["blue"]
+        plan = await plan_of(node, monkeypatch, "connect", "-service-id", "web", "-upstreams", "db")
+        assert [one.name for one in plan.upstreams] == ["db"]
+        assert "removed from the sidecar's registration: api" in capfd.readouterr().err
+
+
+async def test_a_gateway_keeps_its_address_and_leaves_registered_ports(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with serving(tmp_path) as node:
+        await node.put("/v1/agent/service/register", DECLARED)
+        gateway = {"Name": "out", "Kind": "terminating-gateway", "Address": "127.0.0.2", "Port": 8443}
+        await node.put("/v1/agent/service/register", gateway)
+        plan = await plan_of(node, monkeypatch, "gateway", "out", "-kind", "terminating")
+        assert (plan.public.host, plan.public.port) == ("127.0.0.2", 8443)
+        assert plan.ports.reserved == {20100, 21960}
+
+
+@pytest.mark.parametrize("lacks", ["file", "configuration"])
+async def test_a_process_that_cannot_serve_does_not_take_over(lacks: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nor does it deregister the gateway that keeps running."""
+    old, new = socket.socketpair()
+    old.sendall(b"\n")
+    missing = ListenerTls((ListenerCertificate("/nowhere/site.pem", "/nowhere/site.key", from_files=True),))
+    listener = SidecarUpstream("web", "/edge/web", "127.0.0.1", free_ports(1)[0], listener=GatewayListener(missing))
+    plan = dataclasses.replace(SidecarPlan("edge", "edge", 0), gateway="api-gateway", deregister_app=True)
+    with old, new:
+        async with scripted() as agent:
+            agent.listeners = (listener,)
+            if lacks == "configuration":
+                monkeypatch.setattr(run, "CONFIGURED_WITHIN_S", 0.1)
+                monkeypatch.setattr(agent, "update", lambda: SidecarUpdate(version=1))
+            runner = run.Runner(plan, Api(agent.address), before=Predecessor(str(os.getpid()), new))
+            with pytest.raises(CliError, match=r"site\.pem" if lacks == "file" else "no complete configuration"):
+                await runner.run()
+            assert not agent.deregistered
+        assert b"ready" not in old.recv(100)

@@ -1,0 +1,244 @@
+"""A restarted agent configures starting sidecars and gateways from its cache while no server is reachable."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+from node.agent import sidecars
+from node.agent.cache import files
+from node.backend import Contact, ViewEvent
+from node.errors import NoLeader
+from node.server.gateway_keys import GatewayKeys
+from node.verbs import OpenKeys, asked_as
+from raftstate.model.public_certificate import PublicCertificate, issued_name
+from raftstate.model.sidecar import ListenerCertificate
+from raftstate.state import commands
+from tests.support.gateways import certificate_for
+from tests.support.http_api import Node, SigningBackend, TestCa, eventually, serving
+
+STARTING = {"X-Lictor-Starting": "1"}
+PAIR = {"source": "web", "destination": "edge"}
+
+
+class Servers(SigningBackend):
+    """Servers that can be unreachable, or answer with a state from before everything was written."""
+
+    def __init__(self) -> None:
+        super().__init__(TestCa())
+        self.up = asyncio.Event()
+        self.up.set()
+        self.is_behind = False
+        self.opens_keys = True
+
+    def stop(self) -> None:
+        self.up.clear()
+        self.away = NoLeader()
+
+    def resume(self) -> None:
+        self.up.set()
+        self.away = None
+
+    def contact(self) -> Contact:
+        return Contact(self.up.is_set(), 0)
+
+    async def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
+        if self.is_behind:
+            yield ViewEvent(1, True, {})
+        await self.up.wait()
+        async for event in super().subscribe(name, params):
+            yield event
+
+    async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
+        if verb != OpenKeys.verb:
+            return await super().operator(verb, params)
+        if not (self.up.is_set() and self.opens_keys):
+            raise NoLeader
+        return await GatewayKeys(lambda: self.machine.store, self.secrets).open(asked_as(OpenKeys, params or {}))
+
+
+@pytest.fixture
+async def servers(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Servers]:
+    monkeypatch.setattr(sidecars, "FIRST_LINE_WAIT_S", 0.05)
+    made = Servers()
+    await made.use_root()
+    yield made
+    await made.close()
+
+
+def agent(directory: Path, servers: Servers, **options: Any) -> AbstractAsyncContextManager[Node]:
+    return serving(directory, backend=servers, heartbeat_s=0.02, cache_after_s=0.0, **options)
+
+
+async def opened(node: Node, **headers: str) -> aiohttp.ClientResponse:
+    proxy = {"DestinationServiceName": "edge", "DestinationServiceID": "edge"}
+    body = {"Name": "edge-sidecar-proxy", "Kind": "connect-proxy", "Port": 20000, "Proxy": proxy}
+    return await node.stream("/v1/agent/connect/proxy/edge-sidecar-proxy/stream", body, **headers)
+
+
+async def section(stream: aiohttp.ClientResponse, name: str) -> Any:
+    """Return the next version of a section."""
+    while name not in (line := json.loads(await stream.content.readline())):
+        pass
+    return line[name]
+
+
+async def sections(stream: aiohttp.ClientResponse, lines: int = 15) -> set[str]:
+    """Return the names of the sections in the next lines, most of which are heartbeats."""
+    return {name for _ in range(lines) for name in json.loads(await stream.content.readline())} - {"Version"}
+
+
+async def presents(stream: aiohttp.ClientResponse, *certificates: ListenerCertificate) -> None:
+    """Wait until the listener has these certificates with their keys."""
+    wanted = [one.private_key for one in certificates]
+    while True:
+        for listener in await section(stream, "Upstreams"):
+            tls = listener["Listener"]["TLS"]
+            if tls and [one["PrivateKey"] for one in tls["Certificates"]] == wanted:
+                return
+
+
+async def store(node: Node, servers: Servers, kind: str = "inline-certificate") -> ListenerCertificate:
+    """Store a new certificate, and a gateway that names it."""
+    made = certificate_for("shop.example")
+    if kind == "inline-certificate":
+        pem = {"Certificate": made.certificate, "PrivateKey": made.private_key}
+        await node.put("/v1/config", {"Kind": kind, "Name": "site", **pem})
+    else:
+        await node.put("/v1/config", {"Kind": kind, "Name": "site", "Hosts": ["shop.example"], "TermsAgreed": True})
+        sealed = servers.secrets.seal(issued_name("site"), made.private_key)
+        await servers.apply(commands.SetPublicCertificate(PublicCertificate("site", made.certificate, sealed)))
+    tls = {"Certificates": [{"Kind": kind, "Name": "site"}]}
+    listener = {"Name": "web", "Port": 8443, "Protocol": "http", "TLS": tls}
+    await node.put("/v1/config", {"Kind": "api-gateway", "Name": "edge", "Listeners": [listener]})
+    await node.put("/v1/agent/service/register", {"Name": "edge", "Kind": "api-gateway"})
+    return made
+
+
+async def run_once(node: Node, servers: Servers, kind: str = "inline-certificate") -> ListenerCertificate:
+    """Let a gateway get its configuration, and kill it."""
+    made = await store(node, servers, kind)
+    await node.put("/v1/connect/intentions/exact", {"Action": "allow"}, params=PAIR)
+    stream = await opened(node, **STARTING)
+    await presents(stream, made)
+    await eventually(lambda: node.agent.leaves.known("edge", "edge"))
+    await sections(stream, 2)
+    stream.close()
+    await eventually(lambda: not len(node.agent.streams))
+    return made
+
+
+def cached(directory: Path) -> list[Path]:
+    return list((directory / "agent" / "cache").glob("*/*.cache"))
+
+
+def has_key(directory: Path, certificate: ListenerCertificate) -> bool:
+    try:
+        return any(certificate.private_key.encode() in file.read_bytes() for file in cached(directory))
+    except FileNotFoundError:
+        return has_key(directory, certificate)
+
+
+@pytest.mark.parametrize("is_behind", [False, True])
+@pytest.mark.parametrize("kind", ["inline-certificate", "acme-certificate"])
+async def test_a_gateway_starts_with_its_key_and_follows_the_servers_once_they_are_back(
+    tmp_path: Path, servers: Servers, kind: str, is_behind: bool
+) -> None:
+    async with agent(tmp_path, servers) as node:
+        first = await run_once(node, servers, kind)
+    assert {file.stat().st_mode & 0o777 for file in cached(tmp_path)} == {0o600}
+    servers.stop()
+    servers.is_behind = is_behind
+    async with agent(tmp_path, servers) as node:
+        assert (await node.get("/v1/agent/connect/startup/edge"))["GatewayKind"] == "api-gateway"
+        stream = await opened(node, **STARTING)
+        await presents(stream, first)
+        servers.resume()
+        second = await store(node, servers, kind)
+        await presents(stream, second)
+        await eventually(lambda: has_key(tmp_path, second) and not has_key(tmp_path, first))
+
+
+async def test_an_intention_deleted_while_the_sidecar_was_down_stays_deleted(
+    tmp_path: Path, servers: Servers
+) -> None:
+    async with agent(tmp_path, servers) as node:
+        await run_once(node, servers)
+        async with node.http.delete(f"{node.url}/v1/connect/intentions/exact", params=PAIR) as response:
+            assert response.status == 200
+        match = {"by": "destination", "name": "edge", "instance": "edge"}
+        await eventually(lambda: node.agent.cache.rows("intentions.match", match) == [])
+    servers.stop()
+    async with agent(tmp_path, servers) as node:
+        assert await section(await opened(node, **STARTING), "Intentions") == []
+
+
+async def test_a_running_sidecar_gets_nothing_from_the_files(tmp_path: Path, servers: Servers) -> None:
+    """It may know more than they do."""
+    async with agent(tmp_path, servers) as node:
+        await run_once(node, servers)
+    servers.stop()
+    async with agent(tmp_path, servers) as node:
+        assert not await sections(await opened(node)) & {"Intentions", "Upstreams"}
+
+
+async def test_keys_are_removed_when_they_are_no_longer_needed(tmp_path: Path, servers: Servers) -> None:
+    async with agent(tmp_path, servers, cache_keep_s=0.1) as node:
+        made = await run_once(node, servers)
+        await eventually(lambda: has_key(tmp_path, made))
+        stream = await opened(node)
+        plain = {"Name": "web", "Port": 8080, "Protocol": "http"}
+        await node.put("/v1/config", {"Kind": "api-gateway", "Name": "edge", "Listeners": [plain]})
+        await eventually(lambda: not has_key(tmp_path, made))
+        made = await store(node, servers)
+        await presents(stream, made)
+        await eventually(lambda: has_key(tmp_path, made))
+        await node.put("/v1/agent/service/deregister/edge")
+        await eventually(lambda: not cached(tmp_path))
+
+
+async def test_a_process_that_takes_over_gets_nothing_until_it_has_its_keys(tmp_path: Path, servers: Servers) -> None:
+    async with agent(tmp_path, servers) as node:
+        made = await store(node, servers)
+        servers.opens_keys = False
+        stream = await opened(node, **STARTING, **{"X-Lictor-Replaces": "7"})
+        assert await sections(stream) == set()
+        servers.opens_keys = True
+        await presents(stream, made)
+
+
+async def test_damaged_files_are_removed(tmp_path: Path, servers: Servers) -> None:
+    async with agent(tmp_path, servers) as node:
+        made = await run_once(node, servers)
+    views = [file for file in cached(tmp_path) if file.parent.name == "views"]
+    for file in views:
+        file.write_bytes(file.read_bytes()[:-3])
+    servers.stop()
+    async with agent(tmp_path, servers) as node:
+        assert not any(file.exists() for file in views)
+        stream = await opened(node, **STARTING)
+        servers.resume()
+        await presents(stream, made)
+
+
+async def test_a_file_that_cannot_be_updated_is_removed(
+    tmp_path: Path, servers: Servers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else a full disk would bring a deleted intention back at the next boot."""
+
+    def disk_full(path: Path, data: bytes) -> None:
+        raise OSError(28, "No space left on device")
+
+    async with agent(tmp_path, servers) as node:
+        await run_once(node, servers)
+    (file,) = (one for one in cached(tmp_path) if one.parent.name == "views" and b"intentions" in one.read_bytes())
+    monkeypatch.setattr(files, "write_private", disk_full)
+    async with agent(tmp_path, servers):
+        await eventually(lambda: not file.exists())

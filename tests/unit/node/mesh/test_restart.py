@@ -1,0 +1,39 @@
+"""What is advised for a sidecar or gateway that is down changes nothing that is registered."""
+
+from __future__ import annotations
+
+import pytest
+
+from node.mesh.restart import restart_command
+from raftstate.model.catalog import ENVOY_NOTE, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
+from tests.ui import meshes
+from tests.unit.node.mesh.test_troubles import found
+
+WEB = ServiceInstance("n1", "web-1", "web")
+EDGE = ServiceInstance("n1", "edge-2", "edge", kind="api-gateway")
+
+
+def proxy(app: ServiceInstance, id: str = "", notes: str = "", **config: object) -> list[InstanceHealth]:
+    of = ServiceProxy(app.service, app.id, config=config)
+    row = ServiceInstance("n1", id or f"{app.id}-sidecar-proxy", "proxy", proxy=of)
+    return [InstanceHealth(Node("n1", address="10.0.0.1"), row, (Check("n1", "stream", notes=notes),))]
+
+
+@pytest.mark.parametrize(
+    ("app", "proxies", "command"),
+    [
+        (WEB, proxy(WEB), "lictor connect -sidecar-for web-1"),
+        (WEB, proxy(WEB, notes=ENVOY_NOTE), "lictor connect envoy -proxy-id web-1-sidecar-proxy"),
+        (WEB, proxy(WEB, "a; b"), "lictor connect envoy -proxy-id 'a; b'"),
+        (WEB, [], ""),
+        (EDGE, proxy(EDGE, bind_address="10.0.0.1"), "lictor gateway edge -id edge-2 -bind-address 10.0.0.1"),
+    ],
+)
+def test_it_is_started_as_it_was(app: ServiceInstance, proxies: list[InstanceHealth], command: str) -> None:
+    assert restart_command(app, proxies) == command
+
+
+def test_no_plain_intention_is_advised_where_it_would_override_permissions() -> None:
+    pairs = [meshes.refused("web", "api", 5.0)]
+    assert "intentions create" in found(pairs)[0].remedy
+    assert "intentions create" not in found(pairs, by_request=frozenset({("web", "api")}))[0].remedy
