@@ -30,7 +30,7 @@ from node.input.consul_json import BadJson, loads
 from node.tasks import set_in_time
 from node.tokens import AccessControl
 from node.version import unsupported_envoy
-from node.xds import messages
+from node.xds import messages, types
 from node.xds.delta import TooMuch
 from node.xds.envoy_calls import EnvoyCalls
 from node.xds.envoy_health_checks import Checks
@@ -173,8 +173,19 @@ class XdsServer:
             code = next((name for kind, name in _CODES if isinstance(error, kind)), "UNAVAILABLE")
             if isinstance(error, Refused) and error.http_status == 403 and error.reason != TOKEN_UNVERIFIED:
                 code = "PERMISSION_DENIED"
+                await self._suspend(first, context, error)
             await _abort(context, grpc.StatusCode[code], str(error)[:1000])
         log.info("the stream of Envoy %s has ended", _shown(first))
+
+    async def _suspend(self, first: Any, context: Any, error: Refused) -> None:
+        """If an Envoy's token was valid before, close its mesh listener and end the stream with an error that names
+        the token. It may have been revoked while this agent was down."""
+        hashed = self._access.hash_for(_token(context)) if self._access is not None else ""
+        if token_error := self._agent.sidecar_tokens.error(first.node.id, hashed):
+            removal = messages.DeltaResponse(type_url=types.LISTENER, removed_resources=[types.PUBLIC_LISTENER])
+            await context.write(removal)
+            advice = "incoming calls are rejected; restart this sidecar with a valid token"
+            await _abort(context, grpc.StatusCode.PERMISSION_DENIED, f"{error}: {token_error}; {advice}")
 
     async def _count(self, sidecar_id: str, calls: EnvoyCalls, stream: _Stream) -> None:
         """Report an Envoy's counts to the agent, until cancelled."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import socket
 import ssl
 import subprocess
 import sys
@@ -36,7 +37,6 @@ PROXIES = {
     "web": ["connect", "-sidecar-for", "web"],
     "shop": ["connect", "envoy", "-sidecar-for", "shop"],
 }
-BOOT_S = PATIENCE_S
 
 
 class App(QuietHandler):
@@ -52,7 +52,7 @@ class Host:
         rpc, server_http, http, self.grpc, self.https, *ports = free_ports(12)
         self.ports = dict(zip(("api", "web", "shop", "egress", "web-api", "web-ext", "shop-api"), ports, strict=True))
         self.address, self.tokens = f"127.0.0.1:{http}", dict[str, Any]()
-        self.api = Api(self.address, token=MANAGEMENT)
+        self.api, self.server = Api(self.address, token=MANAGEMENT), Api(f"127.0.0.1:{server_http}", token=MANAGEMENT)
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.certificate = certificate_for("127.0.0.1")
         (directory / "token").touch(mode=0o600)
@@ -68,7 +68,7 @@ class Host:
 
     def configure(self, app_port: int) -> None:
         """Register and allow everything."""
-        put = PatientApi(self.address, token=MANAGEMENT, patience_s=BOOT_S).put
+        put = PatientApi(self.address, token=MANAGEMENT, patience_s=PATIENCE_S).put
         put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})
         for name in PROXIES:
             self.new_token(name)
@@ -123,7 +123,7 @@ class Host:
         return (self.directory / f"{name}.log").read_text()
 
     def logs(self, name: str, text: str) -> None:
-        assert wait_until(lambda: text in self.log(name), BOOT_S), self.log(name)
+        assert wait_until(lambda: text in self.log(name), PATIENCE_S), self.log(name)
 
     def working(self) -> set[str]:
         """Return the calls that succeed."""
@@ -143,7 +143,7 @@ class Host:
         """Wait until exactly these calls succeed; by default all."""
         wanted = set(calls or ("edge-api", "web-api", "web-ext", "shop-api"))
         logs = lambda: "\n".join(f"== {name}\n{self.log(name)[-1500:]}" for name in self.processes)  # noqa: E731
-        assert wait_until(lambda: self.working() == wanted, BOOT_S), f"{self.working()}\n{logs()}"
+        assert wait_until(lambda: self.working() == wanted, PATIENCE_S), f"{self.working()}\n{logs()}"
 
     def troubles(self) -> str:
         return json.dumps(self.api.get("/v1/mesh/status").json()["Troubles"])
@@ -183,6 +183,25 @@ def test_a_rejected_token_is_named_and_ends_incoming_calls_until_a_reload(host: 
     assert wait_until(lambda: "ACL token" not in host.troubles(), PATIENCE_S), host.troubles()
 
 
+def test_tokens_deleted_while_the_agent_was_down(host: Host) -> None:
+    def has_mesh_port() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", host.ports["shop"])) == 0
+
+    assert has_mesh_port()
+    host.kill("agent")
+    for name in ("shop", "egress"):
+        host.server.write("DELETE", f"/v1/acl/token/{host.tokens[name]['AccessorID']}")
+    host.start("agent")
+    host.serves("edge-api", "web-api", "shop-api")
+    host.logs("shop", host.tokens["shop"]["AccessorID"])
+    assert wait_until(lambda: not has_mesh_port(), PATIENCE_S)
+    assert wait_until(lambda: host.tokens["egress"]["AccessorID"] in host.troubles(), PATIENCE_S)
+    for name in ("shop", "egress"):
+        host.new_token(name)
+        host.kill(name)
+
+
 def test_proxies_first_then_the_agent_and_no_server(host: Host) -> None:
     host.cut_power()
     host.start(*PROXIES)
@@ -202,7 +221,7 @@ def test_proxies_first_then_the_agent_and_no_server(host: Host) -> None:
 
     host.start("server")
     pair = {"source": "web", "destination": "api"}
-    PatientApi(host.address, token=MANAGEMENT, patience_s=BOOT_S).write(
+    PatientApi(host.address, token=MANAGEMENT, patience_s=PATIENCE_S).write(
         "DELETE", "/v1/connect/intentions/exact", None, pair
     )
     host.serves("edge-api", "web-ext", "shop-api")

@@ -39,6 +39,8 @@ class SidecarTokens:
     def __init__(self, files: CacheFiles, on_rejected: Callable[[str, str], None]) -> None:
         self._files, self._on_rejected = files, on_rejected
         self._tokens: dict[str, TokenFile] = {}
+        self._errors: dict[str, str] = {}
+        """By sidecar: why its token was rejected."""
         self._watching: dict[str, asyncio.Task[None]] = {}
         self._tasks = Tasks("sidecar tokens")
 
@@ -69,7 +71,13 @@ class SidecarTokens:
         if (task := self._watching.pop(sidecar_id, None)) is not None:
             task.cancel()
         self._tokens.pop(sidecar_id, None)
+        self._errors.pop(sidecar_id, None)
         self._files.put(FOLDER, sidecar_id, None)
+
+    def error(self, sidecar_id: str, hashed: str) -> str:
+        """Return why a sidecar's token was rejected, to the holder of that token; else an empty text."""
+        token = self._tokens.get(sidecar_id)
+        return self._errors.get(sidecar_id, "") if token is not None and token.secret_hash == hashed else ""
 
     def _saved_grants(self, hashed: str) -> Grants | None:
         return next((one.grants for one in self._tokens.values() if one.secret_hash == hashed and one.grants), None)
@@ -78,6 +86,7 @@ class SidecarTokens:
         if (task := self._watching.get(token.sidecar_id)) is not None:
             task.cancel()
         self._tokens[token.sidecar_id] = token
+        self._errors.pop(token.sidecar_id, None)
         self._watching[token.sidecar_id] = self._tasks.spawn(self._watch(access, token.sidecar_id))
 
     def _update(self, sidecar_id: str, **fields: object) -> None:
@@ -103,7 +112,8 @@ class SidecarTokens:
             if not token.is_default or token.secret_hash == access.hash_for(""):
                 break
             self._update(sidecar_id, secret_hash=access.hash_for(""))  # the agent's default token was rotated
-        self._on_rejected(sidecar_id, f"{_named(token)} {why}")
+        self._errors[sidecar_id] = f"{_named(token)} {why}"
+        self._on_rejected(sidecar_id, self._errors[sidecar_id])
 
 
 def _named(token: TokenFile) -> str:
