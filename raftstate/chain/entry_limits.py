@@ -152,6 +152,14 @@ def _client_cas(entry: Entry) -> int:
     )
 
 
+def _certified_chars(entry: Entry) -> int:
+    """With TLS, the hosts are names in the gateway's mesh certificate, and OpenSSL rejects a chain above 100 KiB."""
+    listeners = [
+        one for one in _at(entry, "Listeners") if any((*_at(entry, "TLS", "Enabled"), *_at(one, "TLS", "Enabled")))
+    ]
+    return sum(map(len, {host for host in _at({"": listeners}, "", "Services", "Hosts") if isinstance(host, str)}))
+
+
 def _wildcard_bytes(*path: str) -> Callable[[Entry], int]:
     """Return the measure of the settings of ``*``, which each service that it stands for gets a copy of."""
     return lambda entry: sum(
@@ -201,6 +209,7 @@ _BY_KIND: Mapping[str, tuple[Limit, ...]] = {
     ),
     "ingress-gateway": (
         Limit("Hosts", 10_000, _count("Listeners", "Services", "Hosts"), "use wildcards, or more gateways"),
+        Limit("characters in the Hosts of listeners with TLS", 64 * KIB, _certified_chars, "use wildcards"),
         Limit("bytes in the settings of the service '*'", 16 * KIB, _wildcard_bytes("Listeners", "Services")),
     ),
     "terminating-gateway": (

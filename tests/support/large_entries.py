@@ -189,6 +189,9 @@ SHAPES: dict[str, dict[str, Shape]] = {
         "hosts": Shape(
             10_000, lambda n: _ingress(1, [{"Name": "web", "Hosts": hosts(n), "RequestHeaders": headers(4000)}])
         ),
+        "hosts in the certificate": Shape(
+            4100, lambda n: [HTTP, {**_ingress(1, [{"Name": "web", "Hosts": hosts(n)}])[1], "TLS": {"Enabled": True}}]
+        ),
         "listeners times services": Shape(38, lambda n: _ingress(n, [{"Name": name} for name in _many(512)])),
         "wildcard settings": Shape(145, lambda n: _ingress(1, [{"Name": "*", "RequestHeaders": headers(n)}])),
     },

@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftstate.model.sidecar import Endpoint, SidecarUpstream, Splice, UpstreamChange
-from raftstate.model.sidecar_changes import changes_of, with_changes
+from raftstate.model.outside import OutsideService, Place
+from raftstate.model.plan import GatewayRoute, Plan, ResolverNode, SplitterNode, Target
+from raftstate.model.sidecar import (
+    Endpoint,
+    GatewayListener,
+    ListenerCertificate,
+    ListenerTls,
+    SidecarUpdate,
+    SidecarUpstream,
+    Splice,
+    UpstreamChange,
+)
+from raftstate.model.sidecar_changes import Accepts, Expander, Shortener, changes_of, with_changes
 from raftstate.model.wire import to_json
 
 EVERYONE = tuple(Endpoint(f"n{n}", "10.0.0.1", n, "web", f"web-{n}") for n in range(30))
@@ -59,3 +72,48 @@ def test_whatever_else_changes_is_sent_whole() -> None:
 def test_changes_of_other_upstreams_are_refused(change: UpstreamChange) -> None:
     with pytest.raises(ValueError, match="not held here"):
         with_changes((upstream(EVERYONE),), (change,))
+
+
+def tables(values: list[Any]) -> st.SearchStrategy[dict[str, Any]]:
+    return st.dictionaries(st.sampled_from("abc"), st.sampled_from(values))
+
+
+plans = st.builds(
+    Plan,
+    st.just("/edge/web"),
+    start=st.sampled_from("ab"),
+    nodes=tables([ResolverNode("a"), ResolverNode("b"), SplitterNode(())]),
+    targets=tables([Target("a", "a"), Target("a", "a", protocol="grpc")]),
+    http_routes=tables([GatewayRoute(("*",), ()), GatewayRoute(("a.example",), ())]),
+    entrances=tables(["a", "b"]),
+)
+certificates = st.lists(st.builds(ListenerCertificate, st.sampled_from("abcd"), st.just("key"))).map(tuple)
+listeners = st.builds(
+    GatewayListener, st.none() | st.builds(ListenerTls, certificates), head_bytes_max=st.integers(0, 1)
+)
+upstreams = st.builds(
+    upstream,
+    lists,
+    plan=st.none() | plans,
+    listener=st.none() | listeners,
+    targets=tables([(), EVERYONE[:3], EVERYONE[1:]]),
+    error=st.sampled_from(["", "wrong"]),
+)
+external = tables([1, 2]).map(
+    lambda ports: tuple(OutsideService(name, places=(Place("h", ports[name]),)) for name in sorted(ports))
+)
+updates = st.builds(
+    SidecarUpdate, st.just(1), upstreams=st.none() | st.tuples(upstreams), outside=st.none() | external
+)
+
+
+@given(st.lists(updates, max_size=5), st.sampled_from(Accepts))
+def test_a_stream_of_changes_gives_the_same_updates(sent: list[SidecarUpdate], accepts: Accepts) -> None:
+    shortener, expander = Shortener(), Expander()
+    for update in sent:
+        line = msgspec.json.decode(to_json(shortener.shorten(update, accepts)), type=SidecarUpdate)
+        assert expander.expand(line) == update
+        if accepts < Accepts.ALL:
+            assert line.outside_changes is None
+            for one in line.changes or ():
+                assert one == UpstreamChange(one.name, one.endpoints, one.targets, one.deregistered)

@@ -7,6 +7,8 @@ import ssl
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
 
 import pytest
 from cryptography import x509
@@ -195,3 +197,30 @@ async def test_tls_in_front_of_a_service_of_tcp() -> None:
                 assert await reader.read() == b"", "a deleted intention ends live calls"
             writer.close()
             await until(lambda: not edge.member.sidecar.upstreams.live_calls())
+
+
+def test_one_renewal_loads_one_certificate(tmp_path: Path) -> None:
+    def contexts(held: PublicCertificates) -> list[ssl.SSLContext]:
+        """Return the context that each host is served with."""
+        connections = [SimpleNamespace(hello=None, context=None) for _ in hosts]
+        for host, connection in zip(hosts, connections, strict=True):
+            assert held.context is not None
+            cast(Any, held.context.sni_callback)(connection, host, held.context)
+        return [one.context for one in connections]
+
+    def reloaded(before: list[ssl.SSLContext], held: PublicCertificates | None) -> list[str]:
+        assert held is not None
+        return [host for host, old, new in zip(hosts, before, contexts(held), strict=True) if old is not new]
+
+    hosts = ["a.example", "b.example", "c.example"]
+    a, b, c = map(certificate_for, hosts)
+    c = stored(c, tmp_path)
+    held = PublicCertificates(ListenerTls((a, b, c)), ())
+    before = contexts(held)
+    held = PublicCertificates(ListenerTls((a, certificate_for("b.example"), c)), (), before=held)
+    assert reloaded(before, held) == ["b.example"]
+    before = contexts(held)
+    stored(certificate_for("c.example"), tmp_path)
+    assert reloaded(before, held.renewed()) == ["c.example"]
+    stricter = PublicCertificates(ListenerTls((a, b, c), min_version="TLSv1_3"), (), before=held)
+    assert reloaded(before, stricter) == hosts

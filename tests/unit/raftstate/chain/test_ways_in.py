@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftstate.chain.ways_in import ways_in
+from tests.support.large_entries import gateway, hosts, route, rules
 
 SITE = {"Kind": "inline-certificate", "Name": "site"}
 GATEWAY = {
@@ -50,3 +51,13 @@ def test_each_listener_route_and_match_is_a_way() -> None:
     assert next(one.missing for one in ways_in(entries, list)) == ("inline-certificate site",)
     with_certificate = {**entries, ("inline-certificate", "site"): {}}
     assert not any(one.missing for one in ways_in(with_certificate, list))
+
+
+def test_the_first_host_stands_for_the_others_where_the_combinations_are_too_many() -> None:
+    def listed(host_count: int) -> list[tuple[str, str]]:
+        large = route(Hostnames=hosts(host_count), Rules=rules(100))
+        entries = {("api-gateway", "edge"): gateway(), ("http-route", "web"): large}
+        return [(way.host, way.only) for way in ways_in(entries, list)]
+
+    assert len(listed(10)) == 1000
+    assert listed(300) == [("shop0.example", "also for 299 more hosts")] * 100
