@@ -44,8 +44,19 @@ def expose(args: Args) -> None:
     say(f'Successfully updated config entry for ingress service "{gateway}"')
     pair = {"source": gateway, "destination": service}
     there = api.get("/v1/connect/intentions/exact", pair, allow_404=True)
-    if there.status != 404 and there.json().get("Action") == "allow":
+    if there.status != 404 and there.json().get("Action") != "deny":  # it allows, or has permissions
         say(f'Intention already exists for "{gateway}" -> "{service}"')
+        return
+    rows = api.get("/v1/connect/intentions/match", {"by": "destination", "name": service}).json()[service]
+    wider = next((row for row in rows if _applies(row, gateway)), {})
+    if wider.get("Permissions") or (wider.get("JWT") and wider["Action"] == "allow"):  # a new one would override it
+        say(f'Intention already exists for "{wider["SourceName"]}" -> "{wider["DestinationName"]}"')
         return
     api.put("/v1/connect/intentions/exact", {"Action": "allow"}, pair)
     say(f'Successfully set up intention for "{gateway}" -> "{service}"')
+
+
+def _applies(intention: dict[str, Any], source: str) -> bool:
+    """Whether an intention covers all calls from a source to its destination."""
+    of_instance = intention.get("SourceService") or intention.get("DestinationService")
+    return not of_instance and intention["SourceName"] in (source, "*")

@@ -8,7 +8,8 @@ from typing import Any
 from node.mesh.merge import time_text
 from raftstate.chain.http_parts import METHODS
 from raftstate.model.intention import ALLOW, DENY, WILDCARD, HTTPMatch, Intention, Permission
-from raftstate.state.intention_tables import intention_key
+from raftstate.model.jwt import JwtRequirement
+from raftstate.state.intention_tables import IntentionKey, intention_key
 from raftstate.state.intentions import PERMISSIONS_MAX
 
 REPORTED_S = 60.0
@@ -20,8 +21,10 @@ def learnt(seen: Mapping[str, Any], held: Iterable[Intention], since: float) -> 
 
     ``seen``: the body of ``/v1/mesh/seen``; ``held``: the intentions that there are. Of these the ones that deny
     stay, those whose permissions have covered all calls, and those for services whose calls are not counted.
+    A learned intention keeps the denials and JWT requirements of the one that decides its calls now.
     """
     stored = {intention_key(one): one for one in held}
+    shared_jwts = _shared_jwts(stored.values())
     uncounted = set(seen.get("Uncounted", ()))
     found = {key: one for key, one in stored.items() if _denies(one) or _covers(one.destination_name, uncounted)}
     for pair in seen["Pairs"]:
@@ -33,12 +36,45 @@ def learnt(seen: Mapping[str, Any], held: Iterable[Intention], since: float) -> 
         if there is not None and there.permissions and pair["LastAudited"] < time_text(since):
             found[key] = there
             continue
-        permissions = _permissions(pair, since)
-        jwt = there.jwt if there is not None else None
+        deciding = _deciding(stored, source, destination)
+        permissions = _merged(deciding.permissions if deciding else (), pair, since)
+        inherited = (deciding.jwt if deciding else None) or shared_jwts.get(destination)
         found[key] = Intention(
-            source, destination, action="" if permissions else ALLOW, permissions=permissions, jwt=jwt
+            source,
+            destination,
+            description=there.description if there else "",
+            action="" if permissions else ALLOW,
+            permissions=permissions,
+            meta=there.meta if there else {},
+            jwt=there.jwt if there else inherited,
         )
     return sorted(found.values(), key=lambda one: (one.destination_name, one.source_name, one.source_service))
+
+
+def _deciding(stored: Mapping[IntentionKey, Intention], source: str, destination: str) -> Intention | None:
+    keys = (("", one, "", other) for other in (destination, WILDCARD) for one in (source, WILDCARD))
+    return next((stored[key] for key in keys if key in stored), None)
+
+
+def _shared_jwts(intentions: Iterable[Intention]) -> dict[str, JwtRequirement | None]:
+    """Return by destination the JWT that all of its allowed sources need, where they agree."""
+    required: dict[str, set[JwtRequirement | None]] = {}
+    for one in intentions:
+        if not _denies(one):
+            required.setdefault(one.destination_service or one.destination_name, set()).add(one.jwt)
+    return {service: jwts.pop() for service, jwts in required.items() if len(jwts) == 1}
+
+
+def _merged(held: tuple[Permission, ...], pair: Mapping[str, Any], since: float) -> tuple[Permission, ...]:
+    """Return the permissions of a learned intention. ``held``: those that decide its requests now.
+
+    They are replaced only if they all simply allow, and every request is known. Otherwise they stay in front.
+    """
+    learned = _permissions(pair, since)
+    if not held or (learned and all(one.action == ALLOW and one.jwt is None for one in held)):
+        return learned
+    added = [one for one in learned if one not in held] if pair["LastAudited"] >= time_text(since) else []
+    return (*held, *added)[:PERMISSIONS_MAX]
 
 
 def _covers(destination: str, services: Set[str]) -> bool:

@@ -33,6 +33,39 @@ async def test_a_refused_call_is_seen_explained_and_allowed(shop: Node, page: Pa
     await expect(needs).to_contain_text("1 of 3 instances of catalog take no calls")
 
 
+EXACT = "/v1/connect/intentions/exact?destination=api&source="
+PERMISSIONS = [
+    {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}},
+    {"Action": "allow", "HTTP": {"PathPrefix": "/ok"}},
+]
+
+
+async def press_allow(node: Node, page: Page) -> None:
+    backend_of(node).traffic = meshes.traffic([meshes.refused("web", "api", 1.0)])
+    await page.goto("/ui/mesh")
+    await page.get_by_role("region", name="Needs attention").get_by_role("button", name="Allow web to").click()
+
+
+@pytest.mark.parametrize("source", ["web", "*"])
+async def test_allow_neither_replaces_nor_overrides_permissions(empty: Node, page: Page, source: str) -> None:
+    await empty.put(EXACT + source, {"Permissions": PERMISSIONS})
+    before = await empty.get("/v1/connect/intentions")
+    await press_allow(empty, page)
+    await expect(page.get_by_role("dialog")).to_contain_text("deny /admin")
+    await expect(page.get_by_role("dialog").get_by_role("button", name="Allow")).to_have_count(0)
+    assert await empty.get("/v1/connect/intentions") == before
+
+
+async def test_allow_keeps_the_jwt_that_other_callers_need(empty: Node, page: Page) -> None:
+    await empty.put(EXACT + "web", {"Action": "deny", "Description": "not yet"})
+    await empty.put(EXACT + "*", {"Action": "allow", "JWT": {"Providers": [{"Name": "login"}]}})
+    await press_allow(empty, page)
+    await page.get_by_role("dialog").get_by_role("button", name="Allow").click()
+    await expect(page.get_by_role("status").filter(has_text="web may call api")).to_be_visible()
+    made = await empty.get(EXACT + "web")
+    assert (made["Action"], made["Description"], made["JWT"]["Providers"][0]["Name"]) == ("allow", "not yet", "login")
+
+
 async def test_what_only_audit_mode_lets_pass_is_shown(empty: Node, page: Page) -> None:
     shown = meshes.traffic([meshes.audited("web", "api", 2.0), meshes.pair("web", "db", 1.0)])
     backend_of(empty).traffic = shown

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from node.mesh.learn import learnt
 from node.mesh.merge import time_text
 from proxy.authz import Request, compile_policy
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HTTPMatch, Intention, Permission
+from raftstate.model.jwt import JwtRequirement, ProviderUse
 from raftstate.state.intentions import PERMISSIONS_MAX
 
 NOW = 1_800_000_000.0
@@ -100,3 +103,23 @@ def test_intentions_for_services_that_do_not_count_calls_stay() -> None:
         ("web", "api", "allow"),
         ("web", "db", "allow"),
     ]
+
+
+JWT = JwtRequirement((ProviderUse("login"),))
+
+
+@pytest.mark.parametrize("source", ["web", "*"])
+@pytest.mark.parametrize("requests", [[("GET", "/admin"), ("GET", "/new")], [("", "")]], ids=["known", "unknown"])
+@pytest.mark.parametrize(
+    "guard", [Permission("deny", HTTPMatch(path_prefix="/admin")), Permission("allow", HTTPMatch("/admin"), JWT)]
+)
+def test_denials_and_jwts_stay_in_force(source: str, requests: list[tuple[str, str]], guard: Permission) -> None:
+    held = Intention(source, "api", permissions=(guard,), jwt=JWT)
+    (learned,) = learnt(seen(pair("web", "api", *requests, LastAudited=time_text(NOW))), [held], HOUR_AGO)
+    assert (learned.permissions[0], learned.jwt) == (guard, JWT)
+    assert len(learned.permissions) == (3 if len(requests) == 2 else 1)
+
+
+def test_a_new_source_needs_the_jwt_that_all_others_need() -> None:
+    (learned,) = learnt(seen(pair("web", "api")), [Intention("app", "api", action="allow", jwt=JWT)], HOUR_AGO)
+    assert learned.jwt == JWT
