@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from cli.client import API_FLAGS, QUERY_FLAGS, Api
+from cli.commands.apply_entry_jwt import plan_with_entry_jwts
 from cli.commands.apply_formats import SUFFIXES, EmptyFile, read_documents, write_document
-from cli.commands.apply_plan import Change, body, joined, lines_of, parts_of, plan, summary
+from cli.commands.apply_plan import Change, body, joined, lines_of, parts_of, summary
 from cli.commands.apply_rows import IsStored, Row, Wanted, document_of, rows_of
 from cli.commands.apply_state import EXPORTED, StoredRows, export_rows, held_rows
 from cli.commands.files import HCL, files_of, named
@@ -43,7 +44,7 @@ def apply(args: Args) -> int:
     api = Api.of(args)
     wanted = read_wanted(sources, api, prune=args.on("prune"))
     held = held_rows(api, wanted, prune=args.on("prune"))
-    changes = plan(wanted, held, prune=args.on("prune"))
+    changes = plan_with_entry_jwts(api, wanted, held, prune=args.on("prune"))
     _require_together(changes, held)
     if not args.on("json"):
         show(changes)

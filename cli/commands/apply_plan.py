@@ -12,6 +12,7 @@ from typing import Any
 
 from cli.commands.apply_rows import INTENTION, KEY, POLICY, ROLE, Row, Wanted, body_of
 from cli.errors import UsageError
+from raftstate.chain import INTENTIONS
 
 ADD, CHANGE, DELETE = "+", "~", "-"
 PART_BYTES, PART_ROWS = 256 * 1024, 1000
@@ -52,6 +53,7 @@ def joined(parts: Iterable[tuple[str, Wanted]]) -> Wanted:
         whole.rows += wanted.rows
         whole.kinds |= wanted.kinds
         whole.whole |= wanted.whole
+        whole.entry_jwts |= {name: jwt or whole.entry_jwts.get(name) for name, jwt in wanted.entry_jwts.items()}
         whole.empty_files += wanted.empty_files
     return whole
 
@@ -119,6 +121,8 @@ def _safe_order(change: Change) -> tuple[int, tuple[bool, int, str, str]]:
     if row.kind == INTENTION:
         denies = row.fields.get("Action") == "deny"
         place = (6 if denies else 5) if deleted else (2 if denies else 3)
+    elif row.kind == INTENTIONS:  # its top-level JWT
+        place = 4 if row.fields else 1
     elif deleted:
         place = 7
     else:

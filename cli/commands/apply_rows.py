@@ -25,7 +25,7 @@ from raftstate.chain.kinds.certificates import INLINE_CERTIFICATE, KEY_FIELD
 from raftstate.chain.parts import unserved_in
 from raftstate.model.acl import MANAGEMENT_ID, READ_ONLY_ID, NodeIdentity, ServiceIdentity, TemplatedPolicy
 from raftstate.model.input_warnings import warn
-from raftstate.model.intention import Permission
+from raftstate.model.intention import DENY, Permission
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 
@@ -70,6 +70,8 @@ class Wanted:
     """Services of which a ``service-intentions`` entry names all intentions."""
     empty_files: list[str] = field(default_factory=list)
     """Files without content. Their rows may have been lost, so nothing is pruned."""
+    entry_jwts: dict[str, Any] = field(default_factory=dict)
+    """By service, the top-level ``JWT`` of each ``service-intentions`` entry; None where it has none."""
 
 
 IsStored = Callable[[Row], bool]
@@ -193,15 +195,27 @@ def _entries(given: Any, is_stored: IsStored) -> Wanted:
             one = named.get("kind") or named.get("name") or ""
             raise _Wrong(f"the configuration entry {one!r} needs a Kind and a Name")
         if str(named["kind"]).strip() == INTENTIONS:
-            _, name, fields = stored_entry(entry)
-            wanted.kinds.add(INTENTION)
-            wanted.whole.add(name)
-            wanted.rows += _of_entry(name, fields)
+            _add_intentions(wanted, entry, only_jwt=bool(named.get("jwt")) and "sources" not in named)
         else:
             row = _checked_unless_stored(partial(_entry, entry), _literal_entry(entry), is_stored)
             wanted.kinds.add(row.kind)
             wanted.rows.append(row)
     return wanted
+
+
+def _add_intentions(wanted: Wanted, entry: Mapping[str, Any], *, only_jwt: bool) -> None:
+    """Add a ``service-intentions`` entry. ``only_jwt``: its sources are given elsewhere, as in an export."""
+    _, name, fields = stored_entry({**entry, "Sources": [{"Name": "*", "Action": "allow"}]} if only_jwt else entry)
+    wanted.kinds.add(INTENTION)
+    wanted.entry_jwts[name] = entry_jwt_of(name, fields.get("JWT")).fields.get("JWT")
+    if not only_jwt:
+        wanted.whole.add(name)
+        wanted.rows += _of_entry(name, fields)
+
+
+def entry_jwt_of(service: str, jwt: Mapping[str, Any] | None) -> Row:
+    """Return the top-level JWT of a service's ``service-intentions`` entry as a row."""
+    return Row(INTENTIONS, service, {"JWT": _said(msgspec.convert(jwt, JwtRequirement))} if jwt else {})
 
 
 def _entry(entry: Mapping[str, Any]) -> Row:
@@ -235,7 +249,9 @@ def _of_entry(name: str, entry: Mapping[str, Any]) -> Iterator[Row]:
     for source in entry["Sources"]:
         permissions = msgspec.convert(source.get("Permissions") or (), tuple[Permission, ...])
         action, text = source.get("Action", ""), source.get("Description", "")
-        jwt = msgspec.convert(source.get("JWT") or entry.get("JWT"), JwtRequirement | None)
+        jwt = msgspec.convert(
+            source.get("JWT") or (None if action == DENY else entry.get("JWT")), JwtRequirement | None
+        )
         yield _intention(_Intention(source["Name"], name, action, permissions, text, entry.get("Meta") or {}, jwt))
 
 
@@ -320,7 +336,9 @@ def imported_intention(row: Mapping[str, Any]) -> Row:
 
 
 def _intention_part(row: Mapping[str, Any]) -> Any:
-    return _part({**row, **{side: _reference(row, side) for side in ("Source", "Destination")}}, _Intention)
+    sides = {side: _reference(row, side) for side in ("Source", "Destination")}
+    jwt = None if row.get("Action") == DENY else row.get("JWT")  # the entry's, which has no effect on a denial
+    return _part({**row, **sides, "JWT": jwt}, _Intention)
 
 
 def _part(row: Mapping[str, Any], kind: type[Any]) -> Any:
@@ -386,6 +404,8 @@ def document_of(rows: Iterable[Row]) -> dict[str, Any]:
 
 def body_of(row: Row, *, deleted: bool = False) -> dict[str, Any]:
     """Return a row as a change of ``/v1/batch`` has it: whole, or only what names it if it is to be deleted."""
+    if row.kind == INTENTIONS:
+        return {"EntryJWT": {"Name": row.name, **row.fields}}
     change = {INTENTION: "Intention", POLICY: "Policy", ROLE: "Role", KEY: "KV"}.get(row.kind, "ConfigEntry")
     if change == "KV":
         named = {"Key": row.name}

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 
 from cli.client import Api, quote
 from cli.commands.apply_durations import warn_of_missing_units
+from cli.commands.apply_entry_jwt import entry_jwts
 from cli.commands.apply_plan import folder_of
 from cli.commands.apply_rows import (
     INTENTION,
@@ -148,7 +150,7 @@ def export_rows(api: Api, kinds: Collection[str]) -> list[Row]:
 
 
 EXPORTED: dict[str, Callable[[Api], Iterator[Row]]] = {
-    "intentions": intentions,
+    "intentions": lambda api: itertools.chain(intentions(api), entry_jwts(api)),
     "config": entries,
     "policies": policies,
     "roles": roles,

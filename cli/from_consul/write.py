@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from cli.client import Api, quote
+from cli.commands.apply_entry_jwt import shared_jwt_changes
 from cli.commands.apply_plan import Change, body, parts_of
 from cli.commands.apply_rows import KEY, Row
 from cli.errors import Refused
@@ -22,7 +23,7 @@ def write_changes(api: Api, changes: Sequence[Change]) -> list[LeftOut]:
     refused: list[LeftOut] = []
     single = (NODE, *_PATHS)
     others = [one for one in changes if one.row.kind not in (*single, KEY)]
-    for group in (others, [one for one in changes if one.row.kind == KEY]):
+    for group in (others, shared_jwt_changes(api, others), [one for one in changes if one.row.kind == KEY]):
         for batch in parts_of(group):
             refused += _write_batch(api, batch)
     for change in changes:

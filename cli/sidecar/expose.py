@@ -48,7 +48,7 @@ def expose(args: Args) -> None:
         say(f'Intention already exists for "{gateway}" -> "{service}"')
         return
     rows = api.get("/v1/connect/intentions/match", {"by": "destination", "name": service}).json()[service]
-    wider = next((row for row in rows if _applies(row, gateway)), {})
+    wider: dict[str, Any] = next((row for row in rows if _applies(row, gateway)), {})
     if wider.get("Permissions") or (wider.get("JWT") and wider["Action"] == "allow"):  # a new one would override it
         say(f'Intention already exists for "{wider["SourceName"]}" -> "{wider["DestinationName"]}"')
         return

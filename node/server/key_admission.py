@@ -16,7 +16,7 @@ from node.errors import BadRequest
 from node.server.gateway_keys import GatewayKeys
 from node.tls.served_certificates import ca_problem
 from node.verbs import SealKey
-from raftstate.chain import KINDS, BadEntry, key_material
+from raftstate.chain import INTENTIONS, KINDS, BadEntry, key_material
 from raftstate.chain.form import shape_of
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD, SEALED
@@ -43,6 +43,8 @@ class KeyAdmission:
                     return replace(command, changes=tuple(changes))
                 case c.SetConfigEntry():
                     return await self._entry(command)
+                case c.SetEntryJwt():
+                    _reject_keys(INTENTIONS, command.service, {"JWT": msgspec.to_builtins(command.jwt)})
                 case c.UpsertIntention():
                     _reject_keys("intention", command.intention.id, msgspec.to_builtins(command.intention))
         except (BadEntry, BadRequest) as error:

@@ -95,9 +95,13 @@ def forget(step: Step, service: str) -> None:
 
 
 def forget_emptied(step: Step) -> None:
-    """Remove the JWT of each entry that has lost its last source. As in Consul, such an entry is deleted."""
-    for service in [name for name in step.store.of(EntryJwts).rows if not _sources(step.store, name)]:
-        forget(step, service)
+    """Remove the JWT of each entry that has lost its last source, which deletes the entry as in Consul, or whose
+    sources have all been exempted."""
+    for service in list(step.store.of(EntryJwts).rows):
+        sources = _sources(step.store, service)
+        only_denials = bool(sources) and all(one.action == DENY for one in sources)
+        if not only_denials and not any(one.jwt for one in sources):
+            forget(step, service)
 
 
 def _sources(store: Store, service: str) -> Collection[Intention]:

@@ -165,6 +165,8 @@ class LocalBackend:
         if (external := self._external.get(verb)) is not None:
             kind_of_ask, run = external
             return from_msgpack(to_msgpack(await run(v.asked_as(kind_of_ask, params or {}))), object)
+        if verb == v.ReachLevel.verb:
+            return None
         if verb == "status.peers":
             return [self._address]
         raise Refused(

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 from aiohttp import web
 
 from node.certificate_keys import with_sealed_keys
@@ -23,8 +24,11 @@ from node.http.write_permissions import permit_command
 from node.http.writing import body_as, request_id
 from node.server.batch_writes import write_batch
 from node.tokens import caller_token
+from node.verbs import ReachLevel, ask
 from raftstate.chain import INTENTIONS, problem_together
+from raftstate.chain.parts import unserved_in
 from raftstate.chain.plan_limits import size_problem
+from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
 from raftstate.state.batch import name_of as described
@@ -43,6 +47,13 @@ class KeyBody(Wire, frozen=True):
     flags: int = 0
 
 
+class EntryJwtBody(Wire, frozen=True):
+    """The top-level ``JWT`` of a service's ``service-intentions`` entry. Its sources are not changed."""
+
+    name: str = ""
+    jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
+
+
 class ChangeBody(Wire, frozen=True):
     """One change: exactly one row, to be set or deleted.
 
@@ -57,6 +68,7 @@ class ChangeBody(Wire, frozen=True):
     policy: PolicyBody | None = None
     role: RoleBody | None = None
     kv: KeyBody | None = None
+    entry_jwt: EntryJwtBody | None = msgspec.field(default=None, name="EntryJWT")
 
 
 @routes.add("PUT", "/v1/batch", body=tuple[ChangeBody, ...], answer=bool)
@@ -78,6 +90,8 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
                 raise BadRequest(f"{described(one.command)}: {error}") from error
             if one.command.kind != INTENTIONS:
                 changed[one.command.kind, one.command.name] = one.command.entry
+        elif isinstance(one.command, c.SetEntryJwt):
+            await ask(ctx.whole, ReachLevel(one.command.since_level, described(one.command)))
         elif isinstance(one.command, c.DeleteConfigEntry):
             changed[one.command.kind, one.command.name] = None
     if changed:
@@ -113,9 +127,11 @@ class _Changes:
 
     def change(self, number: int, body: ChangeBody) -> c.BatchChange:
         """Return one change. Raises HttpError that says which is wrong."""
-        rows = (body.intention, body.config_entry, body.policy, body.role, body.kv)
+        rows = (body.intention, body.config_entry, body.policy, body.role, body.kv, body.entry_jwt)
         if sum(row is not None for row in rows) != 1:
-            raise BadRequest(f"change {number} must have exactly one of Intention, ConfigEntry, Policy, Role, KV")
+            raise BadRequest(
+                f"change {number} must have exactly one of Intention, ConfigEntry, Policy, Role, KV, EntryJWT"
+            )
         if body.verb not in (SET, DELETE):
             raise BadRequest(f"change {number}: Verb must be {SET} or {DELETE}, not {body.verb[:40]!r}")
         try:
@@ -129,6 +145,8 @@ class _Changes:
             return self._intention(number, body.intention, deleted=deleted)
         if body.config_entry is not None:
             return _entry(body.config_entry, deleted=deleted)
+        if body.entry_jwt is not None:
+            return _entry_jwt(body.entry_jwt, deleted=deleted)
         if body.kv is not None:
             return _key(self._ctx, body.kv, deleted=deleted)
         if self._ctx.access is None:
@@ -173,6 +191,14 @@ def _entry(body: dict[str, Any], *, deleted: bool) -> Any:
     if named.keys() != {"kind", "name"} or not all(isinstance(value, str) for value in named.values()):
         raise BadRequest("a ConfigEntry that is deleted is named by Kind and Name, texts, and nothing else")
     return c.DeleteConfigEntry(named["kind"], named["name"])
+
+
+def _entry_jwt(body: EntryJwtBody, *, deleted: bool) -> c.SetEntryJwt:
+    if not body.name:
+        raise BadRequest("EntryJWT has no Name")
+    for at, text in unserved_in(body.jwt, "EntryJWT.JWT"):
+        raise BadRequest(f"{at}: {text}")
+    return c.SetEntryJwt(body.name, None if deleted else body.jwt)
 
 
 def _key(ctx: Context, body: KeyBody, *, deleted: bool) -> Any:

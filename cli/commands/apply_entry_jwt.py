@@ -1,0 +1,114 @@
+"""The top-level ``JWT`` of ``service-intentions`` entries in ``lictor apply``, ``export`` and ``import``.
+
+These commands write intentions one by one. The entry's JWT is a row of its own, which a file gives as an entry that
+may have no ``Sources``.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from cli.client import Api
+from cli.commands.apply_plan import Change, plan
+from cli.commands.apply_rows import INTENTION, Row, Wanted, body_of, entry_jwt_of
+from cli.errors import Refused
+from raftstate.chain import INTENTIONS
+from raftstate.model.intention import DENY
+
+Jwts = Mapping[str, Any]
+"""Requirements by service; None where the entry has none."""
+
+
+def entry_jwts(api: Api) -> Iterator[Row]:
+    """Yield a row for each entry of the cluster that has a top-level JWT."""
+    return (entry_jwt_of(one["Name"], one["JWT"]) for one in api.rows(f"/v1/config/{INTENTIONS}") if one.get("JWT"))
+
+
+def plan_with_entry_jwts(api: Api, wanted: Wanted, held: list[Row], *, prune: bool) -> list[Change]:
+    """As `plan`, including the changes of top-level JWTs."""
+    before = {row.name: row.fields["JWT"] for row in entry_jwts(api)} if INTENTION in wanted.kinds else {}
+    services = sorted({*before, *(name for name, jwt in wanted.entry_jwts.items() if jwt)})
+    if not services or not _can_store(api, services[0]):
+        return plan(_inheriting(wanted, [], {}, wanted.entry_jwts), held, prune=prune)
+    after = _final(wanted, before, prune=prune and not wanted.empty_files)
+    changes = plan(_inheriting(wanted, [] if prune else held, before, after), held, prune=prune)
+    deleted = {one.row.name for one in changes if one.after is None and one.row.kind == INTENTION}
+    remaining = _sources(row for row in (*held, *wanted.rows) if row.name not in deleted)
+    own = [
+        Change(entry_jwt_of(name, before[name]) if name in before else None, entry_jwt_of(name, after[name]))
+        for name in services
+        if name in remaining and before.get(name) != after[name]
+    ]
+    # An intention without a JWT inherits the entry's, so that goes first. A new one needs its sources, so it is last.
+    return [*(one for one in own if not one.row.fields), *changes, *(one for one in own if one.row.fields)]
+
+
+def shared_jwt_changes(api: Api, changes: Iterable[Change]) -> list[Change]:
+    """Return the changes that make the JWT which all imported sources of a service share that of its entry."""
+    written = _sources(one.after for one in changes if one.after is not None)
+    shared = {name: jwt for name, rows in written.items() if ":" not in name and (jwt := _shared_jwt(rows))}
+    if not shared or not _can_store(api, min(shared)):
+        return []
+    return [Change(None, entry_jwt_of(name, jwt)) for name, jwt in shared.items()]
+
+
+def _can_store(api: Api, service: str) -> bool:
+    """Whether the agent and all servers are new enough to store a top-level JWT apart from the sources."""
+    try:
+        api.put("/v1/batch/check", [body_of(entry_jwt_of(service, None))])
+    except Refused as error:
+        return error.status not in (400, 409)  # a token that may only read gets 403, also in a dry run
+    return True
+
+
+def _final(wanted: Wanted, before: Jwts, *, prune: bool) -> Jwts:
+    """Return the top-level JWTs afterwards. Pruning keeps one that all sources in the files have anyway."""
+    sources = _sources(wanted.rows)
+    kept = {
+        name: jwt if not prune or _shared_jwt(sources.get(name, ())) == jwt else None for name, jwt in before.items()
+    }
+    return kept | wanted.entry_jwts
+
+
+def _inheriting(wanted: Wanted, held: list[Row], before: Jwts, after: Jwts) -> Wanted:
+    """Return the files' rows with the entry's JWT on each source that has none. Sources that only the cluster has
+    are added if they must follow a change of it."""
+    named = {row.name for row in wanted.rows if row.kind == INTENTION}
+    rows = [
+        _with_jwt(row, after.get(_destination(row))) if _allows(row) and "JWT" not in row.fields else row
+        for row in wanted.rows
+    ]
+    for name, sources in _sources(held).items():
+        if name in after and name not in wanted.whole and before.get(name) != after[name]:
+            unnamed = (row for row in sources if row.name not in named and _allows(row))
+            rows += (_with_jwt(row, after[name]) for row in unnamed if row.fields.get("JWT") == before.get(name))
+    return dataclasses.replace(wanted, rows=rows)
+
+
+def _with_jwt(row: Row, jwt: Any) -> Row:
+    fields = {name: value for name, value in row.fields.items() if name != "JWT"}
+    return dataclasses.replace(row, fields={**fields, "JWT": jwt} if jwt else fields)
+
+
+def _shared_jwt(sources: Iterable[Row]) -> Any:
+    jwts = [row.fields.get("JWT") for row in sources if _allows(row)]
+    return jwts[0] if jwts and all(jwt == jwts[0] for jwt in jwts) else None
+
+
+def _sources(rows: Iterable[Row]) -> dict[str, list[Row]]:
+    """Return the intentions among the rows by destination."""
+    found: dict[str, list[Row]] = {}
+    for row in rows:
+        if row.kind == INTENTION:
+            found.setdefault(_destination(row), []).append(row)
+    return found
+
+
+def _allows(row: Row) -> bool:
+    return row.kind == INTENTION and row.fields.get("Action") != DENY
+
+
+def _destination(row: Row) -> str:
+    return row.name.partition(" => ")[2]

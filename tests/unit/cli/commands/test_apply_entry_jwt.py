@@ -1,0 +1,94 @@
+"""``lictor apply``, ``export`` and ``connect expose`` keep what protects a service."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cli.main import main
+from tests.support.http_api import Node, serving
+
+PEOPLE, ROBOTS = ({"Providers": [{"Name": name}]} for name in ("people", "robots"))
+ENTRY = {"Kind": "service-intentions", "Name": "shop"}
+SOURCES = [
+    {"Name": "app", "Action": "allow"},
+    {"Name": "batch", "Action": "allow", "JWT": ROBOTS},
+    {"Name": "evil", "Action": "deny"},
+]
+WEB = {"Source": "web", "Destination": "shop", "Action": "allow"}
+
+
+class Cluster:
+    def __init__(self, node: Node, file: Path) -> None:
+        self.node, self.file = node, file
+
+    async def run(self, *words: str) -> int:
+        return await asyncio.to_thread(main, [*words, "-http-addr", self.node.url])
+
+    async def apply(self, document: dict[str, Any], *flags: str) -> None:
+        """Apply a document, and check that applying it again would change nothing."""
+        self.file.write_text(json.dumps(document))
+        assert await self.run("apply", "-f", str(self.file), *flags) == 0
+        assert await self.run("apply", "-f", str(self.file), *flags, "-dry-run", "-detailed-exitcode") == 0
+
+    async def providers(self) -> dict[str, str | None]:
+        """Return the provider that each allowed source needs, and under "" that of the entry."""
+        rows = [row for row in await self.node.get("/v1/connect/intentions") if row.get("Action") != "deny"]
+        rows.append({"SourceName": "", **await self.node.get("/v1/config/service-intentions/shop")})
+        return {row["SourceName"]: row["JWT"]["Providers"][0]["Name"] if "JWT" in row else None for row in rows}
+
+
+@pytest.fixture
+async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+    async with serving(tmp_path) as node:
+        await node.put("/v1/config", {"Kind": "service-defaults", "Name": "shop", "Protocol": "http"})
+        yield Cluster(node, tmp_path / "mesh.json")
+
+
+async def test_sources_added_after_an_applied_entry_need_its_jwt(cluster: Cluster) -> None:
+    await cluster.apply({**ENTRY, "Sources": SOURCES, "JWT": PEOPLE})
+    await cluster.apply({"Intentions": [WEB]})
+    assert await cluster.run("intentions", "create", "cart", "shop") == 0
+    assert await cluster.providers() == dict.fromkeys(("", "app", "web", "cart"), "people") | {"batch": "robots"}
+
+
+async def test_an_export_carries_it(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    await cluster.node.put("/v1/config", {**ENTRY, "Sources": SOURCES, "JWT": PEOPLE})
+    before = await cluster.providers()
+    assert await cluster.run("export", "-format", "json") == 0
+    exported = json.loads(capsys.readouterr().out)
+    assert await cluster.run("config", "delete", "-kind", "service-intentions", "-name", "shop") == 0
+    await cluster.apply(exported, "-prune")
+    assert await cluster.providers() == before
+
+
+async def test_a_file_changes_and_removes_it(cluster: Cluster) -> None:
+    await cluster.apply({**ENTRY, "Sources": SOURCES[:1], "JWT": PEOPLE})
+    await cluster.apply({**ENTRY, "JWT": ROBOTS})
+    assert await cluster.providers() == {"": "robots", "app": "robots"}
+    await cluster.apply({**ENTRY, "Sources": SOURCES})
+    assert await cluster.providers() == {"": None, "app": None, "batch": "robots"}
+
+
+async def test_pruning_deletes_a_provider_together_with_its_users(cluster: Cluster) -> None:
+    keys = {"Remote": {"URI": "https://login.example"}}
+    people, robots = ({"Kind": "jwt-provider", "Name": name, "JSONWebKeySet": keys} for name in ("people", "robots"))
+    await cluster.apply({"ConfigEntries": [people, robots, {**ENTRY, "Sources": SOURCES, "JWT": PEOPLE}]})
+    await cluster.apply({"ConfigEntries": [robots], "Intentions": [{**WEB, "JWT": ROBOTS}]}, "-prune")
+    assert await cluster.providers() == {"": None, "web": "robots"}
+    assert [one["Name"] for one in await cluster.node.get("/v1/config/jwt-provider")] == ["robots"]
+
+
+@pytest.mark.parametrize("source", ["edge", "*"])
+async def test_exposing_a_service_leaves_its_permissions_in_force(cluster: Cluster, source: str) -> None:
+    permissions = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]
+    await cluster.node.put("/v1/config", {**ENTRY, "Sources": [{"Name": source, "Permissions": permissions}]})
+    before = await cluster.node.get("/v1/connect/intentions")
+    flags = ("-ingress-gateway", "edge", "-service", "shop", "-port", "8080", "-protocol", "http")
+    assert await cluster.run("connect", "expose", *flags) == 0
+    assert await cluster.node.get("/v1/connect/intentions") == before
