@@ -61,7 +61,8 @@ async def fill(node: Node, generator: Generator, write: Callable[[Node, c.Comman
             keeps_key = varied.get("PrivateKey") == entry.get("PrivateKey")
             if keeps_key and await write(node, c.SetConfigEntry(kind, name, varied)):
                 entry = varied
-    for command in (*generator.access_rules(), *(make() for make in (generator.intention, generator.key) * 30)):
+    makers = (generator.intentions_entry,) * 4 + (generator.intention, generator.key) * 30
+    for command in (*generator.access_rules(), *(make() for make in makers)):
         await write(node, command)
 
 

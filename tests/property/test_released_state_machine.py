@@ -60,13 +60,13 @@ def configuration_log(seed: int) -> Iterator[c.Command]:
     generator = Generator(seed, ("web", "gateway", NAMES[seed % len(NAMES)]))
     entries = example_entries()
     yield c.SetConfigEntry("proxy-defaults", "global", entries["proxy-defaults"])
-    entries["service-intentions"] = dict(KINDS["service-intentions"].page.fresh)
     for _ in range(200):
         kind = generator.random.choice(list(entries))
         name = KINDS[kind].only_name or generator.name()
         varied = generator.value(shape_of(KINDS[kind].form), entries[kind])
         writes = (c.SetConfigEntry(kind, name, entries[kind]), c.SetConfigEntry(kind, name, varied))
-        yield generator.random.choice((*writes, *writes, c.DeleteConfigEntry(kind, name), generator.intention()))
+        others = (c.DeleteConfigEntry(kind, name), generator.intention(), generator.intentions_entry())
+        yield generator.random.choice((*writes, *writes, *others))
 
 
 def test_random_commands_give_the_same_state(tmp_path: Path) -> None:

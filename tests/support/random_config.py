@@ -114,6 +114,12 @@ class Generator:
         )
         return c.UpsertIntention(row, resolve=False)
 
+    def intentions_entry(self) -> c.Command:
+        """Return a ``service-intentions`` entry, which may require a JWT of all its sources."""
+        sources = [{"Name": name, "Action": "allow"} for name in self.random.sample(NAMES, 2)]
+        jwt = self.random.choice(({}, {"JWT": {"Providers": [{"Name": self.name()}]}}))
+        return c.SetConfigEntry("service-intentions", self.name(), {"Sources": sources, **jwt})
+
     def key(self) -> c.Command:
         value = self.random.choice((self.text().encode(), f"{self.text()}\n".encode(), self.random.randbytes(3)))
         return c.KVSet(self.text(), value, self.random.choice((0, 0, 1, 2**64 - 1)))
