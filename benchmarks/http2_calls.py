@@ -18,15 +18,16 @@ from collections.abc import Callable
 
 from hpack import Encoder, NeverIndexedHeaderTuple
 from hyperframe.frame import DataFrame, Frame, HeadersFrame, SettingsFrame, WindowUpdateFrame
+from proxy.http.caller import Caller
+from proxy.http.replies import client_cert_header
+from proxy.router.entry2 import InboundHttp2, OutboundHttp2
 
 from benchmarks.http_filter import WEB, Sink, l7_policy
 from proxy.authz import Request
-from proxy.http.caller import Caller
+from proxy.http.counters import HttpCounters
 from proxy.http.h2.upstream import Http2UpstreamConnection
-from proxy.http.options import HttpCounters, HttpOptions, OutboundOptions
-from proxy.http.replies import client_cert_header
+from proxy.http.options import HttpOptions, OutboundOptions
 from proxy.net.channel import Channel
-from proxy.router.entry2 import InboundHttp2, OutboundHttp2
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 MESSAGE = b"\0\0\0\0\x1b" + b"m" * 27

@@ -15,12 +15,14 @@ import pstats
 import time
 from collections.abc import Callable
 
-from proxy.authz import Policy, Request, compile_policy
 from proxy.http.caller import Caller
-from proxy.http.options import HttpCounters, HttpOptions
 from proxy.http.replies import client_cert_header
-from proxy.net.channel import Channel, Data
 from proxy.router.entry import InboundHttp
+
+from proxy.authz import Policy, Request, compile_policy
+from proxy.http.counters import HttpCounters
+from proxy.http.options import HttpOptions
+from proxy.net.channel import Channel, Data
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HTTPMatch, Intention, Permission
 

@@ -122,7 +122,7 @@ async def measure(instances: int, changes: int, *, whole: bool = False) -> Costs
                 size += len(line)
                 spent = [all_ + after - before for all_, before, after in zip(spent, marks, marks[1:], strict=False)]
             expected = {20001 + change for change in range(max(0, changes - instances), changes)}
-            ports = {key.port for upstream in sidecar.upstreams.by_name.values() for key in upstream.service.keys}
+            ports = {key.port for upstream in sidecar.upstreams.by_name.values() for key in upstream.cluster.keys}
             assert expected <= ports, "the sidecar has not followed"
         finally:
             await updates.aclose()

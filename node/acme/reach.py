@@ -10,11 +10,10 @@ from collections.abc import Iterable
 from cryptography import x509
 
 from proxy.identity.challenge_tls import ANSWER_OID, PROTOCOL, answer_extension
-from proxy.router.service import challenge_path
 from raftstate.chain.kinds.acme_certificate import HTTP_01, HTTP_PORT, HTTPS_PORT
 from raftstate.model.address import host_port
 from raftstate.model.inward import inward
-from raftstate.model.public_certificate import AcmeChallenge
+from raftstate.model.public_certificate import AcmeChallenge, challenge_path
 
 CONNECT_S = 3.0
 ANSWER_BYTES_MAX = 8192

@@ -17,9 +17,9 @@ from node.errors import NodeError
 from node.host.kept_listeners import place
 from node.tasks import Tasks
 from node.xds.envoy_health_checks import Checks
+from proxy.channels.socket_channel import SocketChannel, as_protocol, dial
 from proxy.logs.limited_log import LimitedLog
 from proxy.net.channel import Early, join
-from proxy.net.socket_channel import SocketChannel, as_protocol, dial
 
 log = logging.getLogger("lictor.xds")
 

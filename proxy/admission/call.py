@@ -6,17 +6,17 @@
 from __future__ import annotations
 
 import asyncio
+from time import monotonic
 
 from proxy.admission.service import AppService
-from proxy.authz import Decision, Request
+from proxy.authz import Decision
+from proxy.channels.socket_channel import SocketChannel
 from proxy.clusters.app_channel import AppChannel
 from proxy.errors import StreamClosed
-from proxy.http.caller import Caller
-from proxy.http.replies import client_cert_header
 from proxy.mux import frames
 from proxy.mux.core import MuxStream
 from proxy.net.channel import Channel, Early, join
-from proxy.net.socket_channel import SocketChannel
+from proxy.router.app_client import AppClient
 from proxy.telemetry.metrics import PairStats
 from raftstate.model.identity import Identity
 
@@ -64,10 +64,10 @@ class Call:
         self.ended = False
         self.http = False
         """Whether the call is served as HTTP."""
-        self.stats: PairStats = service.pair(identity)
+        self.stats: PairStats = service.traffic.connections_of(identity)
         self._connecting: AppChannel | None = None
         """The connection that the call waits for."""
-        self.started = service.now() if service.observer is not None else 0.0
+        self.started = monotonic() if service.traffic.observer is not None else 0.0
         live.all.add(self)
         self.stats.total += 1
         self.stats.active += 1
@@ -75,16 +75,16 @@ class Call:
     def start(self) -> None:
         """Connect to the app, to relay or to serve as HTTP."""
         service = self._service
-        self.http = service.needs_http(self.decision)
+        self.http = service.authorizer.needs_http(self.decision)
         app = self._connecting = AppChannel(self.stats, service.apps, self)
         if self.http:
             app.peer, self.outside.peer = Early(app), Early(self.outside)
         else:
             # What comes before the app has accepted waits in its transport, and nothing comes from it.
-            app.passing = service.passing(self.identity)
+            app.passing = service.traffic.passive_counter(self.identity)
             join(app, self.outside)
-        self._live.connecting[self] = service.now() + service.connect_timeout_s
-        service.connect(app)
+        self._live.connecting[self] = monotonic() + service.connect_timeout_s
+        service.cluster.connect(app)
 
     # AppChannelOwner
 
@@ -109,21 +109,16 @@ class Call:
         service, early, app_early = self._service, self.outside.peer, app.peer
         assert isinstance(early, Early)
         assert isinstance(app_early, Early)
-        header = b""  # who calls is no business of others
-        if service.way is None:
-            header = client_cert_header(self.identity, service.http.options.uri, self.certificate_sha256)
-        stats = service.http_stats(self.identity)
-        caller = Caller(self.identity, self._connect_again, self._authorize, stats, header, self.end)
-        service.http.serve(self.outside, app, app_early, caller)
+        counters = service.traffic.requests_of(self.identity)
+        client = AppClient(self.outside, counters, self.identity, self._connect_again, self.end)
+        client.certificate_sha256, client.on_bad_response = self.certificate_sha256, service.traffic.bad_response
+        service.http.serve(client, app, app_early)
         early.release(self.outside.peer)
 
     async def _connect_again(self, peer: Channel) -> Channel:
         async with asyncio.timeout(self._service.connect_timeout_s):
-            app = self.app = await self._service.connected(self.stats, peer)
+            app = self.app = await self._service.connect(self._service.cluster, self.stats, peer)
         return app
-
-    def _authorize(self, request: Request) -> Decision:
-        return self._service.authorize_request(self.identity, request)
 
     # Refusal and end
 
@@ -133,8 +128,8 @@ class Call:
 
     def _app_down(self, reason: str) -> None:
         text = f"app does not take the connection: {reason}"
-        self._service.report_refused("app-down", text)
-        self._service.callers.failed_connection(self.identity.service, reason)
+        self._service.traffic.connection_refused("app-down", text)
+        self._service.traffic.callers.failed_connection(self.identity.service, reason)
         if isinstance(self.outside, MuxStream):
             self.outside.refuse(frames.APP_DOWN, text)
         else:
@@ -160,10 +155,10 @@ class Call:
             return
         self.ended = True
         service = self._service
-        if service.observer is not None and not self.http:
+        if service.traffic.observer is not None and not self.http:
             app = self.app
             origin, received = ("app", app.received) if app is not None else ("cut", 0)
-            service.observe_connection(self.identity, origin, received, self.started)
+            service.traffic.connection_ended(self.identity, origin, received, self.started)
         self.stats.active -= 1
         self._live.all.discard(self)
         connecting, self._connecting = self._connecting, None

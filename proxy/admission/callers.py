@@ -14,8 +14,8 @@ import msgspec
 
 from proxy.admission.seen_requests import SeenRequests
 from proxy.authz import Decision, Request, refusal_of
-from proxy.http.local_reply import FAULT, RATE_LIMITED
-from proxy.http.options import HttpCounters
+from proxy.http.counters import HttpCounters
+from proxy.message.local_reply import FAULT, RATE_LIMITED
 from proxy.telemetry.metrics import PairStats
 from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal, joined_requests
 

@@ -14,6 +14,7 @@ from proxy.admission.call import Call, LiveCalls
 from proxy.admission.http import AppHttp
 from proxy.admission.service import AppService
 from proxy.authz import Decision
+from proxy.channels.socket_channel import SocketChannel
 from proxy.config import configuration as sections
 from proxy.config.configuration import LAST_CALLS_S, Configuration
 from proxy.logs.limited_log import LimitedLog
@@ -21,9 +22,6 @@ from proxy.mux import frames
 from proxy.mux.core import MuxStream
 from proxy.mux.session import MuxSession
 from proxy.mux.trials import ANSWER_S, tried_service
-from proxy.net.poller import Poller
-from proxy.net.socket_channel import SocketChannel
-from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.identity import Identity
 
@@ -35,8 +33,8 @@ CALLS_MAX = 50_000
 class InboundCalls:
     """The calls to the local app: admits them, and keeps those that live."""
 
-    def __init__(self, config: Configuration, metrics: Metrics, tasks: Tasks, poller: Poller | None = None) -> None:
-        self.service = AppService(config, metrics, tasks, poller)
+    def __init__(self, config: Configuration, service: AppService, metrics: Metrics) -> None:
+        self.service = service
         self.live = LiveCalls()
         self.draining = False
         self.was_called = False
@@ -90,7 +88,9 @@ class InboundCalls:
             code, text = refusal
             stream.refuse(code, text)
             return
-        call = Call(service, self.live, stream, identity, service.authorize(identity), session.certificate_sha256)
+        call = Call(
+            service, self.live, stream, identity, service.authorizer.authorize(identity), session.certificate_sha256
+        )
         stream.owner = call
         call.start()
 
@@ -100,16 +100,16 @@ class InboundCalls:
         Nothing is counted or logged: the app of the caller has not called.
         """
         service, refusal = self.service, self._judge(identity, tried)
-        if refusal is not None and not (refusal[2] is not None and service.audits):
+        if refusal is not None and not (refusal[2] is not None and service.authorizer.audits):
             stream.refuse(*refusal[:2])
             return
         try:
             async with asyncio.timeout(min(service.connect_timeout_s, ANSWER_S)):
-                await service.try_app()
+                await service.cluster.probe()
         except OSError as error:  # also when the time has passed
             stream.refuse(frames.APP_DOWN, error.strerror or str(error) or "no answer")
             return
-        stream.refuse(frames.NORMAL, service.unusable_answer(identity.service))
+        stream.refuse(frames.NORMAL, service.diagnose(identity.service))
 
     def admit_connection(self, channel: SocketChannel, identity: Identity, certificate_sha256: str) -> Call | None:
         """Admit a TLS connection without mux, or close it and return None."""
@@ -117,7 +117,7 @@ class InboundCalls:
             channel.abort()
             return None
         service = self.service
-        call = Call(service, self.live, channel, identity, service.authorize(identity), certificate_sha256)
+        call = Call(service, self.live, channel, identity, service.authorizer.authorize(identity), certificate_sha256)
         call.start()
         return call
 
@@ -127,16 +127,16 @@ class InboundCalls:
         if found is None:
             return None
         code, text, decision = found
-        if decision is not None and self.service.audits:
-            if not self.service.needs_http(decision):  # else each request is audited
-                self.service.audit(identity, decision)
+        if decision is not None and self.service.authorizer.audits:
+            if not self.service.authorizer.needs_http(decision):  # else each request is audited
+                self.service.authorizer.audit(identity, decision)
             return None
         if decision is not None:
-            self.service.callers.refused_connection(identity.service, decision, time.time())
+            self.service.traffic.callers.refused_connection(identity.service, decision, time.time())
         cause = frames.CODE_NAMES[code]
-        self.service.observe_connection(identity, cause, 0, 0.0)
+        self.service.traffic.connection_ended(identity, cause, 0, 0.0)
         caller = f"{identity.service} ({identity.instance or 'no instance'})"
-        self.service.report_refused(cause, f"call from {caller}: {text}")
+        self.service.traffic.connection_refused(cause, f"call from {caller}: {text}")
         return code, text
 
     def _judge(self, identity: Identity, service: str) -> tuple[int, str, Decision | None] | None:
@@ -154,12 +154,12 @@ class InboundCalls:
         if self.outside:
             text = "is a gateway, and leads only to services outside that callers name; older releases name none"
             return frames.WRONG_SERVICE, f"{me.service_id} {text}", None
-        if not me.local_port:
-            return frames.APP_DOWN, f"{me.service_id} takes no calls (registered with port 0)", None
+        if unavailable := self.service.cluster.unavailable():
+            return frames.APP_DOWN, unavailable, None
         most = min(CALLS_MAX, self.service.setting("max_inbound_connections", CALLS_MAX))
         if len(self.live.all) >= most:
             return frames.TOO_MANY, f"{most:g} calls are live already", None
-        decision = self.service.authorize(identity)
+        decision = self.service.authorizer.authorize(identity)
         return None if decision.allowed else (frames.DENIED, decision.reason, decision)
 
     # Changes
@@ -171,10 +171,8 @@ class InboundCalls:
             if sections.SELF in changed:
                 config.policy_version += 1  # decisions are about the service and instance that we are
             self.recheck()
-        if sections.LIMITS in changed:
-            self.service.limit()
-        if changed & {sections.TESTS, sections.SELF}:
-            self.service.test()
+        if changed & {sections.SELF, sections.JWT, sections.LIMITS, sections.TESTS}:
+            self.service.configure_http()
 
     def recheck(self) -> None:
         """Authorize live calls again after a change of the policy, and cut those that are no longer allowed.
@@ -198,16 +196,16 @@ class InboundCalls:
         sources: set[tuple[str, str]] = set()
         switched, self._mode = self._mode != self._config.mode, self._config.mode
         for call in list(self.live.all):
-            decision = self.service.authorize(call.identity)
+            decision = self.service.authorizer.authorize(call.identity)
             before, call.decision = call.decision, decision
-            if not decision.allowed and not self.service.audits:
+            if not decision.allowed and not self.service.authorizer.audits:
                 self._cut(call, decision.reason)
             elif call.http and (switched or (decision.permissions and decision.permissions != before.permissions)):
                 sources.add((call.identity.service, call.identity.instance))
             elif not call.http and decision.permissions and decision.permissions != before.permissions:
                 self._cut(call, f"its requests cannot be decided: {decision.reason}")
         http = self.service.http_if_used
-        if sources and http is not None and (ended := http.recheck(sources)):
+        if sources and http is not None and (ended := http.manager.recheck(sources)):
             self._metrics.count("lictor_cut_total", ended, direction="inbound", reason="denied")
             services = ", ".join(sorted({service for service, _ in sources}))
             text = f"{ended} requests of {services} ended: the permissions that changed do not allow them"

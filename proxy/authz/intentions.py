@@ -14,6 +14,7 @@ from proxy.authz.jwt import TokenRefused, Tokens
 from proxy.authz.jwt_locations import HeadEdit
 from proxy.authz.permission import CompiledPermission, compile_permission
 from proxy.authz.request import Request
+from proxy.message.local_reply import LocalReply
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, Permission, precedence
 from raftstate.model.jwt import JwtRequirement
@@ -34,12 +35,15 @@ class Decision:
     intention: Intention | None
     reason: str
     permissions: tuple[Permission, ...] = ()
-    status: int = 0
-    """HTTP status of a refusal because of the request's token; 0: it is the intention's."""
-    token_fault: str = ""
-    """Why the token was refused."""
+    jwt_reply: LocalReply | None = None
+    """What the caller gets if its JWT was rejected; None if it was not."""
     edit: HeadEdit | None = None
     """What is changed in the head of an allowed request; None: nothing."""
+
+    @property
+    def token_fault(self) -> str:
+        """Why the request's JWT was rejected; empty if it was not."""
+        return self.jwt_reply.message if self.jwt_reply is not None else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,9 +103,9 @@ class Policy:
         """
         rule = self._find(source, service, instance)
         if rule is None:
-            return self._cleaned(self._default)
+            return self._default
         if not rule.permissions:
-            return self._with_token(rule.allowed, rule.asks, request) if rule.asks else self._cleaned(rule.connection)
+            return self._with_token(rule.allowed, rule.asks, request) if rule.asks else rule.connection
         if request.ambiguity:
             return rule.ambiguous
         for permission in rule.permissions:
@@ -109,7 +113,7 @@ class Policy:
                 if permission.allow:
                     if permission.asks:
                         return self._with_token(rule.allowed, permission.asks, request)
-                    return self._cleaned(rule.allowed)
+                    return rule.allowed
                 return rule.invalid if permission.problem else rule.denied
         return rule.unmatched
 
@@ -119,15 +123,8 @@ class Policy:
             edit = self._tokens.judge(request, asks)
         except TokenRefused as error:
             reason = f"{allowed.reason}, but {error}"
-            return Decision(False, allowed.intention, reason, allowed.permissions, error.status, str(error))
+            return Decision(False, allowed.intention, reason, allowed.permissions, error.reply())
         return Decision(True, allowed.intention, allowed.reason, allowed.permissions, edit=edit)
-
-    def _cleaned(self, decision: Decision) -> Decision:
-        """Return the same decision, which takes out of the request what only a verified token may say."""
-        edit = self._tokens.cleaned
-        if edit is None or not decision.allowed:
-            return decision
-        return Decision(True, decision.intention, decision.reason, decision.permissions, edit=edit)
 
     def _find(self, source: Identity, service: str, instance: str) -> _Rule | None:
         asked = self._asked

@@ -13,21 +13,19 @@ from typing import Any, Final
 
 from proxy.authz.claims import as_header, claim_at, unmet
 from proxy.authz.jwks import BadKeySet, BadSignature, SigningKey, claims_of, read_key_set, verified_claims
-from proxy.authz.jwt_locations import Field, HeadEdit, Place
+from proxy.authz.jwt_locations import HeadEdit, Place
 from proxy.authz.request import Request
+from proxy.message.headers import Field, HeaderNames, Headers, headers_of
+from proxy.message.local_reply import JWT_MISSING, JWT_REJECTED, LocalReply
 from raftstate.model.jwt import JwtRequirement, ProviderUse, SidecarJwtProvider
 
 UNAUTHORIZED: Final = 401
 FORBIDDEN: Final = 403
 UNAVAILABLE: Final = 503
-NEEDS_ONE: Final = "this request needs a token"
-"""Begins the text of a refusal for want of one."""
 KEPT_MAX: Final = 10_000
 """Verified tokens that are kept of each provider."""
 KEPT_BYTES_MAX: Final = 8 << 20
 """Bytes of these tokens."""
-JUDGED_MAX: Final = 512
-"""Requests whose judgement is kept. Those that are repeated return soon after all were dropped."""
 _MISSING: Final = 0
 _FOREIGN: Final = 1
 _UNREADABLE: Final = 2
@@ -47,11 +45,22 @@ class TokenRefused(Exception):
         self.unknown_key = unknown_key
         """Whether newer keys of the provider might help."""
 
+    def reply(self) -> LocalReply:
+        """Return what the client gets. A 401 has the challenge of RFC 6750, section 3."""
+        text = str(self)
+        if self.status != UNAUTHORIZED:
+            return LocalReply(self.status, JWT_REJECTED, text)
+        if self.reached == _MISSING:
+            return LocalReply(UNAUTHORIZED, JWT_MISSING, text, headers_of([(b"www-authenticate", b"Bearer")]))
+        quoted = "".join([one if " " <= one <= "~" and one not in '"\\' else "'" for one in text])
+        challenge = b'Bearer error="invalid_token", error_description="%b"' % quoted.encode()
+        return LocalReply(UNAUTHORIZED, JWT_REJECTED, text, headers_of([(b"www-authenticate", challenge)]))
+
 
 class _Verified:
     """A token that a provider has signed, and that is in force."""
 
-    def __init__(self, claims: dict[str, Any], begins: float, ends: float, added: list[Field]) -> None:
+    def __init__(self, claims: dict[str, Any], begins: float, ends: float, added: Headers) -> None:
         self.claims = claims
         self.begins = begins
         self.ends = ends
@@ -65,6 +74,7 @@ class _Provider:
     def __init__(self, given: SidecarJwtProvider, clock: Callable[[], float]) -> None:
         self.given = given
         self.places = [Place(location) for location in given.locations]
+        self.claim_headers = HeaderNames(self.made())
         self._clock = clock
         self._kept: dict[bytes, _Verified] = {}
         self._kept_bytes = 0
@@ -90,15 +100,15 @@ class _Provider:
                 places.append(place)
         return found
 
-    def verified(self, token: bytes, *, under_way: bool) -> _Verified:
-        """Return a token that is in force. Raises TokenRefused. ``under_way``: it was when its request began."""
+    def verified(self, token: bytes, *, in_flight: bool) -> _Verified:
+        """Return a token that is in force. Raises TokenRefused. ``in_flight``: it was when its request began."""
         now = self._clock()
         known = self._kept.get(token)
         if known is None:
             known = self._verify(token)
             if known.ends > now:
                 self._keep(token, known)
-        if under_way or known.begins <= now < known.ends:
+        if in_flight or known.begins <= now < known.ends:
             return known
         skew = self.given.clock_skew_s
         if now < known.begins:
@@ -139,7 +149,7 @@ class _Provider:
                 raise TokenRefused(f"the token is for {meant} (aud), and must be for {asked}", _INVALID)
         skew = given.clock_skew_s
         begins, ends = _time(claims, "nbf", 0.0) - skew, _time(claims, "exp", float("inf")) + skew
-        return _Verified(claims, begins, ends, self._told(token, claims))
+        return _Verified(claims, begins, ends, headers_of(self._told(token, claims)))
 
     def _told(self, token: bytes, claims: dict[str, Any]) -> list[Field]:
         """Return the fields that tell the app of a token."""
@@ -181,27 +191,6 @@ def _no_clock() -> float:
     raise AssertionError("tokens are checked by the clock that is handed in")
 
 
-class _Judged:
-    """The judgement on a request's fields, which holds for all requests that have the same ones."""
-
-    def __init__(
-        self, request: Request, asked: Sequence[JwtRequirement], edit: HeadEdit, clock: Callable[[], float]
-    ) -> None:
-        self.headers, self.asked, self.edit, self._clock = request.headers, asked, edit, clock
-        self.claims: dict[str, Any] = {}
-        self._begins, self._ends = 0.0, float("inf")
-
-    def add(self, verified: _Verified | None) -> None:
-        """Add one of the tokens on which it rests; None: there was none."""
-        if verified is not None:
-            self.claims |= verified.claims
-            self._begins, self._ends = max(self._begins, verified.begins), min(self._ends, verified.ends)
-
-    def holds(self) -> bool:
-        """Whether its tokens are in force."""
-        return self._begins <= self._clock() < self._ends
-
-
 class Tokens:
     """Checks of tokens, by the providers that are known now."""
 
@@ -215,18 +204,13 @@ class Tokens:
         self._providers: dict[str, _Provider] = {}
         self.made: frozenset[bytes] = frozenset()
         """Fields by which apps learn of tokens, which no caller may set."""
-        self.cleaned: HeadEdit | None = None
-        """Removes these; None if there are none."""
         self.on_unknown_key: Callable[[], None] | None = None
         """Called when a provider is to be asked for newer keys, which :meth:`unknown_keys` names."""
         self._unknown: set[str] = set()
-        self._judged: dict[int, _Judged] = {}
-        """By the identity of the request's fields, which equal heads share."""
 
     def use(self, providers: Sequence[SidecarJwtProvider]) -> None:
         """Take other providers. Those that have not changed keep their verified tokens."""
         before, self._providers = self._providers, {}
-        self._judged.clear()
         made: set[bytes] = set()
         for given in providers:
             held = before.get(given.name)
@@ -235,7 +219,6 @@ class Tokens:
             self._providers[given.name] = held
             made |= held.made()
         self.made = frozenset(made)
-        self.cleaned = HeadEdit(self.made) if made else None
 
     def unknown_keys(self) -> tuple[str, ...]:
         """Return the providers of whose tokens one was signed by a key that is not known, since the last call."""
@@ -248,21 +231,17 @@ class Tokens:
         The claims are then those of :attr:`Request.claims`.
         """
         if self._assumes_valid:
-            return HeadEdit(self.made)
+            return HeadEdit()
         if self.unable:
             raise TokenRefused(self.unable, _UNSIGNED, UNAVAILABLE)
-        by_fields = request.is_shared and not request.under_way and "?" not in request.target
-        known = self._judged.get(id(request.headers)) if by_fields else None
-        if known is None or known.headers is not request.headers or known.asked is not asked or not known.holds():
-            known = _Judged(request, asked, HeadEdit(self.made), self._clock)
-            for one in asked:
-                known.add(self._judge(request, one, known.edit))
-            if by_fields:
-                if len(self._judged) >= JUDGED_MAX:
-                    self._judged.clear()
-                self._judged[id(request.headers)] = known
-        request.claims = known.claims
-        return known.edit
+        edit = HeadEdit()
+        claims: dict[str, Any] = {}
+        for one in asked:
+            verified = self._judge(request, one, edit)
+            if verified is not None:
+                claims = claims | verified.claims if claims else verified.claims
+        request.claims = claims
+        return edit
 
     def _judge(self, request: Request, asked: JwtRequirement, edit: HeadEdit) -> _Verified | None:
         refused: TokenRefused | None = None
@@ -291,14 +270,13 @@ class Tokens:
         places: list[Place] = []
         token = provider.find(request, places)
         if not token:
-            raise TokenRefused(f"{NEEDS_ONE}: send {provider.places[0].described()}", _MISSING)
-        verified = provider.verified(token, under_way=request.under_way)
+            raise TokenRefused(f"this request needs a token: send {provider.places[0].described()}", _MISSING)
+        verified = provider.verified(token, in_flight=request.in_flight)
         if use.verify_claims and (failed := unmet(use, verified.claims)):
             raise TokenRefused(failed, _CLAIMS, FORBIDDEN)
         for place in places:
             if not place.forward:
                 place.remove(request, edit)
-        for field in verified.added:
-            if field not in edit.added:
-                edit.added.append(field)
+        if (provider.claim_headers, verified.added) not in edit.claims:
+            edit.claims.append((provider.claim_headers, verified.added))
         return verified

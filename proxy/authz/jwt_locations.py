@@ -5,57 +5,33 @@ Source: RFC 6750 (bearer tokens).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
 from urllib.parse import unquote_to_bytes
 
 from proxy.authz.request import Request
+from proxy.message.headers import Field, HeaderNames, Headers
 from raftstate.model.jwt import TokenLocation
-
-Field = tuple[bytes, bytes]
 
 
 class HeadEdit:
     """What is changed in a request's head before the app gets it."""
 
-    def __init__(self, made: frozenset[bytes]) -> None:
-        self.made = made
-        """Fields that only sidecars may set: their names, with ``-`` for ``_``."""
-        self.replaced: dict[Field, bytes] = {}
-        """Fields that had the token, each with its new value; empty: it is dropped."""
+    def __init__(self) -> None:
+        self.replaced: dict[bytes, dict[bytes, bytes]] = {}
+        """By header name: the values that held the token, each with its replacement; empty: the header is dropped."""
         self.parameters: list[bytes] = []
         """Query parameters that are dropped."""
-        self.added: list[Field] = []
-        self._given: Sequence[Field] | None = None
-        """The fields that were changed last: equal heads share theirs."""
-        self._changed: list[Field] = []
-        self._lines: list[bytes] = []
+        self.claims: list[tuple[HeaderNames, Headers]] = []
+        """For each verified token: the claim headers of its provider, and their values for this token."""
 
-    def fields(self, fields: Sequence[Field]) -> list[Field]:
-        """Return the request's fields as they are sent on. The list must not be changed."""
-        if fields is not self._given:
-            self._changed, self._lines = self._change(fields), []
-            self._given = fields
-        return self._changed
-
-    def lines(self, fields: Sequence[Field]) -> list[bytes]:
-        """Return the same as lines of HTTP/1.1, without line ends."""
-        changed = self.fields(fields)
-        if not self._lines:
-            self._lines = [name + b": " + value for name, value in changed]
-        return self._lines
-
-    def _change(self, fields: Sequence[Field]) -> list[Field]:
-        kept: list[Field] = []
-        given: Any = fields  # typed as tuples, the compiled loop would copy each of them
-        for field in given:
-            value = self.replaced.get((field[0], field[1]))
-            if value is None:
-                if not self.made or field[0].replace(b"_", b"-") not in self.made:
-                    kept.append(field)
-            elif value:
-                kept.append((field[0], value))
-        return kept + self.added
+    def headers(self, headers: Headers) -> Headers:
+        """Return the request's headers as they are forwarded."""
+        for name, values in self.replaced.items():
+            headers = headers.replacing(name, values)
+        for names, _ in self.claims:
+            headers = headers.without(names)
+        for _, added in self.claims:
+            headers = headers.plus(added)
+        return headers
 
     def target(self, target: bytes) -> bytes:
         """Return the request's target as it is sent on."""
@@ -95,18 +71,14 @@ class Place:
         if self.kind == "parameter":
             return self._in_query(request.target)
         found: list[bytes] = []
-        headers: Any = request.headers  # as above
-        for field in headers:
-            if self.kind == "header":
-                if field[0] == self.name:
-                    value: bytes = field[1]
-                    size = len(self.prefix)
-                    if not size:
-                        found.append(value.strip())
-                    elif value[:size].lower() == self.prefix:
-                        found.append(value[size:].strip())
-            elif field[0] == b"cookie":
-                found += [part[1] for part in _cookies(field[1]) if part[0] == self.name]
+        if self.kind == "cookie":
+            for value in request.headers.values(b"cookie"):
+                found += [part[1] for part in _cookies(value) if part[0] == self.name]
+        else:
+            size = len(self.prefix)
+            for value in request.headers.values(self.name):
+                if value[:size].lower() == self.prefix:
+                    found.append(value[size:].strip())
         return [one for one in found if one]
 
     def _in_query(self, target: str) -> list[bytes]:
@@ -121,16 +93,16 @@ class Place:
         if self.kind == "parameter":
             edit.parameters.append(self.name)
             return
-        headers: Any = request.headers
-        for field in headers:
-            name: bytes = field[0]
-            value: bytes = field[1]
-            if self.kind == "header":
-                if name == self.name and value[: len(self.prefix)].lower() == self.prefix:
-                    edit.replaced[name, value] = b""
-            elif name == b"cookie":
-                kept = [part for part in value.split(b";") if part.partition(b"=")[0].strip() != self.name]
-                edit.replaced[name, value] = b";".join(kept).strip()
+        name = b"cookie" if self.kind == "cookie" else self.name
+        replaced = edit.replaced.setdefault(name, {})
+        for value in request.headers.values(name):
+            if self.kind == "cookie":
+                parts = replaced.get(value, value).split(b";")
+                replaced[value] = b";".join(
+                    [one for one in parts if one.partition(b"=")[0].strip() != self.name]
+                ).strip()
+            elif value[: len(self.prefix)].lower() == self.prefix:
+                replaced[value] = b""
 
 
 def _cookies(value: bytes) -> list[Field]:

@@ -20,9 +20,11 @@ The rule applies where permissions do; without them a path is passed on untouche
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 from urllib.parse import unquote_to_bytes
+
+from proxy.message.headers import NO_HEADERS, Headers, headers_of
 
 _PLAIN = re.compile(r"(?:/[A-Za-z0-9_~!$&'()*+,=:@\-][A-Za-z0-9._~!$&'()*+,=:@\-]*)+/?|/")
 """Paths that are certainly in normal form. Nearly all are, and skip the full check."""
@@ -88,16 +90,14 @@ def _reduce_escape(match: re.Match[str]) -> str:
 class Request:
     """The part of an HTTP request that permissions see. Read-only; the path is read once."""
 
-    def __init__(self, method: str, target: str, headers: Sequence[tuple[bytes, bytes]] = ()) -> None:
-        """``target`` is the path with or without query; ``headers`` are in order, names in lower case."""
+    def __init__(self, method: str, target: str, headers: Headers = NO_HEADERS) -> None:
+        """``target`` is the path with or without query."""
         self.method = method
         self.target = target
         self.headers = headers
         self.claims: dict[str, Any] = {}
         """What the request's verified token claims; empty where no token was asked for, or none came."""
-        self.is_shared = False
-        """Whether equal requests have the same list of headers."""
-        self.under_way = False
+        self.in_flight = False
         """Whether it was allowed before, and is decided again: its token may have expired since."""
         self._matched: str | None = None
         self._bare = ""
@@ -108,7 +108,7 @@ class Request:
     def of(cls, method: str, target: str, headers: Mapping[str, str] | None = None) -> Request:
         """Make a request from text, for API and command line."""
         pairs = [(name.lower().encode(), value.encode()) for name, value in (headers or {}).items()]
-        return cls(method, target, pairs)
+        return cls(method, target, headers_of(pairs))
 
     def __repr__(self) -> str:
         return f"Request({self.method!r}, {self.target!r})"
@@ -161,4 +161,4 @@ class Request:
 
     def values(self, name: bytes) -> list[bytes]:
         """Return all values of a field. Gateways to CGI-like apps read ``_`` as ``-``, and so does this."""
-        return [value for key, value in self.headers if key == name or key.replace(b"_", b"-") == name]
+        return self.headers.values_folded(name)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Protocol
 
+from proxy.channels.socket_channel import SocketChannel
 from proxy.http.passive import PassingHttp
 from proxy.net.channel import NO_PEER, Data
-from proxy.net.socket_channel import SocketChannel
 from proxy.telemetry.metrics import PairStats
 
 

@@ -1,18 +1,19 @@
-"""Instances for HTTP/1.1 requests, with the idle streams to each: for :mod:`proxy.router.h1`."""
+"""The pool of HTTP/1.1 connections to a cluster's instances. Between Lictor sidecars each is a mux stream."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Hashable
+from collections.abc import Collection
+from time import monotonic
 
-from proxy.clusters.balancer import Instance
+from proxy.clusters.balancer import Instance, Key
+from proxy.clusters.cluster import Cluster
 from proxy.errors import StreamClosed, StreamRefused
+from proxy.http.h1.head import Http1Response
 from proxy.http.h1.upstream import ResponseHandler, UpstreamConnection
 from proxy.mux.core import MuxStream
 from proxy.mux.session import MuxSession
-from proxy.net.channel import Data
-from proxy.router.decision import InstanceSelector, InstanceUse, RouteDecision, is_retiring
-from proxy.router.service import UpstreamService
+from proxy.net.channel import Channel, Data
 
 IDLE_MAX = 32
 """Idle streams to one instance."""
@@ -22,28 +23,39 @@ ACCEPT_TIMEOUT_S = 10.0
 """How long an instance's sidecar may take to accept a stream."""
 
 
-class Http1Instances(InstanceSelector):
-    """The instances of one upstream, with the idle streams to each."""
+def is_retiring(channel: Channel) -> bool:
+    """Whether a channel's session takes no more streams, so that the channel is not worth keeping."""
+    return isinstance(channel, MuxStream) and channel.retiring
 
-    def __init__(self, service: UpstreamService) -> None:
-        super().__init__(service)
-        self.idle: dict[Hashable, deque[tuple[float, UpstreamConnection]]] = {}
+
+class Http1Source:
+    """Provides the upstream connections for HTTP/1.1 requests."""
+
+    def ready(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
+        """Return a connection that takes a request now; None: use :meth:`connect`."""
+        raise NotImplementedError
+
+    async def connect(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection:
+        """Establish a connection. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
+        raise NotImplementedError
+
+    def keep(self, instance: Instance, server: UpstreamConnection) -> None:
+        """Take back a connection that could serve another request."""
+        raise NotImplementedError
+
+
+class Http1Pool(Http1Source):
+    """The idle connections to each instance of a cluster."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.idle: dict[Key, deque[tuple[float, UpstreamConnection]]] = {}
         """By instance: since when each stream is idle, the longest first."""
         self.accept_timeout_s = ACCEPT_TIMEOUT_S
         self.opening: dict[_StreamEvents, float] = {}
         """Deadlines of streams that no sidecar has accepted yet, the earliest first."""
 
-    def pick(self, tried: set[Hashable], decision: RouteDecision | None) -> InstanceLease | None:
-        """Choose an instance for a request, outside ``tried``."""
-        instance = self.choose(tried, decision)
-        return None if instance is None else InstanceLease(self, instance)
-
-    def pick_again(self, key: Hashable, decision: RouteDecision | None) -> InstanceLease | None:
-        """Return the instance with this key; None if the request may not go there."""
-        instance = self.find(key, decision)
-        return None if instance is None else InstanceLease(self, instance)
-
-    def take_idle(self, key: Hashable) -> UpstreamConnection | None:
+    def take_idle(self, key: Key) -> UpstreamConnection | None:
         """Return the idle stream that was used last."""
         idle = self.idle.get(key)
         while idle:
@@ -56,28 +68,28 @@ class Http1Instances(InstanceSelector):
 
     def keep(self, instance: Instance, server: UpstreamConnection) -> None:
         """Keep a connection for a later request, or close it; close those that have been idle for too long."""
-        if is_retiring(server.channel) or instance.key not in self.service.keys:
+        if is_retiring(server.channel) or instance.key not in self.cluster.keys:
             server.close()
             return
-        now = self.service.pool.poller.now()
+        now = monotonic()
         idle = self.idle.setdefault(instance.key, deque())
         idle.append((now, server))
         server.attach(self)
         while len(idle) > IDLE_MAX or (idle and idle[0][0] < now - IDLE_S):
             idle.popleft()[1].close()
 
-    def open(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
+    def ready(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
         """Return a connection to an instance that is ready, or None: then :meth:`connect`."""
         server = self.take_idle(instance.key)
         if server is not None:
             server.attach(handler)
             return server
-        session = self.service.pool.ready(instance.key)
+        session = self.cluster.ready_session(instance)
         return None if session is None else self._open_stream(session, instance, handler)
 
     async def connect(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection:
         """Make a connection to an instance. Raises :class:`~proxy.errors.ConnectFailed`."""
-        result = await self.service.connect(instance)
+        result = await self.cluster.connect(instance)
         if isinstance(result, MuxSession):
             return self._open_stream(result, instance, handler)
         server = self._new(handler)
@@ -90,11 +102,17 @@ class Http1Instances(InstanceSelector):
         server = self._new(handler)
         events = _StreamEvents(self, instance, server)
         server.channel = session.core.open(instance.key.service, server, events)
-        self.opening[events] = self.service.pool.poller.now() + self.accept_timeout_s
+        self.opening[events] = monotonic() + self.accept_timeout_s
         return server
 
     def _new(self, handler: ResponseHandler) -> UpstreamConnection:
-        return UpstreamConnection(handler, self.service.http_options.http, self.service.pool.memory)
+        return UpstreamConnection(handler, self.cluster.options.http, self.cluster.memory)
+
+    def retire(self, keys: Collection[Key]) -> None:
+        """Close the idle connections to instances that no longer exist."""
+        for key in keys:
+            for _, server in self.idle.pop(key, ()):
+                server.close()
 
     def tick(self, now: float) -> None:
         """Abort streams that were not accepted in time, and close idle ones whose sidecar is ending. Called every
@@ -112,7 +130,7 @@ class Http1Instances(InstanceSelector):
 
     def sweep(self) -> None:
         """Close what has been idle for too long. Called every half minute."""
-        stale = self.service.pool.poller.now() - IDLE_S
+        stale = monotonic() - IDLE_S
         for key, idle in list(self.idle.items()):
             while idle and (idle[0][0] < stale or idle[0][1].lost):
                 idle.popleft()[1].close()
@@ -120,6 +138,10 @@ class Http1Instances(InstanceSelector):
                 del self.idle[key]
 
     # ResponseHandler of the idle streams: one that ends is skipped by take_idle
+
+    def response_head(self, server: UpstreamConnection, head: Http1Response) -> bool:
+        """Do nothing, as :meth:`response_output`."""
+        return True
 
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
         """Do nothing: an idle stream has no request, and ends itself when bytes come."""
@@ -137,48 +159,27 @@ class Http1Instances(InstanceSelector):
         """Do nothing: no request is being sent."""
 
 
-class InstanceLease(InstanceUse):
-    """The use of an instance for one HTTP/1.1 request."""
-
-    def __init__(self, instances: Http1Instances, instance: Instance) -> None:
-        super().__init__(instances.service, instance)
-        self._instances = instances
-
-    def open(self, handler: ResponseHandler) -> UpstreamConnection | None:
-        """Return a connection that is ready, or None: then :meth:`connect`."""
-        return self._instances.open(self.instance, handler)
-
-    async def connect(self, handler: ResponseHandler) -> UpstreamConnection:
-        """Make a connection. Raises :class:`~proxy.errors.ConnectFailed`."""
-        return await self._instances.connect(self.instance, handler)
-
-    def done(self, server: UpstreamConnection | None) -> None:
-        """End the lease; ``server`` is the connection if it can take another request. Idempotent."""
-        if self.end() and server is not None:
-            self._instances.keep(self.instance, server)
-
-
 class _StreamEvents:
     """StreamOwner of a mux stream that carries HTTP/1.1."""
 
-    def __init__(self, instances: Http1Instances, instance: Instance, server: UpstreamConnection) -> None:
-        self._instances = instances
+    def __init__(self, pool: Http1Pool, instance: Instance, server: UpstreamConnection) -> None:
+        self._pool = pool
         self._instance = instance
         self._server = server
 
     def time_out(self) -> None:
         """Abort the stream: it was neither accepted nor refused in time."""
         text = "the instance did not accept in time"
-        self._instances.service.report_failure(self._instance, text)
+        self._pool.cluster.report_unreachable(self._instance, text)
         self._server.abort(StreamClosed(text))
 
     def stream_accepted(self, stream: MuxStream) -> None:
-        self._instances.opening.pop(self, None)
+        self._pool.opening.pop(self, None)
         self._instance.owner.succeeded(self._instance)
 
     def stream_refused(self, stream: MuxStream, code: int, text: str) -> None:
-        self._instances.opening.pop(self, None)
+        self._pool.opening.pop(self, None)
         self._server.abort(StreamRefused(code, f"{self._instance.key.instance}: {text}"))
 
     def stream_closed(self, stream: MuxStream) -> None:
-        self._instances.opening.pop(self, None)  # the stream's peer, the UpstreamConnection, handles the rest
+        self._pool.opening.pop(self, None)  # the stream's peer, the UpstreamConnection, handles the rest

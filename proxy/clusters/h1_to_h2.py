@@ -13,16 +13,18 @@ from h2.errors import ErrorCodes
 from httptools import HttpParserError, HttpRequestParser
 
 from proxy.clusters.balancer import Instance
-from proxy.clusters.h1_pool import Http1Instances, InstanceLease
-from proxy.clusters.h2_pool import Http2Instances
+from proxy.clusters.cluster import Cluster
+from proxy.clusters.h1_pool import Http1Source
+from proxy.clusters.h2_pool import Http2Pool
 from proxy.errors import StreamClosed, StreamRefused
-from proxy.http.h1.head import Field
+from proxy.http.client import NO_CLIENT
 from proxy.http.h1.upstream import ResponseHandler, UpstreamConnection
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
 from proxy.http.h2.events import ResponseReceived
 from proxy.http.h2.fields import FieldList
 from proxy.http.h2.head import forwarded
-from proxy.http.h2.upstream import Exchange, ExchangeOwner, Http2UpstreamConnection, add_data, pump
+from proxy.http.h2.upstream import ExchangeOwner, Http2UpstreamConnection, StreamExchange, add_data, pump
+from proxy.message.headers import Field
 from proxy.mux import frames
 from proxy.net.channel import NO_PEER, Channel, Data
 
@@ -34,12 +36,13 @@ _NOT_SENT: Final = frozenset(
 class StreamedRequest(ExchangeOwner):
     """One request: the channel of an upstream connection of HTTP/1.1, and the owner of an exchange of HTTP/2."""
 
-    def __init__(self, server: UpstreamConnection, link: Http2UpstreamConnection) -> None:
+    def __init__(self, server: UpstreamConnection, link: Http2UpstreamConnection, pool: Http2Pool) -> None:
         self.now = monotonic()
+        self._pool = pool
         self.peer: Channel = NO_PEER
         self._server: UpstreamConnection | None = server
         self._link = link
-        self._exchange = Exchange(self, 1, self.now)
+        self._exchange = StreamExchange(self, NO_CLIENT, 1)
         self._parser: HttpRequestParser | None = HttpRequestParser(self)
         self._target = self._host = b""
         self._fields: list[Field] = []
@@ -125,7 +128,7 @@ class StreamedRequest(ExchangeOwner):
 
     # ExchangeOwner: called by the link
 
-    def response_began(self, exchange: Exchange, event: ResponseReceived) -> None:
+    def response_began(self, exchange: StreamExchange, event: ResponseReceived) -> None:
         server = self._server
         if server is None or event.status < 200:
             return
@@ -141,7 +144,7 @@ class StreamedRequest(ExchangeOwner):
         lines.append(b"\r\n")
         self._answer(b"\r\n".join(lines), end=event.end)
 
-    def response_data(self, exchange: Exchange, data: bytes, flow: int, *, end: bool) -> None:
+    def response_data(self, exchange: StreamExchange, data: bytes, flow: int, *, end: bool) -> None:
         if self._paused:
             self._withheld += flow
         else:
@@ -152,20 +155,20 @@ class StreamedRequest(ExchangeOwner):
                 data += b"0\r\n\r\n"
         self._answer(data, end=end)
 
-    def response_trailers(self, exchange: Exchange, message: FieldList) -> None:
+    def response_trailers(self, exchange: StreamExchange, message: FieldList) -> None:
         lines = [name + b": " + value + b"\r\n" for name, value in forwarded(message, response=False).fields]
         self._answer(b"0\r\n" + b"".join(lines) + b"\r\n" if self._chunked else b"", end=True)
 
-    def server_writable(self, exchange: Exchange) -> None:
+    def server_writable(self, exchange: StreamExchange) -> None:
         self._pump()
 
-    def server_reset(self, exchange: Exchange, code: ErrorCodes | int) -> None:
+    def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
         self._lose(StreamClosed(f"the instance ended the request with the code {int(code)}"))
 
-    def not_processed(self, exchange: Exchange, *, going_away: bool) -> None:
+    def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
         self._lose(StreamRefused(frames.DRAINING, "the instance takes no more requests"))
 
-    def server_ended(self, exchange: Exchange, error: Exception | None) -> None:
+    def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
         self._lose(error)
 
     def flush(self) -> None:
@@ -193,32 +196,27 @@ class StreamedRequest(ExchangeOwner):
             if exchange.server is not None:
                 self._link.release(exchange, None if code == ErrorCodes.NO_ERROR and not exchange.to_server else code)
                 self._link.flush()
+            self._pool.stream_ended()
 
 
-class StreamedLease(InstanceLease):
-    """The use of an instance for one request that becomes a stream."""
+class Http1OverHttp2(Http1Source):
+    """Provides HTTP/1.1 connections that each are one stream of an HTTP/2 link."""
 
-    def __init__(self, instances: Http1Instances, http2: Http2Instances, instance: Instance) -> None:
-        super().__init__(instances, instance)
-        self._http2 = http2
+    def __init__(self, cluster: Cluster, pool: Http2Pool) -> None:
+        self._cluster = cluster
+        self._pool = pool
 
-    def open(self, handler: ResponseHandler) -> UpstreamConnection | None:
-        """Return a connection that is ready, or None: then :meth:`connect`."""
-        link = self._http2.ready(self.instance)
+    def ready(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
+        link = self._pool.ready(instance)
         return None if link is None else self._on(link, handler)
 
-    async def connect(self, handler: ResponseHandler) -> UpstreamConnection:
-        """Make a connection. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
-        return self._on(await self._http2.connect(self.instance), handler)
+    async def connect(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection:
+        return self._on(await self._pool.connect(instance), handler)
+
+    def keep(self, instance: Instance, server: UpstreamConnection) -> None:
+        server.close()
 
     def _on(self, link: Http2UpstreamConnection, handler: ResponseHandler) -> UpstreamConnection:
-        service = self.service
-        server = UpstreamConnection(handler, service.http_options.http, service.pool.memory)
-        server.channel = StreamedRequest(server, link)
+        server = UpstreamConnection(handler, self._cluster.options.http, self._cluster.memory)
+        server.channel = StreamedRequest(server, link, self._pool)
         return server
-
-    def done(self, server: UpstreamConnection | None) -> None:
-        """End the lease; ``server`` takes no other request."""
-        if server is not None:
-            server.close()
-        self.end()

@@ -1,4 +1,4 @@
-"""Instances for HTTP/2 requests, with the connections to each: the pool of :mod:`proxy.router.h2`.
+"""The pool of HTTP/2 connections, or *links*, to a cluster's instances.
 
 All of the app's connections to an upstream share the links to an instance. A link is a stream of the mux session
 between two Lictor sidecars, or a TLS connection to another kind of peer.
@@ -7,20 +7,17 @@ between two Lictor sidecars, or a TLS connection to another kind of peer.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Hashable
+from collections.abc import Collection
 from functools import partial
 
 from proxy.clusters.balancer import Instance, Key
+from proxy.clusters.cluster import Cluster
+from proxy.clusters.h1_pool import is_retiring
 from proxy.errors import ConnectFailed, StreamClosed, StreamRefused
-from proxy.http.h2.head import RequestHead
 from proxy.http.h2.upstream import Http2UpstreamConnection
-from proxy.matching.conditions import RequestView
 from proxy.mux.core import MuxStream
 from proxy.mux.session import MuxSession
-from proxy.net.channel import Channel
-from proxy.router.decision import InstanceSelector, InstanceUse, is_retiring
-from proxy.router.instances2 import Lease, RouteDecision
-from proxy.router.service import UpstreamService
+from proxy.net.mypyc_hints import mypyc_attr
 
 IDLE_S = 60.0
 """How long a link is kept without a request."""
@@ -30,33 +27,49 @@ ACCEPT_TIMEOUT_S = 10.0
 """How long an instance's sidecar may take to accept a link."""
 
 
-class Http2Instances(InstanceSelector):
-    """The instances of one upstream, with the links to each."""
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Http2Source:
+    """Provides the upstream connections for HTTP/2 requests."""
 
-    def __init__(self, service: UpstreamService) -> None:
-        super().__init__(service)
-        self._links: dict[Hashable, list[Http2UpstreamConnection]] = {}
+    def __init__(self, *, multiplexes: bool) -> None:
+        self.multiplexes = multiplexes
+        """False if each request needs a connection of its own."""
+
+    def ready(self, instance: Instance) -> Http2UpstreamConnection | None:
+        """Return a connection that takes a stream now; None: use :meth:`connect`."""
+        raise NotImplementedError
+
+    async def connect(self, instance: Instance) -> Http2UpstreamConnection:
+        """Return a connection that takes a stream. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
+        raise NotImplementedError
+
+    def unused(self, server: Http2UpstreamConnection) -> None:
+        """Take back the result of :meth:`connect`, whose request has ended meanwhile."""
+
+    def stream_ended(self) -> None:
+        """Note that a request has ended, which may make room for another."""
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Http2Pool(Http2Source):
+    """The links to each instance of a cluster."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(multiplexes=True)
+        self.cluster = cluster
+        self._waiting: list[asyncio.Future[None]] = []
+        """Requests that wait for room on a link, because the cluster may have no more links."""
+        self._links: dict[Key, list[Http2UpstreamConnection]] = {}
         """Links that may take streams, by instance, the newest last."""
         self._opening: dict[Http2UpstreamConnection, float] = {}
         """Deadlines of links that no sidecar has accepted yet, the earliest first."""
-        self._connecting: dict[Hashable, asyncio.Task[Exception | None]] = {}
+        self._connecting: dict[Key, asyncio.Task[Exception | None]] = {}
         self._greetings: dict[Http2UpstreamConnection, asyncio.Future[None]] = {}
         """Links whose peer has not told yet how many streams it takes; done when it has, or has gone."""
 
-    def route(self, head: RequestHead, client: Channel) -> RouteDecision | None:
-        """Return the plan's settings for a request; None when there is no plan."""
-        if self.service.routing is None:
-            return None
-        return self.decide(RequestView(head.method, head.target, head.all_fields()), client)
-
-    def pick(self, tried: set[Hashable], decision: RouteDecision | None) -> Lease | None:
-        """Choose an instance for a request, outside ``tried``."""
-        instance = self.choose(tried, decision)
-        return None if instance is None else InstanceLease(self, instance)
-
     # Links
 
-    def take(self, key: Hashable) -> Http2UpstreamConnection | None:
+    def take(self, key: Key) -> Http2UpstreamConnection | None:
         """Return a link that takes a stream."""
         for link in reversed(self._links.get(key, ())):
             if is_retiring(link.endpoint.channel):
@@ -69,22 +82,40 @@ class Http2Instances(InstanceSelector):
     def ready(self, instance: Instance) -> Http2UpstreamConnection | None:
         """Return a link to an instance that takes a stream now, or None: then :meth:`connect`."""
         link = self.take(instance.key)
-        if link is not None or self.takes_no_streams(instance.key):
+        if link is not None or self.takes_no_streams(instance.key) or self._at_limit(instance.key):
             return link
-        session = self.service.pool.ready(instance.key)
+        session = self.cluster.ready_session(instance)
         return None if session is None else self.open(session, instance)
 
-    def takes_no_streams(self, key: Hashable) -> bool:
+    def _at_limit(self, key: Key) -> bool:
+        """Whether ``MaxConnections`` forbids another link to an instance. The first one is always allowed."""
+        if not self._links.get(key):
+            return False
+        return sum([len(links) for links in self._links.values()]) >= self.cluster.options.connections_max
+
+    def stream_ended(self) -> None:
+        """Let the requests that wait for room look again."""
+        if self._waiting:
+            waiting, self._waiting = self._waiting, []
+            for waiter in waiting:
+                _resolve(waiter)
+
+    def unused(self, server: Http2UpstreamConnection) -> None:
+        """Offer the room on the link to other requests."""
+        self.stream_ended()
+
+    def takes_no_streams(self, key: Key) -> bool:
         """Whether an instance's settings allow no streams at all, which another link would not change."""
         for link in self._links.get(key, ()):  # noqa: SIM110 - a generator would cost more
             if link.takes_none:
                 return True
         return False
 
-    def _retire(self, key: Hashable, link: Http2UpstreamConnection) -> None:
+    def _retire(self, key: Key, link: Http2UpstreamConnection) -> None:
         """Open no more streams on a link; it ends with its last one."""
         self._links[key].remove(link)
         link.drain()
+        self.stream_ended()
 
     def open(self, session: MuxSession, instance: Instance) -> Http2UpstreamConnection:
         """Open a link as a stream of a session."""
@@ -104,8 +135,12 @@ class Http2Instances(InstanceSelector):
             if self.takes_no_streams(key):
                 raise ConnectFailed("refused", "takes no requests for now")
             task = self._connecting.get(key)
+            if task is None and self._at_limit(key):
+                self._waiting.append(asyncio.get_running_loop().create_future())
+                await self._waiting[-1]
+                continue
             if task is None:
-                task = self._connecting[key] = self.service.tasks.spawn(self._dial(instance))
+                task = self._connecting[key] = self.cluster.tasks.spawn(self._dial(instance))
                 task.add_done_callback(partial(self._dialed, key))
             await asyncio.wait([task])  # shared with other requests, so not cancelled with this one
             if task.cancelled():
@@ -116,13 +151,13 @@ class Http2Instances(InstanceSelector):
                 finally:
                     del error, task  # it refers to them, by its traceback
 
-    def _dialed(self, key: Hashable, task: asyncio.Task[Exception | None]) -> None:
+    def _dialed(self, key: Key, task: asyncio.Task[Exception | None]) -> None:
         self._connecting.pop(key, None)
 
     async def _dial(self, instance: Instance) -> Exception | None:
         """Make a link; return the failure, which each waiting request raises."""
         try:
-            result = await self.service.connect(instance, http2=True)
+            result = await self.cluster.connect(instance, http2=True)
             if isinstance(result, MuxSession):
                 self.open(result, instance)
                 return None
@@ -144,12 +179,12 @@ class Http2Instances(InstanceSelector):
         if link.closed:
             raise ConnectFailed("lost", "it ended the connection as soon as it was made")
 
-    def _new(self, key: Hashable, streams_before_settings: int = 0) -> Http2UpstreamConnection:
+    def _new(self, key: Key, streams_before_settings: int = 0) -> Http2UpstreamConnection:
         """Return a new link; without ``streams_before_settings`` it is to be :meth:`_greeted`."""
         greeting = None if streams_before_settings else asyncio.get_running_loop().create_future()
         link = Http2UpstreamConnection(
-            linger_s=self.service.http_options.http.linger_s,
-            list_bytes_max=self.service.http_options.http.response_head_bytes_max,
+            linger_s=self.cluster.options.http.linger_s,
+            list_bytes_max=self.cluster.options.http.response_head_bytes_max,
             on_end=partial(self._ended, key),
             on_settings=partial(_resolve, greeting) if greeting is not None else None,
             streams_before_settings=streams_before_settings,
@@ -159,7 +194,7 @@ class Http2Instances(InstanceSelector):
         self._links.setdefault(key, []).append(link)
         return link
 
-    def _ended(self, key: Hashable, link: Http2UpstreamConnection, error: Exception | None) -> None:
+    def _ended(self, key: Key, link: Http2UpstreamConnection, error: Exception | None) -> None:
         """Forget a link. Report an instance that accepted it and never answered on it; refused requests report
         themselves."""
         self._opening.pop(link, None)
@@ -168,12 +203,13 @@ class Http2Instances(InstanceSelector):
         links = self._links.get(key)
         if links is not None and link in links:
             links.remove(link)
+        self.stream_ended()
         if link.received_any or isinstance(error, StreamRefused) or not link.exchanges:
             return
-        for balancer in self.service.balancers.values():
-            instance = balancer.instances.get(key) if isinstance(key, Key) else None
+        for balancer in self.cluster.balancers.values():
+            instance = balancer.instances.get(key)
             if instance is not None:
-                self.service.report_failure(instance, str(error) if error else "closed the connection")
+                self.cluster.report_unreachable(instance, str(error) if error else "closed the connection")
 
     def accepted(self, link: Http2UpstreamConnection) -> None:
         """Note that the instance's sidecar accepted a link."""
@@ -208,41 +244,21 @@ class Http2Instances(InstanceSelector):
                 self._retire(key, link)
 
 
-def _resolve(greeting: asyncio.Future[None]) -> None:
-    if not greeting.done():
-        greeting.set_result(None)
-
-
-class InstanceLease(InstanceUse):
-    """The use of an instance for one HTTP/2 request."""
-
-    def __init__(self, instances: Http2Instances, instance: Instance) -> None:
-        super().__init__(instances.service, instance)
-        self._instances = instances
-
-    def ready_connection(self) -> Http2UpstreamConnection | None:
-        """Return a link that takes a stream now, or None: then :meth:`connect`."""
-        return self._instances.ready(self.instance)
-
-    async def connect(self) -> Http2UpstreamConnection:
-        """Make a link. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
-        return await self._instances.connect(self.instance)
-
-    def done(self) -> None:
-        """End the lease. Idempotent."""
-        self.end()
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
 
 
 class _StreamEvents:
     """StreamOwner of a mux stream that is a link."""
 
-    def __init__(self, instances: Http2Instances, instance: Instance, link: Http2UpstreamConnection) -> None:
-        self._instances = instances
+    def __init__(self, pool: Http2Pool, instance: Instance, link: Http2UpstreamConnection) -> None:
+        self._pool = pool
         self._instance = instance
         self._link = link
 
     def stream_accepted(self, stream: MuxStream) -> None:
-        self._instances.accepted(self._link)
+        self._pool.accepted(self._link)
         self._instance.owner.succeeded(self._instance)
 
     def stream_refused(self, stream: MuxStream, code: int, text: str) -> None:

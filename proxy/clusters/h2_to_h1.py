@@ -14,17 +14,16 @@ from typing import Any, Final
 from h2.errors import ErrorCodes
 
 from proxy.clusters.balancer import Instance
-from proxy.clusters.h1_pool import Http1Instances
-from proxy.errors import ConnectFailed
+from proxy.clusters.h1_pool import Http1Pool
+from proxy.clusters.h2_pool import Http2Source
 from proxy.http.date import date_line
-from proxy.http.h1.head import RequestHead, ResponseHead, trailer_lines
+from proxy.http.h1.head import Http1Request, Http1Response, trailer_lines
 from proxy.http.h1.upstream import UpstreamConnection
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES, Http2Endpoint
 from proxy.http.h2.events import ResponseReceived
 from proxy.http.h2.fields import FieldList
-from proxy.http.h2.upstream import Exchange, Http2UpstreamConnection
+from proxy.http.h2.upstream import Http2UpstreamConnection, StreamExchange
 from proxy.net.channel import Data
-from proxy.router.decision import InstanceUse
 
 _PIECE_BYTES: Final = 16 * 1024
 _ROOM: Final = 1 << 30
@@ -67,7 +66,7 @@ class _Written:
         if self.chunked:
             lines.append(b"transfer-encoding: chunked")
         # As one of HTTP/1.0, whose response comes without chunks and informational ones before it.
-        self.head = RequestHead(method, target, http10=True, keep_alive=True)
+        self.head = Http1Request(method, target, http10=True, keep_alive=True)
         first = method + b" " + target + b" HTTP/1.1"
         self.wire = b"\r\n".join((first, b"host: " + authority, *lines, _VIA, b"\r\n"))
 
@@ -114,10 +113,11 @@ class _Endpoint(Http2Endpoint):
 class TranslatedRequest(Http2UpstreamConnection):
     """One request, and the connection of HTTP/1.1 that it is sent on. The base's ``__init__`` isn't called."""
 
-    def __init__(self, lease: TranslatedLease) -> None:
+    def __init__(self, pool: Http1Pool, instance: Instance) -> None:
         self.endpoint = _Endpoint(self)
-        self._lease = lease
-        self._exchange: Exchange | None = None
+        self._pool = pool
+        self._instance = instance
+        self._exchange: StreamExchange | None = None
         self._server: UpstreamConnection | None = None
         self._chunked = False
         self._request_sent = False
@@ -133,21 +133,23 @@ class TranslatedRequest(Http2UpstreamConnection):
         """Use this connection."""
         self._server = server
 
-    @property
-    def server(self) -> UpstreamConnection | None:
-        """The connection, until it is released."""
-        return self._server
+    def abandon(self) -> None:
+        """Return the connection to the pool unused."""
+        server, self._server = self._server, None
+        self._forget()
+        if server is not None:
+            self._pool.keep(self._instance, server)
 
     # Http2UpstreamConnection: called by the client's connection
 
-    def open(self, exchange: Exchange, fields: FieldList, *, end: bool) -> bool:
+    def open(self, exchange: StreamExchange, fields: FieldList, *, end: bool) -> bool:
         """Send the request's head."""
         server = self._server
         if server is None or server.lost:
+            self._forget()
             return False
         exchange.server, exchange.server_stream_id = self, _STREAM_ID
         self._exchange = exchange
-        server.edit = server.discards_status = None  # of the request before
         written = fields.request if end else None
         if not isinstance(written, _Written):
             written = _Written(fields, end=end)
@@ -182,7 +184,7 @@ class TranslatedRequest(Http2UpstreamConnection):
             self._paused = False
             self._server.channel.resume_reading()
 
-    def release(self, exchange: Exchange, code: ErrorCodes | int | None = None) -> None:
+    def release(self, exchange: StreamExchange, code: ErrorCodes | int | None = None) -> None:
         """End the request; what is left of the response is not wanted."""
         if exchange.server is self:
             exchange.server = None
@@ -191,7 +193,6 @@ class TranslatedRequest(Http2UpstreamConnection):
         server, self._server = self._server, None
         if server is not None:
             server.close()
-        self._lease.done()
         self._forget()
 
     def flush(self) -> None:
@@ -203,6 +204,10 @@ class TranslatedRequest(Http2UpstreamConnection):
             endpoint.release()  # the two refer to each other
 
     # ResponseHandler: called by the upstream connection
+
+    def response_head(self, server: UpstreamConnection, head: Http1Response) -> bool:
+        """Leave the head as it is: the client's connection runs the filters."""
+        return True
 
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
         """Take a part of the response."""
@@ -222,9 +227,10 @@ class TranslatedRequest(Http2UpstreamConnection):
             self._paused = False
             server.channel.resume_reading()
         self._server = None
-        if not reusable:
+        if reusable:
+            self._pool.keep(self._instance, server)
+        else:
             server.close()
-        self._lease.release(server if reusable else None)
         self._pass(server, last, end=True)
 
     def _pass(self, server: UpstreamConnection, pieces: list[bytes], *, end: bool) -> None:
@@ -267,7 +273,7 @@ class TranslatedRequest(Http2UpstreamConnection):
             return
         self._server = self._exchange = None
         self._forget()
-        self._lease.was_idle = server.request_count > 1 and not server.response_began
+        exchange.stale_connection = server.request_count > 1 and not server.response_began
         exchange.server = None
         exchange.owner.now = monotonic()
         exchange.owner.server_ended(exchange, error)
@@ -283,61 +289,36 @@ class TranslatedRequest(Http2UpstreamConnection):
             exchange.owner.flush()
 
 
-def _answer(head: ResponseHead) -> FieldList:
-    """Return the fields of a response for HTTP/2. Equal responses share them."""
-    derived = head.derived
-    if derived:
-        known = derived[0]
-        if isinstance(known, FieldList):
-            return known
+def _answer(head: Http1Response) -> FieldList:
+    """Return the fields of a response for HTTP/2."""
     fields = [(b":status", b"%d" % head.status)]
-    fields += [field for field in head.fields if field[0] not in _NOT_SENT]
+    fields += [field for field in head.headers.fields() if field[0] not in _NOT_SENT]
     if not head.dated:
         fields.append((b"date", date_line()[6:-2]))
-    made = FieldList(fields)
-    if derived is not None and head.dated:
-        made.is_shared = True
-        derived.append(made)
-    return made
+    return FieldList(fields)
 
 
-class TranslatedLease(InstanceUse):
-    """The use of an instance for one translated request."""
+class Http2OverHttp1(Http2Source):
+    """Provides HTTP/2 connections that each carry one request over a pooled HTTP/1.1 connection."""
 
-    def __init__(self, instances: Http1Instances, instance: Instance) -> None:
-        super().__init__(instances.service, instance)
-        self._instances = instances
-        self.was_idle = False
-        """Whether an idle connection had ended when the request was sent on it: the instance may be well."""
+    def __init__(self, pool: Http1Pool) -> None:
+        super().__init__(multiplexes=False)
+        self._pool = pool
 
-    def ready_connection(self) -> Http2UpstreamConnection | None:
-        """Return a connection for the request, or None: then :meth:`connect`."""
-        request = TranslatedRequest(self)
-        server = self._instances.open(self.instance, request)
+    def ready(self, instance: Instance) -> Http2UpstreamConnection | None:
+        request = TranslatedRequest(self._pool, instance)
+        server = self._pool.ready(instance, request)
         if server is None:
+            request.abandon()
             return None
         request.use(server)
         return request
 
-    async def connect(self) -> Http2UpstreamConnection:
-        """Make a connection. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
-        request = TranslatedRequest(self)
-        server = await self._instances.connect(self.instance, request)
-        if self.ended:
-            server.close()
-            raise ConnectFailed("closed", "the request has ended")
-        request.use(server)
+    async def connect(self, instance: Instance) -> Http2UpstreamConnection:
+        request = TranslatedRequest(self._pool, instance)
+        request.use(await self._pool.connect(instance, request))
         return request
 
-    def silent(self, reason: str) -> None:
-        if not self.was_idle:
-            super().silent(reason)
-
-    def release(self, server: UpstreamConnection | None) -> None:
-        """End the use; ``server`` is the connection if it can take another request. Idempotent."""
-        if self.end() and server is not None:
-            self._instances.keep(self.instance, server)
-
-    def done(self) -> None:
-        """End the lease. Idempotent."""
-        self.end()
+    def unused(self, server: Http2UpstreamConnection) -> None:
+        if isinstance(server, TranslatedRequest):
+            server.abandon()

@@ -18,6 +18,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from proxy.channels.peer_channel import ForeignChannel
 from proxy.clusters.balancer import Key
 from proxy.config.configuration import LAST_CALLS_S
 from proxy.errors import BadCertificate, ConnectFailed, StreamClosed
@@ -27,7 +28,6 @@ from proxy.identity.resumption import Kept, Place, SessionCache
 from proxy.mux import ALPN, frames
 from proxy.mux.core import MAX_STREAMS
 from proxy.mux.flow import MemoryBudget
-from proxy.mux.peer_channel import ForeignChannel
 from proxy.mux.session import MuxSession
 from proxy.net.descriptors import RESOURCE_ERRORS
 from proxy.net.poller import Poller

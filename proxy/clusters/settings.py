@@ -6,6 +6,14 @@ from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 
 from proxy.clusters.balancer import LEAST_REQUEST, POLICIES, BalancerOptions
+from proxy.http.options import (
+    BYTES_ADDED,
+    FIELDS_ADDED,
+    HEAD_BYTES_MAX,
+    RESPONSE_FIELDS_MAX,
+    HttpOptions,
+    OutboundOptions,
+)
 from raftstate.model.durations import given_duration_s
 from raftstate.model.plan import CONNECT_TIMEOUT_S, Plan, ResolverNode
 from raftstate.model.sidecar import SidecarSelf
@@ -147,3 +155,24 @@ def _share(value: object) -> float:
 def number(value: object, default: float) -> float:
     """Return a setting if it is a number of 0 or more, else the default."""
     return float(value) if isinstance(value, int | float) and value >= 0 else default
+
+
+def http_options(name: str, config: Mapping[str, object]) -> OutboundOptions:
+    """Read an upstream's ``config``: ``request_timeout_ms``, ``try_timeout_ms``, ``max_attempts`` and, under
+    ``limits``, ``max_connections``, ``max_concurrent_requests`` and ``max_pending_requests`` (Consul's names where it
+    has one)."""
+    given = config.get("limits")
+    limits: Mapping[str, object] = given if isinstance(given, Mapping) else {}
+    return OutboundOptions(
+        http=HttpOptions(
+            service=name,
+            response_head_bytes_max=HEAD_BYTES_MAX + BYTES_ADDED,
+            response_header_count_max=RESPONSE_FIELDS_MAX + FIELDS_ADDED,
+            response_timeout_s=number(config.get("request_timeout_ms"), 0) / 1000,
+        ),
+        try_timeout_s=number(config.get("try_timeout_ms"), 0) / 1000,
+        attempts_max=max(1, int(number(config.get("max_attempts"), 3))),
+        requests_max=int(number(limits.get("max_concurrent_requests"), 10_000)),
+        pending_max=int(number(limits.get("max_pending_requests"), 1_000)),
+        connections_max=int(number(limits.get("max_connections"), 20_000)),
+    )

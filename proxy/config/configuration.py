@@ -15,18 +15,19 @@ from proxy.errors import BadConfiguration
 from proxy.identity.contexts import TlsMaterial, make_material
 from proxy.identity.peer import Revoked
 from proxy.limits.rate_limiter import RequestLimiter
+from proxy.message.headers import folded
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.intention import ENFORCE, Intention
 from raftstate.model.outside import OutsideService
 from raftstate.model.request_limits import LimitShare, RequestLimits
 from raftstate.model.request_tests import RequestTests
-from raftstate.model.sidecar import SidecarSelf, SidecarUpdate, SidecarUpstream
+from raftstate.model.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, SidecarUpstream
 
 log = logging.getLogger("lictor.proxy")
 
 SELF, TLS, POLICY, REVOCATIONS, UPSTREAMS = "self", "tls", "policy", "revocations", "upstreams"
 REGISTERED, LIMITS, SHARES, TESTS = "registered", "limits", "shares", "tests"
-OUTSIDE = "outside"
+OUTSIDE, JWT = "outside", "jwt"
 LAST_CALLS_S = 0.5
 """How long calls under way may take to end once their instance is deregistered. All of them end within a second."""
 
@@ -53,6 +54,9 @@ class Configuration:
         """Grows whenever what may be admitted changes; decisions are cached by it."""
         self.tokens = Tokens(time.time)
         """Checks the tokens that intentions ask for."""
+        self.trust: CallerTrust | None = None
+        self.claim_headers: frozenset[bytes] = frozenset()
+        """Headers that carry verified JWT claims to the app, which callers must not be able to forge."""
         self.revocations: tuple[Revocation, ...] | None = None
         """Revocations as received; None while they are unknown."""
         self.revoked = Revoked()
@@ -102,6 +106,8 @@ class Configuration:
             changed.add(TLS)
         if update.jwt_providers is not None:
             self.tokens.use(update.jwt_providers)
+        if self._takes(update, "trust") or update.jwt_providers is not None:
+            changed |= self._update_claim_headers()
         changed |= self._apply_policy(update, update.default_allow)
         if self._takes(update, "revocations"):
             self.revoked = Revoked(self.revocations or ())
@@ -133,6 +139,11 @@ class Configuration:
         if self._takes(source, "tests"):
             changed.add(TESTS)
         return changed
+
+    def _update_claim_headers(self) -> set[str]:
+        at_gateways = self.trust.claim_headers if self.trust is not None else ()
+        self.claim_headers = self.tokens.made | {folded(name.encode()) for name in at_gateways}
+        return {JWT}
 
     def set_registered(self, registered: bool) -> set[str]:
         """Note whether the service is registered; return the sections that changed."""

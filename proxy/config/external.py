@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from proxy.config.configuration import SELF, Configuration
+from proxy.config.configuration import JWT, SELF, Configuration
 from raftstate.model.outside import OutsideService
-
-ANY_PORT = 1
 
 
 class ExternalServiceConfiguration(Configuration):
@@ -17,10 +15,11 @@ class ExternalServiceConfiguration(Configuration):
         """Apply the gateway's and the service's current settings; return the sections that changed."""
         self.tokens, self.material, self.revocations = gateway.tokens, gateway.material, gateway.revocations
         changed = self._apply_policy(spec, gateway.default_allow) | self.set_registered(gateway.registered)
+        if (self.trust, self.claim_headers) != (gateway.trust, gateway.claim_headers):
+            self.trust, self.claim_headers = gateway.trust, gateway.claim_headers
+            changed.add(JWT)
         if gateway.self is not None:
-            me = msgspec.structs.replace(
-                gateway.self, service=spec.name, protocol=spec.protocol, local_port=ANY_PORT, config=spec.config
-            )
+            me = msgspec.structs.replace(gateway.self, service=spec.name, protocol=spec.protocol, config=spec.config)
             if me != self.self:
                 self.self = me
                 changed.add(SELF)

@@ -1,42 +1,65 @@
-"""Fault injection: delays and errors for some of the requests to the app, until a set time."""
+"""Fault injection: delays and errors for some requests, until a set time."""
 
 from __future__ import annotations
 
+import asyncio
+import random
+import time
 from collections.abc import Callable, Iterable
 
 from proxy.authz import Request
-from proxy.http.local_reply import FAULT, OwnReply
+from proxy.filters.context import FilterContext
+from proxy.http.exchange import Exchange
+from proxy.http.pipeline import Filter, Pause
 from proxy.limits.rate_limiter import for_conditions
 from proxy.matching.conditions import Conditions
+from proxy.message.local_reply import INJECTED_FAULT, LocalReply
 from raftstate.model.request_tests import Fault, RequestTests
 
 
-class RequestFaults:
-    """Chooses the requests that meet a fault."""
+class InjectedFault:
+    """One fault of a ``request-tests`` entry."""
+
+    def __init__(self, fault: Fault, entry: RequestTests) -> None:
+        self.fault = fault
+        self.conditions = Conditions(fault.match)
+        self.until = entry.until
+        message = f"an injected fault, by {entry.named}"
+        self.reply = LocalReply(fault.status, INJECTED_FAULT, message) if fault.status else None
+        """None: the request continues after the delay."""
+
+
+class FaultFilter(Filter):
+    """Applies the first fault that a request meets."""
 
     def __init__(
         self, entries: Iterable[RequestTests], random: Callable[[], float], clock: Callable[[], float]
     ) -> None:
-        """``clock`` returns seconds since the epoch."""
+        """``clock`` returns Unix time."""
         self._random, self._clock = random, clock
-        self._faults: list[tuple[Fault, Conditions, float, OwnReply]] = [
-            (fault, Conditions(fault.match), entry.until, _reply(fault, entry.named))
-            for entry in entries
-            for fault in entry.faults
-        ]
+        self._faults = [InjectedFault(fault, entry) for entry in entries for fault in entry.faults]
 
-    def pick(self, request: Request, caller: str) -> OwnReply | None:
-        """Return the first fault that a request meets, if any."""
+    def pick(self, request: Request, caller: str) -> InjectedFault | None:
+        """Return the first fault that a request of the service ``caller`` meets, if any."""
         now = self._clock()
-        for fault, conditions, until, chosen in self._faults:
-            if now >= until or (fault.callers and caller not in fault.callers):
+        for each in self._faults:
+            fault = each.fault
+            if now >= each.until or (fault.callers and caller not in fault.callers):
                 continue
-            if not (conditions.always or conditions.hold(for_conditions(request))):
-                continue
-            if self._random() * 100 < fault.percent:
-                return chosen
+            matches = each.conditions.always or each.conditions.hold(for_conditions(request))
+            if matches and self._random() * 100 < fault.percent:
+                return each
         return None
 
+    def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
+        picked = self.pick(exchange.request(), exchange.client.identity.service)
+        if picked is None:
+            return None
+        return Pause(asyncio.sleep(picked.fault.delay_s, picked.reply)) if picked.fault.delay_s else picked.reply
 
-def _reply(fault: Fault, named: str) -> OwnReply:
-    return OwnReply(fault.status, f"an injected fault, by {named}", FAULT, delay_s=fault.delay_s)
+
+def build(context: FilterContext) -> Filter | None:
+    """Return the filter if faults are configured."""
+    if not any(entry.faults for entry in context.tests):
+        return None
+    return FaultFilter(context.tests, random.random, time.time)

@@ -1,31 +1,61 @@
-"""Redirects of clients outside of the mesh, as the routes of a gateway's listener ask for them. Pure."""
+"""Redirects ingress clients, as the route specifies."""
 
 from __future__ import annotations
 
+from proxy.filters.context import FilterContext
+from proxy.filters.path_rewrite import rewritten
+from proxy.http.errors import BadRequest
+from proxy.http.exchange import Exchange
+from proxy.http.pipeline import Filter
+from proxy.message.headers import headers_of
+from proxy.message.local_reply import REDIRECT, LocalReply
 from raftstate.model.plan import Redirect
 
 
 def location(to: Redirect, scheme: bytes, host: bytes, target: bytes) -> str:
-    """Return the URL to which a request is redirected; empty if it came by that URL, which would lead in a circle.
+    """Return the URL that a request is redirected to; empty if it arrived by that URL, which would be a loop.
 
-    ``host``: the request's, with its port if it says one. A change of the scheme leads to that scheme's own port,
+    ``host`` is the request's, with its port if it has one. A change of scheme leads to that scheme's default port,
     unless the redirect names one.
     """
-    name, port = _parted(host.decode("latin-1"))
+    name, port = _split_port(host.decode("latin-1"))
     before = scheme.decode()
     after = to.scheme or before
     new_port = str(to.port) if to.port else port if after == before else ""
-    where = f"{after}://{to.hostname or name}{_shown(after, new_port)}"
-    if where.lower() == f"{before}://{name}{_shown(before, port)}".lower():
+    where = f"{after}://{to.hostname or name}{_port_suffix(after, new_port)}"
+    if where.lower() == f"{before}://{name}{_port_suffix(before, port)}".lower():
         return ""
     return where + target.decode("latin-1")
 
 
-def _parted(host: str) -> tuple[str, str]:
+def _split_port(host: str) -> tuple[str, str]:
     """Return a host's name, in brackets if it is an IPv6 address, and its port."""
     name, colon, port = host.rpartition(":")
     return (name, port) if colon and not port.endswith("]") else (host, "")
 
 
-def _shown(scheme: str, port: str) -> str:
+def _port_suffix(scheme: str, port: str) -> str:
     return "" if port in ("", {"http": "80", "https": "443"}.get(scheme)) else f":{port}"
+
+
+class RedirectFilter(Filter):
+    """Replies with the route's redirect."""
+
+    def on_request(self, exchange: Exchange) -> LocalReply | None:
+        route = exchange.route
+        if route is None or route.redirect is None:
+            return None
+        try:
+            target = rewritten(exchange.target, route.rewrites)
+        except BadRequest as error:
+            return error.reply()
+        url = location(route.redirect, exchange.scheme, exchange.headers.first(b"host") or b"", target)
+        if not url:
+            return None
+        headers = headers_of([(b"location", url.encode("latin-1"))])
+        return LocalReply(route.redirect.status_code or 308, REDIRECT, url, headers)
+
+
+def build(context: FilterContext) -> Filter | None:
+    """Return the filter at an ingress gateway."""
+    return RedirectFilter() if context.ingress is not None else None

@@ -1,1 +1,1 @@
-"""HTTP independent of its version: heads, local replies and the filter pipeline. ``h1`` and ``h2`` are the codecs."""
+"""What all HTTP versions share: exchanges, the filter pipeline and timeouts. ``h1`` and ``h2`` are the codecs."""

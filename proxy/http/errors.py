@@ -1,36 +1,66 @@
-"""Errors of HTTP messages."""
+"""Errors of HTTP messages, and the local replies for failed exchanges."""
 
 from __future__ import annotations
 
+from typing import Final
+
 from proxy.errors import ProxyError
+from proxy.http import timeouts
+from proxy.message.headers import NO_HEADERS, headers_of
+from proxy.message.local_reply import (
+    BAD_REQUEST,
+    IDLE_TIMEOUT,
+    OUT_OF_MEMORY,
+    UPSTREAM_TIMEOUT,
+    LocalReply,
+    Reason,
+)
+
+_ALLOW: Final = headers_of([(b"allow", b"GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")])
 
 
 class BadRequest(ProxyError):
-    """A client's message that is refused. The client gets ``status`` and the text."""
+    """A request that is rejected with ``status`` and the text."""
 
-    def __init__(self, status: int, text: str) -> None:
+    def __init__(self, status: int, text: str, reason: Reason = BAD_REQUEST) -> None:
         super().__init__(text)
         self.status = status
+        self.reason = reason
+
+    def reply(self) -> LocalReply:
+        """Return what the client gets."""
+        return LocalReply(self.status, self.reason, str(self), _ALLOW if self.status == 405 else NO_HEADERS)
 
 
 class BadResponse(ProxyError):
-    """An app's message that is refused. The client gets a 502 with the text."""
+    """An invalid response. The client gets a 502 with the text."""
 
 
 class OutOfMemoryBudget(BadResponse):
-    """The memory budget has no room for an incomplete response head; the client gets a 503."""
+    """The memory budget has no room for an incomplete response head."""
+
+    def reply(self) -> LocalReply:
+        """Return what the client gets."""
+        return LocalReply(503, OUT_OF_MEMORY, str(self))
 
 
-def why_unusable(error: Exception | None, *, began: bool) -> str:
-    """Return why a request got no usable answer, from the end of the server's connection.
+class DiscardedResponse(BadResponse):
+    """The response was discarded because its status is retried."""
 
-    ``error``: None when the server closed it; ``began``: whether any part of an answer had come.
+
+def describe_failure(error: Exception | None, *, started: bool) -> str:
+    """Describe how a server's connection ended before its response was complete.
+
+    ``error`` is None if the server closed it. ``started``: whether any part of a response had arrived.
     """
     if error is not None and not isinstance(error, ConnectionError):
         return str(error) or type(error).__name__
     how = "closed" if error is None else "reset"
-    return f"it {how} the connection {'within its answer' if began else 'without an answer'}"
+    return f"it {how} the connection {'during its response' if started else 'without a response'}"
 
 
-class UnwantedStatus(BadResponse):
-    """The response's status calls for another attempt elsewhere."""
+def timeout_reply(service: str, expired: int, limits: timeouts.Timeouts) -> LocalReply:
+    """Return the reply to a request to ``service`` whose limit ``expired``."""
+    if expired == timeouts.IDLE:
+        return LocalReply(504, IDLE_TIMEOUT, f"{service!r}: idle timeout after {limits.idle_s:g} s")
+    return LocalReply(504, UPSTREAM_TIMEOUT, f"{service!r} did not respond in time")

@@ -1,103 +1,80 @@
-"""Managers of HTTP connections: what all connections of one direction share, and their deadlines."""
+"""The connection manager: what the downstream HTTP connections of one listener share, and their deadlines."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
-from typing import Final, Generic, Protocol, TypeVar
+from collections.abc import Container
+from typing import Final, Protocol
 
-from proxy.filters.fault import RequestFaults
-from proxy.filters.mirror import RequestCopies
-from proxy.http.options import HttpOptions, HttpStats, OutboundOptions
-from proxy.limits.rate_limiter import RequestLimiter
+from proxy.http.client import Client
+from proxy.http.options import HttpOptions
+from proxy.http.pipeline import NO_FILTERS, Pipeline
+from proxy.http.timeouts import NEVER
 from proxy.logs.limited_log import BurstLog
+from proxy.message.local_reply import UPSTREAM_FAILED, LocalReply
 from proxy.mux.flow import MemoryBudget
-from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.tasks import Tasks
-from proxy.telemetry.tracing import RequestTrace, Tracer
 
 log = logging.getLogger("lictor.proxy.http")
 
-NEVER: Final = float("inf")
 SWEEP_S_MIN: Final = 0.02
 """Shortest interval between checks of deadlines."""
 SWEEP_S_EACH: Final = 1e-5
 """Added to that interval for each connection: checking 10,000 takes 2 ms, which is then done every 120 ms."""
 
 
-class RequestObserver(Protocol):
-    """Observer of requests that have ended: access log and tracing."""
+class DownstreamConnection(Protocol):
+    """A client's connection, of either HTTP version."""
 
-    def __call__(
-        self,
-        party: tuple[str, str],
-        protocol: str,
-        request: tuple[bytes, bytes, Sequence[tuple[bytes, bytes]]],
-        answer: tuple[int, str, int],
-        seconds: float,
-        trace: RequestTrace | None,
-    ) -> None:
-        """``party``: service and instance of the remote party; ``request``: method, target, fields; ``answer``:
-        status (0: none), origin, bytes; ``trace``: the request's context from :attr:`ConnectionManager.tracer`."""
-
-
-def _ignore(party: str, reason: str) -> None:
-    """The callback where nobody wants to know."""
-
-
-class ManagedConnection(Protocol):
-    """A downstream connection, as its manager sees it."""
-
+    client: Client
     deadline: float
-    """When :meth:`expire` is due, by the loop's clock."""
+    """When :meth:`expire` is due, in monotonic seconds."""
 
     def expire(self) -> None:
         """Handle the deadline."""
 
+    def recheck(self) -> int:
+        """Let the filters decide again on the requests in flight; return how many were ended."""
+
+    def waiting_for_client(self, since: float) -> bool:
+        """Whether a request from before ``since`` is waiting for its client: for more of a body of known length, or
+        for room for the response."""
+
+    def bytes_moved(self) -> int:
+        """Return how many bytes the client has sent and read."""
+
     def drain(self) -> None:
-        """Take no more requests; end with those under way."""
+        """Accept no more requests, and close when those in flight have ended."""
 
     def retire(self) -> None:
-        """End with the next response, or those under way."""
+        """Close after the requests in flight or, if there are none, after the next one."""
 
     def cut(self, error: Exception | None = None) -> None:
         """Drop the connection at once."""
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
 class ConnectionManager:
-    """The downstream connections of one direction. New ``options`` apply to new connections."""
+    """The downstream connections of one listener."""
 
-    def __init__(self, options: HttpOptions) -> None:
+    def __init__(
+        self, options: HttpOptions, pipeline: Pipeline = NO_FILTERS, memory: MemoryBudget | None = None
+    ) -> None:
         self.options = options
+        """A change applies to new connections."""
+        self.pipeline = pipeline
+        """A change applies to new requests."""
+        self.memory = memory or MemoryBudget()
+        """Counts what is buffered for slow peers; a process has one budget."""
         self.tasks = Tasks("http")
-        self.connections: set[ManagedConnection] = set()
+        self.connections: set[DownstreamConnection] = set()
         self.draining = False
         self.burst_log = BurstLog(log)
-        self.memory = MemoryBudget()
-        """Counts what is held for peers that read slowly; the process has one budget."""
-        self.on_request_ended: RequestObserver | None = None
-        """Called for each request that has ended, beside the counters; None: nobody observes."""
-        self.on_unusable: Callable[[str, str], None] = _ignore
-        """Called after a request that got no usable answer was counted, with the remote party's service and the
-        reason."""
-        self.tracer: Tracer | None = None
-        """Handles each request's trace context; None: it is passed on as it came. Set before any connection is
-        served."""
-        self.limiter: RequestLimiter | None = None
-        """Decides how many requests are admitted; None: any number."""
-        self.faults: RequestFaults | None = None
-        """Chooses requests that meet an injected fault; None: there are no faults."""
-        self.copies: RequestCopies | None = None
-        """Copies requests of HTTP/1.1 for other services; None: there are no copies."""
-        self.on_limited: Callable[[str, str], None] = _ignore
-        """Called for a request that a limit refuses, with the remote party's service and the limit in words."""
         self.loop = asyncio.get_running_loop()
         self._sweeper: asyncio.TimerHandle | None = None
         self._sweep_at = NEVER
 
-    def add(self, connection: ManagedConnection) -> None:
+    def add(self, connection: DownstreamConnection) -> None:
         """Manage a connection until it has ended."""
         self.connections.add(connection)
         if self._sweeper is None:
@@ -108,21 +85,30 @@ class ConnectionManager:
         if deadline < self._sweep_at:
             self._sweep_by(max(deadline, self.loop.time() + self._pause_s()))
 
-    def unusable(self, reason: str) -> str:
-        """Log that the server gave no usable answer; return that as a text for the client."""
-        text = f"{self.options.service!r} gave no usable answer: {reason}"
+    def bad_gateway(self, failure: str) -> LocalReply:
+        """Log that the server sent no valid response, and return the reply."""
+        text = f"{self.options.service!r} sent no valid response: {failure}"
         self.burst_log.warning(text)
-        return text
+        return LocalReply(502, UPSTREAM_FAILED, text)
+
+    def recheck(self, sources: Container[tuple[str, str]]) -> int:
+        """Decide again on the requests in flight from ``sources``, (service, instance); return how many ended."""
+        ended = 0
+        for connection in list(self.connections):
+            identity = connection.client.identity
+            if (identity.service, identity.instance) in sources:
+                ended += connection.recheck()
+        return ended
 
     def drain(self) -> None:
-        """Close idle connections, and the others after their requests under way."""
+        """Close idle connections, and the others after their requests in flight."""
         self.draining = True
         for connection in list(self.connections):
             connection.drain()
 
     def retire(self) -> None:
-        """End each connection with its next response, which says so: no request meets a closed connection. Those that
-        stay idle are for :meth:`drain`."""
+        """Close each connection with its next response, which announces that, so no request meets a closed
+        connection. Those that stay idle are left to :meth:`drain`."""
         self.draining = True
         for connection in list(self.connections):
             connection.retire()
@@ -154,63 +140,3 @@ class ConnectionManager:
 
     def _pause_s(self) -> float:
         return SWEEP_S_MIN + SWEEP_S_EACH * len(self.connections)
-
-
-class QueuedRequest(Protocol):
-    """A downstream connection whose request waits for a connection slot."""
-
-    def admitted(self) -> None:
-        """Go on with the request: a slot was taken for it."""
-
-
-AnyPool = TypeVar("AnyPool")
-
-
-@mypyc_attr(allow_interpreted_subclasses=True)
-class OutboundManager(ConnectionManager, Generic[AnyPool]):
-    """The app's connections to an upstream. Each version of HTTP has one: options, instances, requests in flight."""
-
-    def __init__(self, options: OutboundOptions, instances: AnyPool, stats: HttpStats) -> None:
-        super().__init__(options.http)
-        self.outbound = options
-        self.instances = instances
-        self.stats = stats
-        self.in_flight = 0
-        self.pending = 0
-        """Requests that wait for a connection: for a slot, or until it is made."""
-        self.slots_taken = 0
-        """Connection slots taken by requests of HTTP/1.1."""
-        self.queue: dict[QueuedRequest, None] = {}
-        """Connections whose request waits for a slot, the oldest first."""
-        self._admitting = False
-
-    def use(self, options: OutboundOptions) -> None:
-        """Apply new options to requests and connections to come."""
-        self.outbound = options
-        self.options = options.http
-        self.admit_queued()
-
-    def enqueue(self, request: QueuedRequest) -> None:
-        """Queue a request for a connection slot."""
-        self.queue[request] = None
-        self.pending += 1
-
-    def dequeue(self, request: QueuedRequest) -> None:
-        """Remove a request from the queue."""
-        if request in self.queue:
-            del self.queue[request]
-            self.pending -= 1
-
-    def admit_queued(self) -> None:
-        """Give free connection slots to queued requests."""
-        if self._admitting:
-            return  # one that is admitted and ends at once must not admit the next: a thousand calls would nest
-        self._admitting = True
-        try:
-            while self.queue and self.slots_taken < self.outbound.connections_max:
-                request = next(iter(self.queue))
-                self.dequeue(request)
-                self.slots_taken += 1
-                request.admitted()
-        finally:
-            self._admitting = False

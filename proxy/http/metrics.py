@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from proxy.http.options import HttpCounters
+from proxy.http.counters import HttpCounters
 from proxy.telemetry.metrics import Labels, Metrics
 
 Counters = Callable[[], Iterable[tuple[Labels, HttpCounters]]]

@@ -1,27 +1,9 @@
-"""Limits, timeouts and counters of the HTTP proxy."""
+"""Limits and timeouts of the HTTP proxy."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final, Protocol
-
-from raftstate.model.traffic import LATENCY_BOUNDS_S
-
-LIMITED = "limited"
-"""Origin of the reply to a request that one of its upstream's limits refused."""
-_BOUNDS_S: Final[list[float]] = list(LATENCY_BOUNDS_S)
-_BUCKETS: Final = len(_BOUNDS_S)
-METHODS = frozenset({
-    "ACL", "BASELINE-CONTROL", "BIND", "CHECKIN", "CHECKOUT", "CONNECT", "COPY", "DELETE", "GET", "HEAD", "LABEL",
-    "LINK", "LOCK", "MERGE", "MKACTIVITY", "MKCALENDAR", "MKCOL", "MKREDIRECTREF", "MKWORKSPACE", "MOVE", "OPTIONS",
-    "ORDERPATCH", "PATCH", "POST", "PROPFIND", "PROPPATCH", "PURGE", "PUT", "QUERY", "REBIND", "REPORT", "SEARCH",
-    "TRACE", "UNBIND", "UNCHECKOUT", "UNLINK", "UNLOCK", "UPDATE", "UPDATEREDIRECTREF", "VERSION-CONTROL",
-})  # fmt: skip
-"""Methods counted by name (IANA's registry, and ``PURGE``). Callers choose methods, so all others count as
-``other``."""
-GRPC_METHODS_MAX = 256
-"""gRPC methods counted by name for each pair of services; callers choose them, so further ones count as ``other``."""
-GRPC_METHOD_BYTES_MAX = 256
+from typing import Final
 
 HEAD_BYTES_MAX: Final = 64 * 1024
 REQUEST_FIELDS_MAX: Final = 128
@@ -39,12 +21,6 @@ class HttpOptions:
 
     service: str = ""
     """The service named in local replies (inbound: the app's own)."""
-    uri: str = ""
-    """The SPIFFE id of that service, for ``By=`` of ``x-forwarded-client-cert``."""
-    host: bytes = b""
-    """What requests get as their ``Host`` before they are sent on; empty: they keep their own."""
-    secure: bool = False
-    """Whether they are sent on by TLS, which the scheme of HTTP/2 says."""
     head_bytes_max: int = HEAD_BYTES_MAX
     """Size limit of a request's start line and fields, and of its trailers; beyond it the reply is a 431."""
     header_count_max: int = REQUEST_FIELDS_MAX
@@ -59,12 +35,22 @@ class HttpOptions:
     """Time between requests of a connection; then it is closed."""
     response_timeout_s: float = 0.0
     """Time from the end of a request to the end of its response; then 504, or a cut if the response has begun."""
+    stream_idle_timeout_s: float = 0.0
+    """How long both sides of a request may be silent, unless its route sets a limit; then as above."""
     dial_timeout_s: float = 5.0
     linger_s: float = 2.0
     """Time that a peer has to end a connection which we are closing."""
     silence_s: float = 10.0
     """How long a response that has begun may pause after the client has ended its side; then the client counts as
     gone, even if the app does not care about that."""
+    streams_max: int = 128
+    """HTTP/2: concurrent streams of a connection."""
+    resets_max: int = 200
+    """HTTP/2: streams that a client may reset while they are more than half of those it opened; beyond that it is
+    disconnected (CVE-2023-44487)."""
+    idle_frames_max: int = 0
+    """HTTP/2: frames without headers or data (settings, pings, priorities, windows, empty data) that a client may
+    send within ten seconds, however little else it sends; 0: any number."""
     sweep_s: float = 1.0
     """Longest interval between checks of deadlines: the precision of the timeouts above, the response's excepted."""
 
@@ -83,104 +69,5 @@ class OutboundOptions:
     pending_max: int = 1_000
     """Requests that wait for a connection; further ones get a 503 at once."""
     connections_max: int = 20_000
-    """HTTP/1.1: connections in use to instances, one for each request in flight; further requests wait for one."""
-
-
-class HttpStats(Protocol):
-    """Receiver of the proxy's counts."""
-
-    def request(self, method: str, code: int, seconds: float, origin: str) -> None:
-        """Count a request that has ended.
-
-        ``origin`` says who answered: ``app``, or the proxy itself: ``denied``, ``malformed``, ``app-down``,
-        ``timeout``, ``overloaded`` (no memory for an incomplete head), ``limited`` (a limit of the server),
-        ``rate-limited`` (too many requests a second), ``fault`` (injected), ``cut`` (code 0: no complete
-        response was sent).
-        """
-
-    def grpc(self, target: bytes, status: bytes, origin: str) -> None:
-        """Count the same request as a gRPC call to the method ``target``; ``status`` is empty when none was
-        received."""
-
-
-class HttpCounters:
-    """:class:`HttpStats` as plain integers, which the admin endpoint exports.
-
-    Most requests are counted as the one before was. Such a run is one number until somebody reads.
-    """
-
-    def __init__(self) -> None:
-        self._requests: dict[tuple[str, int, str], int] = {}
-        self._method = self._origin = ""
-        self._code = 0
-        self._run = 0
-        """Requests in a row with this method, code and origin that ``_requests`` has not yet."""
-        self._grpc_calls: dict[tuple[str, str, str], int] = {}
-        self._grpc_methods: set[bytes] = set()
-        self._grpc_target = self._grpc_status = b""
-        self._grpc_origin = ""
-        self._grpc_run = 0
-        """Likewise for gRPC calls."""
-        self.latency_buckets = [0] * (len(LATENCY_BOUNDS_S) + 1)
-        self.latency_sum_s = 0.0
-        self.latency_count = 0
-
-    @property
-    def requests(self) -> dict[tuple[str, int, str], int]:
-        """Counts by (method, code, origin)."""
-        self._add_run()
-        return self._requests
-
-    @property
-    def grpc_calls(self) -> dict[tuple[str, str, str], int]:
-        """Counts by (``/package.Service/Method``, gRPC status or ``none``, origin)."""
-        self._add_grpc_run()
-        return self._grpc_calls
-
-    def request(self, method: str, code: int, seconds: float, origin: str) -> None:
-        if code != self._code or method != self._method or origin != self._origin:
-            self._add_run()
-            self._method, self._code, self._origin = method, code, origin
-        self._run += 1
-        bucket = 0
-        while bucket < _BUCKETS and seconds > _BOUNDS_S[bucket]:
-            bucket += 1
-        self.latency_buckets[bucket] += 1
-        self.latency_sum_s += seconds
-        self.latency_count += 1
-
-    def _add_run(self) -> None:
-        if self._run:
-            method = self._method
-            key = (method if not method or method in METHODS else "other", self._code, self._origin)
-            self._requests[key] = self._requests.get(key, 0) + self._run
-            self._run = 0
-
-    def grpc(self, target: bytes, status: bytes, origin: str) -> None:
-        if target != self._grpc_target or status != self._grpc_status or origin != self._grpc_origin:
-            self._add_grpc_run()
-            self._grpc_target, self._grpc_status, self._grpc_origin = target, status, origin
-        self._grpc_run += 1
-
-    def _add_grpc_run(self) -> None:
-        if not self._grpc_run:
-            return
-        target, status = self._grpc_target, self._grpc_status
-        methods = self._grpc_methods
-        if target not in methods:
-            if len(methods) >= GRPC_METHODS_MAX or len(target) > GRPC_METHOD_BYTES_MAX:
-                target = b"other"
-            else:
-                methods.add(target)
-        known = status.isdigit() and len(status) <= 2
-        key = (target.decode("latin-1"), status.decode() if known else "none", self._grpc_origin)
-        self._grpc_calls[key] = self._grpc_calls.get(key, 0) + self._grpc_run
-        self._grpc_run = 0
-
-    def latency_samples(self) -> list[tuple[str, int]]:
-        """Return the histogram in Prometheus' form: (upper bound, count up to it), the last bound ``+Inf``."""
-        samples, total = [], 0
-        for bound, count in zip((*map(str, LATENCY_BOUNDS_S), "+Inf"), self.latency_buckets, strict=True):
-            total += count
-            samples.append((bound, total))
-        return samples
+    """Connections in use to instances; further requests wait for one. HTTP/1.1 needs one for each request in flight.
+    HTTP/2 shares them, and may always have one to each instance."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 from time import monotonic
 from typing import Final
 
+from proxy.http.counters import METHODS, HttpCounters
 from proxy.http.h2.errors import Http2Error
 from proxy.http.h2.frames import (
     CONTINUATION,
@@ -22,7 +23,6 @@ from proxy.http.h2.frames import (
     RST_STREAM,
 )
 from proxy.http.h2.hpack import Decoder
-from proxy.http.options import METHODS, HttpCounters
 from proxy.net.channel import Data
 
 FIRST_LINE_BYTES: Final = 8192

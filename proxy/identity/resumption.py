@@ -16,7 +16,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol
 
-from proxy.clusters.balancer import Key
+from raftstate.model.sidecar import Key
 
 SESSIONS_PER_PEER: Final = 32
 """Sessions kept for one instance, and live connections to it whose session may still be taken. With fewer, short

@@ -17,9 +17,10 @@ import msgspec
 
 from proxy.authz import Request
 from proxy.authz.claims import claim_at
-from proxy.http.local_reply import RATE_LIMITED, OwnReply
-from proxy.limits.fair_shares import client_of
-from proxy.matching.conditions import Conditions, DecodedRequest, RequestView
+from proxy.matching.conditions import Conditions, DecodedRequest
+from proxy.message.head import RequestView
+from proxy.message.headers import headers_of
+from proxy.message.local_reply import RATE_LIMIT, LocalReply
 from raftstate.model.request_limits import (
     CALLER,
     CLAIM,
@@ -85,7 +86,7 @@ class _Limit:
         if per == CALLER:
             return caller
         if per == CLIENT:
-            return client or _outside_client(request) or caller
+            return client or caller
         if per == CLAIM:
             said = claim_at(request.claims, self._limit.claim)
             value = msgspec.json.encode(said) if said is not None else b""
@@ -131,12 +132,6 @@ class _Limit:
         return found[:DEMANDS_MAX]
 
 
-def _outside_client(request: Request) -> str:
-    """Return the address of the client outside for whom a gateway has made a request; empty if none has."""
-    said = request.values(b"x-forwarded-for")
-    return client_of(said[-1].rpartition(b",")[2].strip().decode("latin-1"))[:64] if said else ""
-
-
 def _words(limit: RequestLimit, shared: bool) -> str:
     whose = "in all" if shared else "for each instance"
     if limit.per == CLIENT:
@@ -165,7 +160,7 @@ class RequestLimiter:
         """Whether it takes the request's head to tell which limits count."""
         self._reported_at: float = 0.0
 
-    def refuse(self, request: Request, caller: str, now: float, client: str = "") -> OwnReply | None:
+    def refuse(self, request: Request, caller: str, now: float, client: str = "") -> LocalReply | None:
         """Return the reply to a request that is refused; None: it is admitted, and counted.
 
         ``caller``: the calling service; ``client``: the address of a client outside; ``now``: seconds, always by the
@@ -173,7 +168,8 @@ class RequestLimiter:
         """
         read = for_conditions(request) if self._by_request else None
         counted: list[tuple[_Limit, _Bucket, str]] = []
-        refused: OwnReply | None = None
+        exceeded: _Limit | None = None
+        longest_wait_s = 0.0
         for first_only, limits in self._entries:
             for limit in limits:
                 if not limit.conditions.always and (read is None or not limit.conditions.hold(read)):
@@ -188,13 +184,15 @@ class RequestLimiter:
             over = bucket.used + 1.0 - limit.burst
             if over > _ROUNDING:
                 wait_s = over / max(limit.rate(key), _ROUNDING)
-                if refused is None or wait_s > refused.wait_s:
-                    refused = OwnReply(429, limit.text, RATE_LIMITED, wait_s=ceil(min(wait_s, WAIT_S_MAX)))
-        if refused is None:
-            for _, bucket, _ in counted:
-                bucket.used += 1.0
-                bucket.admitted += 1
-        return refused
+                if exceeded is None or wait_s > longest_wait_s:
+                    exceeded, longest_wait_s = limit, wait_s
+        if exceeded is not None:
+            retry_after = headers_of([(b"retry-after", b"%d" % ceil(min(longest_wait_s, WAIT_S_MAX)))])
+            return LocalReply(429, RATE_LIMIT, exceeded.text, retry_after)
+        for _, bucket, _ in counted:
+            bucket.used += 1.0
+            bucket.admitted += 1
+        return None
 
     def demands(self, now: float) -> tuple[Demand, ...]:
         """Return what was asked for of the shared limits since this was called last."""

@@ -8,29 +8,29 @@ import socket
 from typing import Any
 
 from proxy.admission.service import AppService
-from proxy.authz import Decision, Request
+from proxy.channels.socket_channel import SocketChannel
+from proxy.clusters.local_app import LocalAppCluster
 from proxy.config.configuration import Configuration
 from proxy.errors import PortUnavailable
-from proxy.http.caller import Caller
+from proxy.filters.chain import build_pipeline
+from proxy.filters.context import FilterContext
+from proxy.http.client import ANONYMOUS
+from proxy.http.manager import ConnectionManager
 from proxy.http.options import HttpOptions
 from proxy.listeners.kept_sockets import KeptSockets
 from proxy.net.acceptor import Acceptor
 from proxy.net.channel import Channel
-from proxy.net.socket_channel import SocketChannel
 from proxy.net.tcp import TcpTransport
-from proxy.router.entry import InboundHttp
-from proxy.router.entry2 import InboundHttp2
+from proxy.router.app_client import AppClient
+from proxy.router.h1_app import AppHttp1Connection
+from proxy.router.h2_app import AppHttp2Connection
 from raftstate.model.address import host_port
 from raftstate.model.expose import CONNECTIONS_MAX, IDLE_S, ExposedPath
-from raftstate.model.identity import Identity
 from raftstate.model.sidecar import SidecarSelf
 
 log = logging.getLogger("lictor.proxy.exposed")
 
 HEAD_TIMEOUT_S = 10.0
-STRANGER = Identity(service="")
-_SHOWN = Decision(True, None, "the path is exposed")
-_HIDDEN = Decision(False, None, "the path is not exposed")
 
 
 class _Listener:
@@ -49,8 +49,10 @@ class _Listener:
             idle_timeout_s=IDLE_S,
             dial_timeout_s=service.connect_timeout_s,
         )
-        self.http = InboundHttp2(options) if protocol == "http2" else InboundHttp(options)
-        self.http.memory = service.memory
+        self.http = ConnectionManager(options, memory=service.memory)
+        self._serve = AppHttp2Connection if protocol == "http2" else AppHttp1Connection
+        self._app = LocalAppCluster(config, service.poller, service.tasks, app_port)
+        self.configure()
         self.sock = sock
         self._acceptor = Acceptor(service.poller, sock, self._take)
         self._acceptor.start()
@@ -60,22 +62,29 @@ class _Listener:
             os.close(fd)
             return
         channel = SocketChannel()
-        self.http.serve(channel, Caller(STRANGER, self._dial, self._decide, self._service.http_stats(STRANGER)))
+        self._serve(
+            self.http, AppClient(channel, self._service.traffic.requests_of(ANONYMOUS), ANONYMOUS, self._dial)
+        )
         TcpTransport(self._service.poller, channel).accepted(fd, address)
 
-    def _decide(self, request: Request) -> Decision:
-        # As it was sent: whatever the app may read otherwise is another path.
-        shown = self._config.registered and request.target.partition("?")[0] in self._paths
-        return _SHOWN if shown else _HIDDEN
+    def configure(self) -> None:
+        """Build the pipeline from the current configuration."""
+        context = FilterContext(
+            self.http.options.service, exposed=self._exposes, claim_headers=self._config.claim_headers
+        )
+        self.http.pipeline = build_pipeline(context)
+
+    def _exposes(self, path: str) -> bool:
+        return self._config.registered and path in self._paths
 
     async def _dial(self, peer: Channel) -> Channel:
-        return await self._service.connected(self._service.pair(STRANGER), peer, self.leads_to[0])
+        return await self._service.connect(self._app, self._service.traffic.connections_of(ANONYMOUS), peer)
 
     def show(self, paths: frozenset[str]) -> None:
         """Expose these paths, and end requests under way for others."""
         if paths != self._paths:
             self._paths = paths
-            self.http.recheck({(STRANGER.service, STRANGER.instance)})
+            self.http.recheck({(ANONYMOUS.service, ANONYMOUS.instance)})
 
     def drain(self) -> None:
         """Accept no more; requests under way go on."""
@@ -106,6 +115,7 @@ class ExposedPaths:
                 self._service.tasks.spawn(listener.http.close())
         for at, paths in wanted.items():
             if at in self._listeners or self._open(at, paths[0]):
+                self._listeners[at].configure()
                 self._listeners[at].show(frozenset(one.path for one in paths))
         self._failed &= wanted.keys()
         self._sockets.keep("exposed", {host_port(*at): listener.sock for at, listener in self._listeners.items()})

@@ -9,17 +9,17 @@ from collections.abc import Iterable
 from itertools import takewhile
 from typing import Any
 
+from proxy.channels.peername import source_address
 from proxy.config.listeners import IngressListenerSpec
 from proxy.identity.challenge_tls import ChallengeCertificates, ClientHello
 from proxy.identity.contexts import explain_handshake_failure
 from proxy.identity.ingress_tls import HTTP_ALPN, PublicCertificates, challenge_context
 from proxy.limits.fair_shares import FairShares, client_of
 from proxy.listeners.http_connection import HttpAppConnection
+from proxy.listeners.ingress_upstream import IngressUpstream
 from proxy.listeners.port import Port
 from proxy.listeners.slow_clients import SlowClients
-from proxy.listeners.upstream import Upstream
 from proxy.logs.limited_log import BurstLog
-from proxy.mux.peername import source_address
 from proxy.net.acceptor import Acceptor
 from proxy.net.poller import Poller
 from proxy.net.tcp import TcpTransport
@@ -44,7 +44,7 @@ HANDSHAKE_TIMEOUT_S = 10.0
 class IngressListener:
     """Admits the connections to one gateway port, and passes them to the upstream that has its routes."""
 
-    def __init__(self, upstream: Upstream, poller: Poller, metrics: Metrics, ticket_keys: bytes) -> None:
+    def __init__(self, upstream: IngressUpstream, poller: Poller, metrics: Metrics, ticket_keys: bytes) -> None:
         self.certificates: PublicCertificates | None = None
         """None: the listener takes plain connections."""
         self._tls: ListenerTls | None = None
@@ -62,7 +62,7 @@ class IngressListener:
         """The counter of handshakes."""
         self._acceptor: Acceptor | None = None
         self._log = BurstLog(log)
-        self._slow = SlowClients(upstream.service, self._refused)
+        self._slow = SlowClients(upstream, self._refused)
 
     def listen_on(self, port: Port) -> None:
         """Accept the connections of ``port``, and pause it while too many handshakes are in progress."""
@@ -98,7 +98,7 @@ class IngressListener:
     def accept(self, fd: int, address: tuple[Any, ...]) -> None:
         """Serve a connection, or close it if its client is over its share. Raises OSError."""
         client = client_of(str(address[0]))
-        many = str(address[0]) in self._upstream.service.trusted
+        many = str(address[0]) in self._upstream.trusted
         if not self._may_connect(client, many=many):
             os.close(fd)
             self._refused("too-many-connections")
@@ -113,13 +113,13 @@ class IngressListener:
             self._start_handshake(fd, address, client)
 
     def _protocol(self) -> AppConnection | HttpAppConnection:
-        protocol = self._upstream.protocol_factory()
+        protocol = self._upstream.new_connection()
         if isinstance(protocol, HttpAppConnection):
             self._slow.add(protocol, time.monotonic())
         return protocol
 
     def _may_connect(self, client: str, *, many: bool) -> bool:
-        if len(self._upstream.service.connections) < COUNTED_FROM:
+        if len(self._upstream.connections) < COUNTED_FROM:
             return True
         now = time.monotonic()
         if now - self._counted_s > RECOUNT_S:
@@ -128,7 +128,7 @@ class IngressListener:
         return self._connections.take(client, many=many)
 
     def _clients(self) -> Iterable[str]:
-        for connection in self._upstream.service.connections:
+        for connection in self._upstream.connections:
             channel: Any = connection.app if isinstance(connection, TcpCall) else connection
             yield client_of(source_address(channel))
 
@@ -186,7 +186,7 @@ class IngressListener:
     @property
     def busy(self) -> bool:
         """Whether there are clients."""
-        return bool(self._handshaking or self._upstream.service.connections)
+        return bool(self._handshaking or self._upstream.connections)
 
     def close(self) -> None:
         """Abort the handshakes in progress."""

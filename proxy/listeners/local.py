@@ -18,4 +18,4 @@ class LocalListener:
 
     def accept(self, fd: int, address: tuple[Any, ...]) -> None:
         """Serve an accepted connection. Raises OSError."""
-        TcpTransport(self._poller, self._upstream.protocol_factory()).accepted(fd, address)
+        TcpTransport(self._poller, self._upstream.new_connection()).accepted(fd, address)

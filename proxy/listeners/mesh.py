@@ -14,7 +14,8 @@ from typing import Any
 
 from proxy.admission.call import Call
 from proxy.admission.calls import InboundCalls
-from proxy.admission.service import HTTP2_PROTOCOLS
+from proxy.channels.peer_channel import PeerChannel
+from proxy.clusters.pools import HTTP2_PROTOCOLS
 from proxy.config.configuration import Configuration
 from proxy.errors import BadCertificate, StreamClosed
 from proxy.identity.contexts import PeerProof, explain_handshake_failure, proof_of
@@ -24,7 +25,6 @@ from proxy.logs.limited_log import BurstLog
 from proxy.mux import ALPN, frames
 from proxy.mux.core import MAX_STREAMS
 from proxy.mux.flow import MemoryBudget
-from proxy.mux.peer_channel import PeerChannel
 from proxy.mux.session import MuxSession
 from proxy.net.tasks import Tasks
 from proxy.net.tls import TlsTransport

@@ -7,14 +7,15 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import NamedTuple
 
+from proxy.channels.peername import source_address
 from proxy.limits.fair_shares import client_of
+from proxy.listeners import ingress_upstream
 from proxy.listeners.http_connection import HttpAppConnection
-from proxy.mux.peername import source_address
-from proxy.router import service as bounds
-from proxy.router.public_http1 import PublicHttp1Connection
-from proxy.router.public_http2 import PublicHttp2Connection
-from proxy.router.service import UpstreamService
+from proxy.listeners.upstream import Upstream
 
+PACE_S = 60.0
+PACE_BYTES = 30_000
+"""What a client must send of a body, or read of a response, in each :data:`PACE_S` that a request waits for it."""
 PATIENCE_S = 5.0
 """How long a request may wait for its client while memory is short."""
 
@@ -29,9 +30,9 @@ class _Watched(NamedTuple):
 class SlowClients:
     """The connections to one listener, each looked at once in a while."""
 
-    def __init__(self, service: UpstreamService, refused: Callable[[str], None]) -> None:
+    def __init__(self, upstream: Upstream, refused: Callable[[str], None]) -> None:
         """``refused`` is called with the reason for each connection that ends."""
-        self._service, self._refused = service, refused
+        self._upstream, self._refused = upstream, refused
         self._silent: deque[_Watched] = deque()
         """Connections with the time by which their first request must have begun, the earliest first."""
         self._watched: deque[_Watched] = deque()
@@ -39,13 +40,13 @@ class SlowClients:
 
     def add(self, connection: HttpAppConnection, now: float) -> None:
         """Watch a new connection until it ends."""
-        self._silent.append(_Watched(now + bounds.PUBLIC_HEAD_S, connection, 0))
+        self._silent.append(_Watched(now + ingress_upstream.HEAD_TIMEOUT_S, connection, 0))
 
     def tick(self, now: float) -> None:
         """End connections that are too slow. Called every second."""
         while self._silent and self._silent[0].due <= now:
             connection = self._silent.popleft().connection
-            if connection not in self._service.connections:
+            if connection not in self._upstream.connections:
                 continue
             if connection.served is None:
                 connection.cut("it asked nothing")
@@ -53,25 +54,25 @@ class SlowClients:
                 self._watch_on(connection, now)
         while self._watched and self._watched[0].due <= now:
             _, connection, before = self._watched.popleft()
-            if connection not in self._service.connections:
+            if connection not in self._upstream.connections:
                 continue
             moved = _moved(connection)
-            if _waits_since(connection, now - bounds.PUBLIC_PACE_S) and moved - before < bounds.PUBLIC_PACE_BYTES:
+            if _waits_since(connection, now - PACE_S) and moved - before < PACE_BYTES:
                 self._refused("slow-client")
                 connection.cut("its client is too slow")
             else:
                 self._watch_on(connection, now)
-        memory = self._service.pool.memory
+        memory = self._upstream.cluster.memory
         if memory.held * 2 > memory.limit:
             self._free(now)
 
     def _watch_on(self, connection: HttpAppConnection, now: float) -> None:
-        self._watched.append(_Watched(now + bounds.PUBLIC_PACE_S, connection, _moved(connection)))
+        self._watched.append(_Watched(now + PACE_S, connection, _moved(connection)))
 
     def _free(self, now: float) -> None:
         """End the waiting connections of the client that has the most of them."""
         waiting: defaultdict[str, list[HttpAppConnection]] = defaultdict(list)
-        for connection in self._service.connections:
+        for connection in self._upstream.connections:
             if isinstance(connection, HttpAppConnection) and _waits_since(connection, now - PATIENCE_S):
                 waiting[client_of(source_address(connection))].append(connection)
         for connection in max(waiting.values(), key=len, default=[]):
@@ -81,9 +82,9 @@ class SlowClients:
 
 def _waits_since(connection: HttpAppConnection, then: float) -> bool:
     served = connection.served
-    return isinstance(served, PublicHttp1Connection | PublicHttp2Connection) and served.waits_since(then)
+    return served is not None and served.waiting_for_client(then)
 
 
 def _moved(connection: HttpAppConnection) -> int:
     served = connection.served
-    return served.moved() if isinstance(served, PublicHttp1Connection | PublicHttp2Connection) else 0
+    return served.bytes_moved() if served is not None else 0

@@ -1,151 +1,189 @@
-"""One upstream: the listener's connections, and how they are served.
+"""One upstream: the connections of its clients, wired to its pipeline, router and mesh cluster.
 
-TCP connections are calls (:mod:`proxy.router.tcp`). On HTTP connections each request is a call of its own
-(:mod:`proxy.clusters.h1_pool`, :mod:`proxy.clusters.h2_pool`). All share the service's state
-(:mod:`proxy.router.service`).
+A TCP connection is one call (:mod:`proxy.router.tcp`). On an HTTP connection each request is a call of its own.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import random
 from collections.abc import Sequence
+from dataclasses import replace
 
 from proxy.clusters.balancer import Instance, Key
-from proxy.clusters.h1_pool import Http1Instances
-from proxy.clusters.h2_pool import Http2Instances
+from proxy.clusters.mesh import MeshCluster
 from proxy.clusters.session_pool import SessionPool
 from proxy.clusters.settings import ignored_settings
 from proxy.config.configuration import LAST_CALLS_S, LEAVING_S, Configuration
-from proxy.http.manager import ConnectionManager, ManagedConnection, OutboundManager
+from proxy.filters.chain import build_pipeline
+from proxy.filters.context import FilterContext
+from proxy.http.client import Client
+from proxy.http.counters import HttpCounters
+from proxy.http.manager import ConnectionManager, DownstreamConnection
+from proxy.http.options import HttpOptions
 from proxy.listeners.http_connection import HttpAppConnection
 from proxy.net.channel import Channel
 from proxy.net.tasks import Tasks
-from proxy.router.entry2 import OutboundHttp2
-from proxy.router.h1 import OutboundConnection
-from proxy.router.public_http1 import PublicHttp1Connection, PublicHttp1Instances
-from proxy.router.public_http2 import PublicHttp2Connection, PublicHttp2Instances
-from proxy.router.service import AppSideConnection, UpstreamService
-from proxy.router.tcp import AppConnection, PendingCalls, TcpCall
+from proxy.router.h1 import RoutedHttp1Connection
+from proxy.router.h2 import RoutedHttp2Connection
+from proxy.router.router import Router
+from proxy.router.routes import Routing
+from proxy.router.tcp import AppConnection, ClientConnection, TcpCall, TcpCalls
+from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Metrics
+from proxy.telemetry.upstream import UpstreamTelemetry
 from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
+from raftstate.model.sidecar import SidecarUpstream
 
 log = logging.getLogger("lictor.proxy.outbound")
 
+STREAMS_MAX = 512
+"""Concurrent streams of one connection of the app: a gRPC channel uses a single connection for all its calls."""
+
 
 class Upstream:
-    """One upstream: serves the connections that our app makes to its listener."""
+    """Serves the connections that the local app makes to one upstream."""
 
-    def __init__(self, name: str, config: Configuration, pool: SessionPool, metrics: Metrics, tasks: Tasks) -> None:
+    def __init__(
+        self,
+        name: str,
+        config: Configuration,
+        sessions: SessionPool,
+        metrics: Metrics,
+        tasks: Tasks,
+        telemetry: CallTelemetry,
+    ) -> None:
         self.name = name
-        self.service = UpstreamService(name, config, pool, metrics, tasks)
-        self.pending = PendingCalls()
-        self.http1_instances = Http1Instances(self.service)
-        self.http2_instances = Http2Instances(self.service)
-        self._http1: OutboundManager[Http1Instances] | None = None
-        self._http2: OutboundHttp2 | None = None
+        """The upstream's name in the registration; the service's own is in ``spec``."""
+        self.spec: SidecarUpstream | None = None
+        self.cluster = MeshCluster(name, sessions, metrics, tasks)
+        self.router = Router(self.cluster, UpstreamTelemetry(name, metrics, telemetry.outbound))
+        self.connections: set[ClientConnection] = set()
+        self.http_counters = HttpCounters()
+        self._config = config
+        self._tracer = telemetry.tracer
+        self._tcp = TcpCalls(self.router, self.connections)
+        self._http: ConnectionManager | None = None
+        """Set up for the first HTTP connection."""
+        self._filter_context: FilterContext | None = None
 
-    def update(self, spec: SidecarUpstream | None, me: SidecarSelf | None) -> list[Key]:
-        """Take a new configuration. Return the instances that no longer exist; TCP calls to them have
+    # Configuration
+
+    def update(self, spec: SidecarUpstream | None) -> list[Key]:
+        """Apply a new configuration. Return the instances that no longer exist; TCP calls to them have
         :data:`LAST_CALLS_S` to end."""
-        service, before = self.service, self.service.spec
-        if spec is not None and spec.listener is not None and not service.public:
-            http1 = PublicHttp1Instances(service)
-            http1.http2 = self.http2_instances = PublicHttp2Instances(service, http1)
-            self.http1_instances = http1
+        before, self.spec, router = self.spec, spec, self.router
         if spec is not None and (before is None or before.config != spec.config):
             for text in ignored_settings(spec.config)[:20]:
                 log.warning("upstream %s: nothing acts on the setting %s", self.name, text[:300])
-        gone = service.update(spec, me)
-        for http in self._http():
-            http.use(service.http_options)
+        gone = self.cluster.update(spec, self._config.self)
+        self.cluster.options = replace(self.cluster.options, http=self._http_options(self.cluster.options.http))
+        router.telemetry.update(spec, self._config.self)
+        self._update_routes(spec)
+        self.configure_http()
+        router.limits.admit_queued()
         if spec is not None and before is not None and before.service != spec.service:
-            left = [(one, one.instance) for one in service.connections if one.instance is not None]
-            if left:
-                asyncio.get_running_loop().call_later(LEAVING_S, self._cut, left)
+            self._cut_later(LEAVING_S, [(one, one.instance) for one in self.connections if one.instance is not None])
         if gone:
-            self.http2_instances.retire(gone)
-            calls = [(one, one.instance) for one in service.connections if one.instance and one.instance.key in gone]
+            router.pools.retire(gone)
+            calls = [(one, one.instance) for one in self.connections if one.instance and one.instance.key in gone]
             for call, instance in calls:
                 if isinstance(call, TcpCall):
                     call.leave(self._gone(instance))
-            if calls:
-                asyncio.get_running_loop().call_later(LAST_CALLS_S, self._cut, calls)
+            self._cut_later(LAST_CALLS_S, calls)
         return list(gone)
+
+    def _update_routes(self, spec: SidecarUpstream | None) -> None:
+        router = self.router
+        router.routing = None
+        router.error = spec.error if spec is not None else "its instances are not known yet"
+        router.protocol = spec.protocol if spec is not None else "tcp"
+        if spec is not None and spec.plan is not None and not spec.loopback_port:
+            try:
+                router.routing = Routing(spec.plan, self.cluster.balancers, random.random)
+            except ValueError as error:
+                router.error = router.error or str(error)
+
+    def configure_http(self) -> None:
+        """Build the HTTP options and the pipeline from the current configuration."""
+        if self._http is not None:
+            self._http.options = self.cluster.options.http
+            context = self._filters()
+            if context != self._filter_context:
+                self._filter_context, self._http.pipeline = context, build_pipeline(context)
+
+    def _http_options(self, options: HttpOptions) -> HttpOptions:
+        """Return the options for this upstream's clients."""
+        return replace(options, streams_max=STREAMS_MAX, resets_max=2 * STREAMS_MAX)
+
+    def _filters(self) -> FilterContext:
+        """Return what the pipeline is built from."""
+        routing = self.router.routing
+        return FilterContext(
+            self.cluster.options.http.service,
+            self._config.self,
+            router=self.router,
+            has_routes=routing is not None,
+            routes_need_jwt=routing is not None and routing.asks_tokens,
+            tracer=self._tracer,
+            observer=self.router.telemetry.observer,
+        )
+
+    # Connections
+
+    def new_connection(self) -> AppConnection | HttpAppConnection:
+        """Return the protocol for a client's connection."""
+        if self.router.protocol not in HTTP_PROTOCOLS:
+            return AppConnection(self._tcp)
+        return HttpAppConnection(self.router.telemetry, self.connections, self.serve_http, self._accepts_http2())
+
+    def _accepts_http2(self) -> bool:
+        return self.router.protocol != "http"
+
+    def _client(self, channel: Channel) -> Client:
+        return Client(channel, self.http_counters)
+
+    def serve_http(self, channel: Channel, http2: bool) -> DownstreamConnection:
+        """Serve the requests of a connection."""
+        if self._http is None:
+            self._http = ConnectionManager(self.cluster.options.http, memory=self.cluster.memory)
+            self.configure_http()
+        if http2:
+            return RoutedHttp2Connection(self._http, self._client(channel), self.router)
+        return RoutedHttp1Connection(self._http, self._client(channel), self.router)
 
     def _gone(self, instance: Instance) -> str:
         return f"{instance.key.instance} is no longer an instance of {self.name}"
 
-    def _cut(self, calls: Sequence[tuple[AppSideConnection, Instance]]) -> None:
-        """End the calls that are still with the instances that they were with."""
+    def _cut_later(self, delay_s: float, calls: Sequence[tuple[ClientConnection, Instance]]) -> None:
+        if calls:
+            asyncio.get_running_loop().call_later(delay_s, self._cut, calls)
+
+    def _cut(self, calls: Sequence[tuple[ClientConnection, Instance]]) -> None:
+        """End the calls that are still connected to the same instances."""
         for call, instance in calls:
-            if call in self.service.connections and call.instance is instance:
+            if call in self.connections and call.instance is instance:
                 call.cut(self._gone(instance))
 
-    @property
-    def http1(self) -> OutboundManager[Http1Instances]:
-        """The requests of HTTP/1.1; made for the first connection."""
-        if self._http1 is None:
-            service = self.service
-            self._http1 = OutboundManager(service.http_options, self.http1_instances, service.http_counters)
-            self._set_up(self._http1)
-        return self._http1
-
-    @property
-    def http2(self) -> OutboundHttp2:
-        """The requests of HTTP/2; made for the first connection."""
-        if self._http2 is None:
-            service = self.service
-            self._http2 = OutboundHttp2(service.http_options, self.http2_instances, service.http_counters)
-            self._set_up(self._http2)
-        return self._http2
-
-    def _set_up(self, http: ConnectionManager) -> None:
-        service = self.service
-        http.memory = service.pool.memory
-        http.tracer = service.tracer
-        if service.observer is not None:
-            http.on_request_ended = service.observe_request
-
-    def _http(self) -> list[OutboundManager[Http1Instances] | OutboundHttp2]:
-        return [http for http in (self._http1, self._http2) if http is not None]
-
-    def serve_http(self, channel: Channel, http2: bool) -> ManagedConnection:
-        """Serve the requests of a connection."""
-        if http2:
-            return PublicHttp2Connection(self.http2, channel) if self.service.public else self.http2.serve(channel)
-        return (PublicHttp1Connection if self.service.public else OutboundConnection)(self.http1, channel)
-
-    def protocol_factory(self) -> AppConnection | HttpAppConnection:
-        """Return the protocol of a connection that our app makes."""
-        spec = self.service.spec
-        if spec is not None and spec.protocol in HTTP_PROTOCOLS:
-            return HttpAppConnection(
-                self.service, self.serve_http, takes_http2=self.service.public or spec.protocol != "http"
-            )
-        return AppConnection(self.service, self.pending)
-
     def drain(self) -> None:
-        """Take no more requests; HTTP connections end with the one that is under way."""
-        for http in self._http():
-            http.drain()
-        for connection in list(self.service.connections):
+        """Accept no more requests; HTTP connections end with those in flight."""
+        if self._http is not None:
+            self._http.drain()
+        for connection in list(self.connections):
             if isinstance(connection, HttpAppConnection) and connection.served is None:
                 connection.cut("the sidecar is draining")
 
     def retire(self) -> None:
         """End each HTTP connection with its next response."""
-        for http in self._http():
-            http.retire()
+        if self._http is not None:
+            self._http.retire()
 
     def tick(self, now: float) -> None:
         """Time out what no instance accepted. Called every second."""
-        self.pending.tick(now)
-        self.http1_instances.tick(now)
-        self.http2_instances.tick(now)
+        self._tcp.tick(now)
+        self.router.pools.tick(now)
 
     def sweep(self) -> None:
         """Close what has been idle for too long. Called every half minute."""
-        self.http1_instances.sweep()
-        self.http2_instances.sweep()
+        self.router.pools.sweep()

@@ -7,48 +7,25 @@ absent one counts as empty where the condition is inverted. Envoy decides alike.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol
+from collections.abc import Callable
 from urllib.parse import parse_qsl
 
 from proxy.matching.patterns import full_match, value_test
+from proxy.message.head import RequestView
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import Match, QueryCondition
 
 log = logging.getLogger("lictor.proxy.outbound")
 
-Field = tuple[bytes, bytes]
-
-
-class Asked(Protocol):
-    """The head of a request."""
-
-    @property
-    def method(self) -> bytes: ...
-    @property
-    def target(self) -> bytes: ...
-    @property
-    def fields(self) -> Sequence[Field]:
-        """Names in lower case."""
-        ...
-
-
-class RequestView(NamedTuple):
-    """A request as routes see it."""
-
-    method: bytes
-    target: bytes
-    fields: Sequence[Field]
-
 
 class DecodedRequest:
     """A request in the form that conditions match."""
 
-    def __init__(self, asked: Asked) -> None:
+    def __init__(self, asked: RequestView) -> None:
         path, _, self.query = asked.target.partition(b"?")
         self.path = path.decode("latin-1")
         self.method = asked.method.decode("latin-1")
-        self.fields = asked.fields
+        self.headers = asked.headers
         self._query: dict[str, str] | None = None
 
     def parameter(self, name: str) -> str | None:
@@ -117,11 +94,11 @@ def _path(match: Match) -> _Test:
 def _header(condition: HeaderMatch) -> _Test:
     name, invert = condition.name.lower().encode(), condition.invert
     if condition.present:
-        return lambda request: any(key == name for key, _ in request.fields) is not invert
+        return lambda request: bool(request.headers.values(name)) is not invert
     test = value_test(condition)
 
     def holds(request: DecodedRequest) -> bool:
-        values = [value for key, value in request.fields if key == name]
+        values = request.headers.values(name)
         if not values:
             if not invert:
                 return False

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from proxy.admission.calls import InboundCalls
+from proxy.admission.service import AppService
+from proxy.clusters.local_app import ServiceCluster
 from proxy.clusters.session_pool import SessionPool
 from proxy.config.configuration import Configuration
 from proxy.listeners.kept_sockets import KeptSockets
@@ -12,6 +14,7 @@ from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.roles.options import SidecarOptions
 from proxy.roles.upstreams import Upstreams
+from proxy.router.mirror import Mirrors
 from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Metrics
 
@@ -33,9 +36,10 @@ class ProxyContext:
         self.ports = ListenerPorts(sockets, self.poller, shared=options.shared)
         self.upstreams = Upstreams(self.config, self.pool, self.metrics, self.tasks, self.telemetry)
 
-    def new_admission(self, config: Configuration) -> InboundCalls:
+    def new_admission(self, config: Configuration, cluster: ServiceCluster) -> InboundCalls:
         """Return the admission of calls from the mesh to the service that ``config`` describes."""
-        calls = InboundCalls(config, self.metrics, self.tasks, self.poller)
-        service = calls.service
-        service.observer, service.tracer, service.memory = self.telemetry.inbound, self.telemetry.tracer, self.memory
-        return calls
+        service = AppService(config, cluster, self.metrics, self.tasks, self.poller)
+        service.tracer, service.memory = self.telemetry.tracer, self.memory
+        service.mirrors = Mirrors(self.upstreams.connect_mirror)
+        service.observe(self.telemetry.inbound)
+        return InboundCalls(config, service, self.metrics)

@@ -13,6 +13,7 @@ from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
 from proxy.telemetry.metrics import Labels
+from raftstate.model.request_tests import CopyCounts
 
 
 class IngressGatewayRole(Role):
@@ -26,15 +27,22 @@ class IngressGatewayRole(Role):
         context.metrics.gauges["lictor_public_certificate_expiry_seconds"] = self._certificate_expiries
 
     def apply(self, changed: set[str]) -> None:
-        if sections.UPSTREAMS not in changed:
-            return
+        if sections.UPSTREAMS in changed:
+            self._update_listeners()
+        if changed & {sections.SELF, sections.JWT, sections.LIMITS, sections.TESTS, sections.UPSTREAMS}:
+            upstreams = self._context.upstreams
+            upstreams.ingress_mirrors.use(self._context.config.tests if self.listeners else ())
+            for name in self.listeners:
+                upstreams.ingress(name).configure_http()
+
+    def _update_listeners(self) -> None:
         context = self._context
         before, self.listeners = self.listeners, {}
         for spec in context.config.listeners.ingress:
             if (port := context.ports.by_name.get(spec.name)) is None:
                 continue
             listener = before.pop(spec.name, None) or IngressListener(
-                context.upstreams.get(spec.name), context.poller, context.metrics, context.options.ticket_keys
+                context.upstreams.ingress(spec.name), context.poller, context.metrics, context.options.ticket_keys
             )
             listener.update(spec)
             listener.listen_on(port)
@@ -51,7 +59,11 @@ class IngressGatewayRole(Role):
             self._removed = [listener for listener in self._removed if listener.busy]
 
     def report(self) -> ProxyReport:
-        return ProxyReport(error="; ".join(filter(None, (one.certificate_error for one in self.listeners.values()))))
+        errors = filter(None, (one.certificate_error for one in self.listeners.values()))
+        return ProxyReport(error="; ".join(errors), mirrored=self.mirrored())
+
+    def mirrored(self) -> tuple[CopyCounts, ...]:
+        return self._context.upstreams.ingress_mirrors.counts()
 
     def _certificate_expiries(self) -> Iterator[tuple[Labels, float]]:
         for name, listener in self.listeners.items():

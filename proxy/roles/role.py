@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from proxy.admission.calls import InboundCalls
 from proxy.roles.report import ProxyReport
+from raftstate.model.request_tests import CopyCounts
 
 
 class Role(ABC):
@@ -26,6 +27,10 @@ class Role(ABC):
     @abstractmethod
     def report(self) -> ProxyReport:
         """Return the role's part of the proxy's report."""
+
+    @abstractmethod
+    def mirrored(self) -> tuple[CopyCounts, ...]:
+        """Return the outcomes of the requests that the role has mirrored, by target service."""
 
     def admissions(self) -> Iterable[InboundCalls]:
         """Return the admission of each service to which the role forwards calls from the mesh."""

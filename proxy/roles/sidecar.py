@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from proxy.admission.calls import InboundCalls
+from proxy.clusters.local_app import LocalAppCluster
 from proxy.config import configuration as sections
 from proxy.listeners.exposed import ExposedPaths
 from proxy.listeners.local import LocalListener
-from proxy.net.channel import Channel
 from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
+from raftstate.model.request_tests import CopyCounts
 
 
 class SidecarRole(Role):
@@ -23,8 +24,9 @@ class SidecarRole(Role):
 
     def __init__(self, context: ProxyContext) -> None:
         self._context = context
-        self.inbound = context.new_admission(context.config)
-        self.inbound.service.connect_copies = self._connect_mirror
+        self.inbound = context.new_admission(
+            context.config, LocalAppCluster(context.config, context.poller, context.tasks)
+        )
         self._exposed = ExposedPaths(
             context.config, self.inbound.service, context.sockets, shared=context.options.shared
         )
@@ -36,20 +38,12 @@ class SidecarRole(Role):
         if (port := context.ports.by_name.get(name)) is not None:
             port.assign(LocalListener(context.upstreams.get(name), context.poller).accept)
 
-    def _connect_mirror(self, service: str, client: Channel) -> bool:
-        """Serve a connection that carries mirrored requests; return False if ``service`` is unavailable."""
-        name = self._context.config.listeners.mirror_targets.get(service)
-        if name is None or (upstream := self._context.upstreams.get(name)).service.unavailable():
-            return False
-        upstream.serve_http(client, http2=False)
-        return True
-
     def apply(self, changed: set[str]) -> None:
         self.inbound.follow(changed)
         if sections.UPSTREAMS in changed:
             for spec in self._context.config.listeners.local:
                 self.listen(spec.name)
-        if sections.SELF in changed and not self._draining:
+        if changed & {sections.SELF, sections.JWT} and not self._draining:
             self._exposed.update()
 
     def tick(self, now: float, *, sweep: bool) -> None:
@@ -58,7 +52,10 @@ class SidecarRole(Role):
 
     def report(self) -> ProxyReport:
         service = self.inbound.service
-        return ProxyReport(traffic=service.traffic(), error=service.trouble, mirrored=service.copied())
+        return ProxyReport(traffic=service.report(), error=service.config_error, mirrored=self.mirrored())
+
+    def mirrored(self) -> tuple[CopyCounts, ...]:
+        return self.inbound.service.mirrored()
 
     def admissions(self) -> Iterable[InboundCalls]:
         return (self.inbound,)

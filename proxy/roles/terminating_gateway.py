@@ -12,7 +12,6 @@ import msgspec
 
 from proxy.admission.calls import InboundCalls
 from proxy.clusters.external.cluster import ExternalCluster
-from proxy.clusters.external.endpoints import authority
 from proxy.config import configuration as sections
 from proxy.config.external import ExternalServiceConfiguration
 from proxy.limits.rate_limiter import RequestLimiter
@@ -22,26 +21,17 @@ from proxy.roles.role import Role
 from raftstate.model.address import is_ip
 from raftstate.model.inward import Ip
 from raftstate.model.outside import OutsideService
+from raftstate.model.request_tests import CopyCounts, joined_copies
 
-_GATEWAY_SECTIONS = {sections.SELF, sections.TLS, sections.POLICY, sections.REVOCATIONS, sections.REGISTERED}
+_GATEWAY_SECTIONS = {
+    sections.SELF,
+    sections.TLS,
+    sections.POLICY,
+    sections.REVOCATIONS,
+    sections.REGISTERED,
+    sections.JWT,
+}
 """Sections of the gateway's own configuration that affect every external service."""
-
-
-class _Way:
-    """Adapts a cluster to the interface of :class:`proxy.admission.service.Way`."""
-
-    def __init__(self, cluster: ExternalCluster) -> None:
-        self.connect, self.trial, self.complaint = cluster.connect, cluster.probe, cluster.diagnose
-        self._cluster = cluster
-
-    @property
-    def host(self) -> bytes:
-        spec = self._cluster.spec
-        return authority(spec, spec.places[0].host, spec.places[0].port) if spec.places else b""
-
-    @property
-    def secure(self) -> bool:
-        return self._cluster.tls is not None
 
 
 class _ExternalService:
@@ -51,8 +41,7 @@ class _ExternalService:
         self.spec = spec
         self.cluster = cluster
         self.config = ExternalServiceConfiguration()
-        self.calls = context.new_admission(self.config)
-        self.calls.service.way = _Way(cluster)  # type: ignore[assignment]
+        self.calls = context.new_admission(self.config, cluster)
 
 
 class TerminatingGatewayRole(Role):
@@ -118,6 +107,9 @@ class TerminatingGatewayRole(Role):
         """Yield the rate limiter of each service that has one."""
         return (one.config.limiter for one in self._services.values() if one.config.limiter is not None)
 
+    def mirrored(self) -> tuple[CopyCounts, ...]:
+        return joined_copies(one for service in self._services.values() for one in service.calls.service.mirrored())
+
     def report(self) -> ProxyReport:
         services = self._services.items()
         return ProxyReport(
@@ -125,10 +117,11 @@ class TerminatingGatewayRole(Role):
                 msgspec.structs.replace(counts, destination=name)
                 for name, service in services
                 if service.calls.was_called
-                for counts in service.calls.service.traffic()
+                for counts in service.calls.service.report()
             ),
             error="; ".join(
                 f"{name}: {error}" for name, one in services if (error := one.cluster.status.config_error)
             ),
+            mirrored=self.mirrored(),
             external=tuple(service.cluster.status.state for _, service in services),
         )

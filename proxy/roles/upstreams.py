@@ -9,10 +9,13 @@ from collections.abc import Iterable
 from proxy.admission import callers
 from proxy.clusters.session_pool import SessionPool
 from proxy.config.configuration import LEAVING_S, Configuration
-from proxy.http.options import HttpCounters
+from proxy.http.counters import HttpCounters
+from proxy.listeners.ingress_upstream import IngressUpstream
 from proxy.listeners.upstream import Upstream
+from proxy.net.channel import Channel
 from proxy.net.tasks import Tasks
 from proxy.roles.report import ProxyReport
+from proxy.router.mirror import Mirrors
 from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Labels, Metrics
 
@@ -31,6 +34,8 @@ class Upstreams:
             telemetry,
         )
         self.by_name: dict[str, Upstream] = {}
+        self.ingress_mirrors = Mirrors(self.connect_mirror)
+        """The requests that ingress listeners mirror."""
         self._leaving: list[tuple[float, Upstream]] = []
         """Removed upstreams that still have connections, each with the deadline for those."""
 
@@ -38,10 +43,27 @@ class Upstreams:
         """Return the upstream of that name, creating it if necessary."""
         upstream = self.by_name.get(name)
         if upstream is None:
-            upstream = self.by_name[name] = Upstream(name, self._config, self._pool, self._metrics, self._tasks)
-            upstream.service.observer = self._telemetry.outbound
-            upstream.service.tracer = self._telemetry.tracer
+            shared = (self._config, self._pool, self._metrics, self._tasks, self._telemetry)
+            upstream = self.by_name[name] = Upstream(name, *shared)
         return upstream
+
+    def ingress(self, name: str) -> IngressUpstream:
+        """Return the upstream behind the ingress listener of that name, creating it if necessary."""
+        upstream = self.by_name.get(name)
+        if not isinstance(upstream, IngressUpstream):
+            if upstream is not None:
+                self._remove(name)
+            shared = (self._config, self._pool, self._metrics, self._tasks, self._telemetry)
+            upstream = self.by_name[name] = IngressUpstream(name, *shared, self.ingress_mirrors)
+        return upstream
+
+    def connect_mirror(self, service: str, client: Channel, http2: bool) -> bool:
+        """Serve a connection that carries mirrored requests; return False if ``service`` is unavailable."""
+        name = self._config.listeners.mirror_targets.get(service)
+        if name is None or (upstream := self.get(name)).router.unavailable() or not upstream.cluster.keys:
+            return False
+        upstream.serve_http(client, http2)
+        return True
 
     def update(self) -> None:
         """Apply the configuration, and close the sessions to endpoints that no upstream has any more."""
@@ -49,12 +71,13 @@ class Upstreams:
         if self._config.upstreams_known:
             for name in self.by_name.keys() - specs.keys():
                 self._remove(name)
+        for listener in self._config.listeners.ingress:
+            self.ingress(listener.name)
         for name in specs:
             self.get(name)
-        me = self._config.self
-        gone = [key for name, upstream in self.by_name.items() for key in upstream.update(specs.get(name), me)]
+        gone = [key for name, upstream in self.by_name.items() for key in upstream.update(specs.get(name))]
         if gone:
-            kept = {key for upstream in self._all() for key in upstream.service.keys}
+            kept = {key for upstream in self._all() for key in upstream.cluster.keys}
             for key in gone:
                 if key not in kept:
                     self._pool.drop(key, f"{key.instance} is no longer an instance of {key.service}")
@@ -72,16 +95,16 @@ class Upstreams:
         material = self._config.material
         reason = self._config.revoked.reason(material.identity) if material else ""
         for upstream in self._all():
-            upstream.service.blocked = f"our own identity is revoked: {reason}" if reason else ""
+            upstream.router.blocked = f"our own identity is revoked: {reason}" if reason else ""
             if reason:
-                _cut_all(upstream, upstream.service.blocked)
+                _cut_all(upstream, upstream.router.blocked)
 
     def tick(self, now: float, *, sweep: bool) -> None:
         """Run timers. ``sweep``: also close idle connections."""
         for due, upstream in self._leaving:
             if now >= due:
                 _cut_all(upstream, f"{upstream.name} is no longer an upstream")
-        self._leaving = [one for one in self._leaving if one[1].service.connections]
+        self._leaving = [one for one in self._leaving if one[1].connections]
         for upstream in self._all():
             upstream.tick(now)
             if sweep:
@@ -104,25 +127,25 @@ class Upstreams:
 
     def live_calls(self) -> int:
         """Return the number of open client connections."""
-        return sum(len(upstream.service.connections) for upstream in self._all())
+        return sum(len(upstream.connections) for upstream in self._all())
 
     def report(self) -> ProxyReport:
         """Return the calls that were rejected locally, and the ejected instances."""
         now, at = asyncio.get_running_loop().time(), time.time()
-        services = [upstream.service for upstream in self.by_name.values()]
+        upstreams = self.by_name.values()
         return ProxyReport(
-            traffic=callers.merged([service.refusals.report() for service in services]),
-            ejected=tuple(one for service in services for one in service.left_out(now, at)),
+            traffic=callers.merged([upstream.router.telemetry.refusals.report() for upstream in upstreams]),
+            ejected=tuple(one for upstream in upstreams for one in upstream.cluster.ejections(now, at)),
         )
 
     def http_counters(self) -> Iterable[tuple[Labels, HttpCounters]]:
         """Yield the counters of the app's HTTP requests, by upstream."""
         source = self._config.self.service if self._config.self else ""
         for upstream in self.by_name.values():
-            destination = upstream.service.spec.service if upstream.service.spec else ""
+            destination = upstream.spec.service if upstream.spec else ""
             pair = (("direction", "outbound"), ("source", source), ("destination", destination or upstream.name))
-            if upstream.service.http_counters.latency_count:
-                yield pair, upstream.service.http_counters
+            if upstream.http_counters.latency_count:
+                yield pair, upstream.http_counters
 
     def describe(self) -> list[dict[str, object]]:
         """Return the upstreams with the state of their instances."""
@@ -130,10 +153,10 @@ class Upstreams:
         return [
             {
                 "upstream": upstream.name,
-                "service": upstream.service.spec.service if upstream.service.spec else "",
-                "error": upstream.service.unavailable(),
-                "connections": len(upstream.service.connections),
-                "panicking": any(balancer.panicking for balancer in upstream.service.balancers.values()),
+                "service": upstream.spec.service if upstream.spec else "",
+                "error": upstream.router.unavailable(),
+                "connections": len(upstream.connections),
+                "panicking": any(balancer.panicking for balancer in upstream.cluster.balancers.values()),
                 "instances": [
                     {
                         "target": target,
@@ -145,7 +168,7 @@ class Upstreams:
                         "failures": instance.failures,
                         "ejected_for_s": round(max(0.0, instance.ejected_until - now), 3),
                     }
-                    for target, balancer in upstream.service.balancers.items()
+                    for target, balancer in upstream.cluster.balancers.items()
                     for instance in balancer.instances.values()
                 ],
             }
@@ -154,5 +177,5 @@ class Upstreams:
 
 
 def _cut_all(upstream: Upstream, reason: str) -> None:
-    for connection in list(upstream.service.connections):
+    for connection in list(upstream.connections):
         connection.cut(reason)

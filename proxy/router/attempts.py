@@ -1,8 +1,253 @@
-"""What requests to other services have in common, by either version of HTTP."""
+"""Instance selection, retries and circuit breaking for one request, for every HTTP version. Performs no I/O.
+
+A request is retried only where that is safe: nothing of a response has reached the client, all that was sent is
+still buffered (:data:`REPLAY_BYTES`), and either no app can have processed it or its method is idempotent (RFC 9110,
+section 9.2.2). A route may allow more: retries after certain statuses, and for any method. Retries have a budget,
+which those of unprocessed requests do not use: hundreds may be in flight to an instance that starts to drain.
+
+The methods that handle a failure return the client's reply, or None if the request is to be retried.
+"""
 
 from __future__ import annotations
 
+from time import monotonic
 from typing import Final
 
+from proxy.clusters.balancer import Instance, Key
+from proxy.clusters.circuit_breaker import QueuedRequest
+from proxy.clusters.cluster import INSTANCE_FAULTS
+from proxy.errors import ConnectFailed, StreamRefused
+from proxy.http import timeouts
+from proxy.http.exchange import Exchange
+from proxy.message.local_reply import INTENTION_DENIED, UPSTREAM_FAILED, LocalReply
+from proxy.mux import frames
+from proxy.router.route import InstancePicker, PlanRoute
+from proxy.router.router import Router
+
 REPLAY_BYTES: Final = 64 * 1024
-"""Bytes stored of a request to send it again; a longer one is sent once."""
+"""Bytes of a request that are buffered for a retry; a longer request is sent once."""
+_RETRIABLE_REFUSALS: Final = frozenset({frames.DRAINING, frames.NOT_READY, frames.TOO_MANY})
+"""Refusals that say nothing about the other instances."""
+_GRPC_AS_HTTP: Final = {b"2": 500, b"4": 504, b"13": 500, b"14": 503, b"15": 500, b"8": 503}
+"""gRPC statuses that count as failures of the instance."""
+_NONE_TRIED: Final[frozenset[Key]] = frozenset()
+
+
+class Attempts:
+    """The attempts of one request, and its share of the cluster's limits until :meth:`close`."""
+
+    def __init__(self, router: Router, exchange: Exchange) -> None:
+        """The router must have admitted the request (:meth:`Router.admit`)."""
+        self._router = router
+        self._cluster = cluster = router.cluster
+        route = self._route = exchange.route
+        self._hash = exchange.hash
+        self._idempotent = exchange.idempotent
+        self._picker: InstancePicker = route.destination if isinstance(route, PlanRoute) else cluster.balancer
+        self._limit = (route.attempts_max if route is not None else 0) or cluster.options.attempts_max
+        self._timeouts = exchange.timeouts = router.timeouts(route)
+        self.instance: Instance | None = None
+        """The instance of the current attempt."""
+        self.number = 0
+        """Identifies the current attempt."""
+        self.reached = False
+        """Whether the request was ever sent to an instance."""
+        self.queued: QueuedRequest | None = None
+        """Set while the request waits for a connection slot."""
+        self._counted = 0
+        self._tried = _NONE_TRIED
+        self._may_repeat_instance = False
+        self._failure = ""
+        self._has_slot = False
+        self._closed = False
+        router.limits.in_flight += 1
+
+    # Starting an attempt
+
+    def take_slot(self, waiter: QueuedRequest) -> LocalReply | None:
+        """Take a connection slot, unless the request has one. If none is free it is :attr:`queued`, or rejected."""
+        limits = self._router.limits
+        if self._has_slot or limits.take_slot():
+            self._has_slot = True
+        elif limits.may_wait and self._cluster.options.connections_max:
+            self.queued = waiter
+            limits.enqueue(waiter)
+        else:
+            return self._router.overflow(
+                f"has {limits.slots_taken} connections in use and {limits.pending} requests waiting for one"
+            )
+        return None
+
+    def slot_granted(self) -> None:
+        """Note that the queued request has been given a slot."""
+        self.queued, self._has_slot = None, True
+
+    def pick(self) -> Instance | None:
+        """Start an attempt, preferably at an instance that was not tried yet. None: send :meth:`no_instance`."""
+        now = monotonic()
+        instance = self._picker.pick(now, self._tried, self._hash)
+        if instance is None and self._may_repeat_instance:
+            self._tried = _NONE_TRIED
+            instance = self._picker.pick(now, self._tried, self._hash)
+        return self._start(instance)
+
+    def pick_same(self, key: Key) -> Instance | None:
+        """Start an attempt at this instance; None if the request may not go there."""
+        return self._start(self._picker.find(key))
+
+    def _start(self, instance: Instance | None) -> Instance | None:
+        if not self.number:
+            self._cluster.retries.connection()
+        if instance is not None:
+            if self.number:
+                self._cluster.count("lictor_retries_total")
+            self.number += 1
+            self._counted += 1
+            self.instance = instance
+            instance.active += 1
+        return instance
+
+    def no_instance(self) -> LocalReply:
+        """Return the reply after :meth:`pick` found no instance."""
+        return self._unavailable(self._failure or self._picker.why_none())
+
+    def wait_for_connection(self) -> LocalReply | None:
+        """Count the request as pending until :meth:`connected`, or reject it."""
+        limits = self._router.limits
+        if not limits.may_wait:
+            return self._router.overflow(f"has {limits.pending} requests waiting for a connection")
+        limits.pending += 1
+        return None
+
+    def connected(self, number: int) -> bool:
+        """End the wait of attempt ``number``, however it went; return whether that attempt is still current."""
+        self._router.limits.pending -= 1
+        return number == self.number and self.instance is not None
+
+    # Outcomes. ``replayable``: whether everything that was sent can be sent again.
+
+    def responded(self, status: int, grpc_status: bytes = b"") -> None:
+        """Report the response to outlier detection."""
+        if self.instance is not None:
+            status = _GRPC_AS_HTTP.get(grpc_status, status) if grpc_status else status
+            self._cluster.report_response(self.instance, status)
+
+    def retries_status(self, status: int, grpc_status: bytes, *, replayable: bool) -> bool:
+        """Whether the route has this response discarded. The attempt is then over, and the next may start."""
+        route = self._route
+        if route is None or not (status in route.retry_statuses or grpc_status in route.retry_grpc):
+            return False
+        if not self._may_retry(replayable) or not self._take_retry():
+            return False
+        self.responded(status, grpc_status)
+        shown = f"gRPC status {grpc_status.decode()}" if grpc_status else str(status)
+        self._fail(f"it responded with {shown}", may_repeat_instance=True)
+        return True
+
+    def retries_timeout(self, expired: int, *, replayable: bool) -> bool:
+        """Whether a request whose response did not start in time is retried."""
+        if self.instance is None or expired == timeouts.IDLE:
+            return False
+        failure = "did not respond in time"
+        self._cluster.report_no_response(self.instance, failure)
+        self._fail(failure, may_repeat_instance=True)
+        return self.repeatable and self._may_retry(replayable) and self._take_retry()
+
+    def retries_reset(self, *, replayable: bool) -> bool:
+        """Whether a request that the instance reset is retried."""
+        if self._route is None or not self._route.retry_resets or not self._may_retry(replayable):
+            return False
+        self._fail("the instance reset the request", may_repeat_instance=True)
+        return self._take_retry()
+
+    def connect_failed(self, error: Exception, *, replayable: bool) -> LocalReply | None:
+        """Handle a connection that could not be established."""
+        failure = str(error) or type(error).__name__
+        if isinstance(error, ConnectFailed) and error.ours:
+            return self._unavailable(failure)
+        if self.instance is not None:
+            self._cluster.report_unreachable(self.instance, failure)
+        return self._retry(failure, replayable=replayable, free=True, may_repeat_instance=False)
+
+    def refused(self, refusal: StreamRefused, *, replayable: bool) -> LocalReply | None:
+        """Handle a stream that the instance's sidecar refused."""
+        instance, cause = self.instance, frames.CODE_NAMES.get(refusal.code, "other")
+        assert instance is not None
+        self._cluster.count("lictor_refusals_received_total", cause)
+        if refusal.code in INSTANCE_FAULTS:
+            self._cluster.report_unreachable(instance, str(refusal))
+        elif refusal.code == frames.DENIED:
+            return LocalReply(
+                403, INTENTION_DENIED, f"destination {instance.key.service!r} denies calls of this service"
+            )
+        elif refusal.code not in _RETRIABLE_REFUSALS:
+            return LocalReply(502, UPSTREAM_FAILED, f"{instance.key.instance} refused the call: {cause}")
+        return self._retry(str(refusal), replayable=replayable, free=True, may_repeat_instance=False)
+
+    def not_processed(self, failure: str, *, counts: bool) -> LocalReply | None:
+        """Handle a replayable request that the server did not process. ``counts``: towards the limit of attempts."""
+        if not counts:
+            self._counted -= 1
+        return self._retry(failure, replayable=True, free=True, may_repeat_instance=True)
+
+    def report_lost(self, failure: str) -> None:
+        """Report to outlier detection that the connection ended without a response."""
+        if self.instance is not None:
+            self._cluster.report_no_response(self.instance, failure)
+
+    def retry_lost(self, failure: str, *, may_repeat_instance: bool) -> LocalReply | None:
+        """Handle the lost connection of a replayable request that is :attr:`repeatable`, or was not sent."""
+        return self._retry(failure, replayable=True, free=False, may_repeat_instance=may_repeat_instance)
+
+    @property
+    def repeatable(self) -> bool:
+        """Whether the request may be sent again although an app may have processed it."""
+        return self._idempotent or (self._route is not None and self._route.retry_resets)
+
+    def _retry(self, failure: str, *, replayable: bool, free: bool, may_repeat_instance: bool) -> LocalReply | None:
+        self._fail(failure, may_repeat_instance=may_repeat_instance)
+        if not self._may_retry(replayable):
+            return self._unavailable(failure)
+        if not free and not self._take_retry():
+            return self._unavailable(f"{failure}; no more retries")
+        return None
+
+    def _may_retry(self, replayable: bool) -> bool:
+        in_time = self._timeouts is None or self._timeouts.finish_by > monotonic()
+        return replayable and in_time and self._counted < self._limit
+
+    def _take_retry(self) -> bool:
+        return self._cluster.retries.take(monotonic())
+
+    def _fail(self, failure: str, *, may_repeat_instance: bool) -> None:
+        """End the current attempt; the next one prefers other instances."""
+        self._failure, self._may_repeat_instance = failure, may_repeat_instance
+        if self._timeouts is not None:
+            self._timeouts.end_attempt()
+        if self.instance is not None:
+            self._tried = self._tried | {self.instance.key}
+        self._release_instance()
+
+    def _unavailable(self, failure: str) -> LocalReply:
+        return self._router.unavailable_reply(failure, reached=self.reached)
+
+    # The end
+
+    def _release_instance(self) -> None:
+        instance, self.instance = self.instance, None
+        if instance is not None:
+            instance.active -= 1
+
+    def close(self) -> None:
+        """Release the instance and the request's share of the limits. Idempotent."""
+        if self._closed:
+            return
+        self._closed = True
+        self._release_instance()
+        limits = self._router.limits
+        limits.in_flight -= 1
+        if self.queued is not None:
+            limits.dequeue(self.queued)
+            self.queued = None
+        elif self._has_slot:
+            limits.release_slot()

@@ -1,4 +1,4 @@
-"""Inbound HTTP/2: streams from the mesh, each authorized, then sent to the app."""
+"""Forwards HTTP/2 requests to the app behind this proxy, on connections that belong to the client's connection."""
 
 from __future__ import annotations
 
@@ -6,22 +6,20 @@ import asyncio
 from time import monotonic
 from typing import Final
 
-from h2.errors import ErrorCodes
-
+from proxy.clusters.app_channel import lease_of
 from proxy.errors import ProxyError
-from proxy.http.caller import Caller
-from proxy.http.errors import why_unusable
-from proxy.http.h2.downstream import GOAWAY_RETRIES_MAX, Http2DownstreamConnection
+from proxy.http.errors import describe_failure
+from proxy.http.h2.downstream import GOAWAY_RETRIES_MAX, Http2Connection
 from proxy.http.h2.errors import StreamError
-from proxy.http.h2.fields import FieldList
-from proxy.http.h2.head import fields_to
-from proxy.http.h2.upstream import Exchange, Http2UpstreamConnection, ReplayBuffer
-from proxy.http.local_reply import OwnReply
-from proxy.http.manager import NEVER, ConnectionManager
-from proxy.http.replies import denial, told
+from proxy.http.h2.events import ResponseReceived
+from proxy.http.h2.head import request_fields
+from proxy.http.h2.upstream import Http2UpstreamConnection, ReplayBuffer, StreamExchange
+from proxy.http.manager import ConnectionManager
+from proxy.message.head import RequestView
+from proxy.message.local_reply import UPSTREAM_UNAVAILABLE, LocalReply
 from proxy.mux.core import MuxStream
-from proxy.mux.peername import peername_of
 from proxy.net.channel import Channel
+from proxy.router.app_client import AppClient, app_timeouts
 
 REPLAY_BYTES: Final = 16 * 1024
 """What is stored of a request's body in case the app goes away without processing it; the caller has to repeat longer
@@ -34,26 +32,22 @@ _CONNECT_PAUSE_S: Final = 1.0
 """Pause after the app did not take a further connection."""
 
 
-class InboundHttp2Connection(Http2DownstreamConnection):
+class AppHttp2Connection(Http2Connection):
     """A connection from the mesh, with its connections to the app.
 
     An app that limits its concurrent streams gets as many connections as the requests under way need.
     """
 
-    def __init__(self, manager: ConnectionManager, channel: Channel, caller: Caller) -> None:
-        self.caller = caller
+    def __init__(self, manager: ConnectionManager, client: AppClient) -> None:
+        self._caller = client
         self._apps: list[Http2UpstreamConnection] = []
         """Connections to the app that may take requests, the oldest first."""
-        self._waiting: dict[int, Exchange] = {}
+        self._waiting: dict[int, StreamExchange] = {}
         """Exchanges that wait until a connection to the app takes them, by the client's stream id."""
-        self._delays: dict[int, asyncio.TimerHandle] = {}
-        """Go on with requests that faults delay, by the client's stream id."""
-        self._delayed = False
-        """Whether the request that is being routed has met its injected fault."""
         self._connecting = False
         self._connect_after = 0.0
         """When a further connection may be tried, after the app did not take one."""
-        super().__init__(manager, channel, caller.stats, caller.on_done)
+        super().__init__(manager, client)
 
     def adopt(self, channel: Channel) -> None:
         """Use an existing connection to the app. Call before any bytes arrive."""
@@ -61,106 +55,11 @@ class InboundHttp2Connection(Http2DownstreamConnection):
         self._apps.append(app)
         app.attach(channel)
 
-    def _client_name(self) -> str:
-        return self.caller.identity.service
-
-    def _remote_party(self, exchange: Exchange) -> tuple[str, str]:
-        return self.caller.source
-
-    def recheck(self) -> int:
-        """Authorize each stream under way again and end those that are now denied; return how many.
-
-        A caller that has received nothing of the response gets a 403, and one that speaks gRPC always gets a status.
-        """
-        ended = 0
-        self.now = monotonic()
-        for exchange in list(self._exchanges.values()):
-            fields = exchange.sent_fields.fields if exchange.sent_fields is not None else []
-            sent = next((value for name, value in fields if name == b":path"), b"")
-            if self.caller.still_allowed(exchange.head.request(), sent):
-                exchange.keep_trailers = False  # trailers come after the decision
-            else:
-                self._withdraw(exchange)
-                ended += 1
-        self.flush()
-        return ended
-
-    def _withdraw(self, exchange: Exchange) -> None:
-        status, text = denial(self._options.service, self.caller.identity)
-        if not exchange.status:
-            self._reply(exchange, status, text, "denied")
-            return
-        self._release_server(exchange, ErrorCodes.CANCEL)
-        for part in exchange.to_client:
-            exchange.waiting_bytes -= part.trailers.size if part.trailers is not None else len(part.data)
-        exchange.to_client = []
-        if exchange.head.grpc:
-            exchange.origin = "denied"
-            self._end_grpc(exchange, status, text)
-        else:
-            self._count(exchange, 0, "cut")
-            self._client.reset(exchange.client_stream_id, ErrorCodes.CANCEL)
-            self._remove(exchange)
-
-    def _route(self, exchange: Exchange) -> None:
-        head = exchange.head
-        request = head.request()
-        trace = exchange.trace
-        if trace is not None:
-            trace.peer = peername_of(self._client.channel)
-        decision = self.caller.admit(request, self._manager, self.now, delayed=self._delayed)
-        if isinstance(decision, OwnReply):
-            self._reply_or_delay(exchange, decision)
-            return
-        target = head.target
-        if decision.permissions:
-            target = request.forward_target.encode("latin-1")
-            exchange.keep_trailers = False
-        fields = head.sent(target, self.caller.header, decision.edit)
-        if trace is not None:
-            fields = FieldList(trace.fields(fields.fields))
-        if self._options.host or self._options.secure:
-            fields = fields_to(self._options.host, self._options.secure, fields.fields)
-        exchange.sent_fields = fields
+    def _route(self, exchange: StreamExchange) -> None:
+        exchange.timeouts = app_timeouts(self._options, self.now)
         if not exchange.no_body:
             exchange.replay = ReplayBuffer(REPLAY_BYTES)
-        self._launch(exchange)
-
-    def _reply_or_delay(self, exchange: Exchange, reply: OwnReply) -> None:
-        if reply.delay_s:
-            delay = self._manager.loop.call_later(reply.delay_s, self._after_delay, exchange, reply)
-            self._delays[exchange.client_stream_id] = delay
-            return
-        self._retry_after_s = reply.wait_s
-        if reply.for_outsiders:
-            super()._reply(exchange, reply.status, reply.text, reply.origin)
-        else:
-            self._reply(exchange, reply.status, reply.text, reply.origin)
-
-    def _after_delay(self, exchange: Exchange, fault: OwnReply) -> None:
-        """Go on with a request that a fault has delayed; what holds now decides on it."""
-        self._delays.pop(exchange.client_stream_id, None)
-        if exchange.over or self._done:
-            return
-        self.now = monotonic()
-        if fault.status:
-            self._reply(exchange, fault.status, fault.text, fault.origin)
-        else:
-            self._delayed = True
-            self._route(exchange)
-            self._delayed = False
-        self.flush()
-
-    def _reply(self, exchange: Exchange, status: int, error: str, origin: str) -> None:
-        super()._reply(exchange, status, told(status, error, exchange.head.fields), origin)
-
-    def _end_grpc(self, exchange: Exchange, status: int, text: str) -> None:
-        super()._end_grpc(exchange, status, told(status, text, exchange.head.fields))
-
-    def _request_progress(self, exchange: Exchange) -> None:
-        limit_s = self._options.response_timeout_s
-        if limit_s and exchange.complete_at != NEVER and exchange.deadline == NEVER:
-            self._set_deadline(exchange, exchange.complete_at + limit_s)
+        self._dispatch(exchange)
 
     # To the app
 
@@ -170,15 +69,25 @@ class InboundHttp2Connection(Http2DownstreamConnection):
             list_bytes_max=self._options.response_head_bytes_max,
             settings_timeout_s=self._options.greeting_timeout_s,
             on_end=self._app_ended,
-            on_settings=self._launch_waiting,
+            on_settings=self._dispatch_waiting,
             streams_before_settings=STREAMS_BEFORE_SETTINGS,
         )
 
-    def _launch(self, exchange: Exchange) -> None:
+    def _dispatch(self, exchange: StreamExchange) -> None:
         """Send a request to the app. If no connection takes it, it waits for one, or until one knows its limit."""
         awaited = self._connecting or (self.now < self._connect_after and len(self._apps) > 0)
         for app in self._apps:
-            if app.takes_requests:
+            lease = lease_of(app.endpoint.channel)
+            if lease is not None and not app.going_away and not lease.is_current():
+                app.going_away = True
+                self._unflushed.add(app)
+            elif app.takes_requests:
+                if lease is not None:
+                    headers = exchange.headers.with_host(lease.authority) if lease.authority else exchange.headers
+                    scheme = b"https" if lease.secure else exchange.scheme
+                    exchange.sent_fields = request_fields(
+                        RequestView(exchange.method, exchange.target, headers), scheme
+                    )
                 if self._send(exchange, app):
                     return
                 self._unflushed.add(app)  # its stream ids are used up
@@ -188,37 +97,36 @@ class InboundHttp2Connection(Http2DownstreamConnection):
                 self._refuse(exchange)
                 return
         self._waiting[exchange.client_stream_id] = exchange
+        self._update_timeouts(exchange)
         if not awaited:
             self._connecting = True
             self._manager.tasks.spawn(self._connect())
 
-    def _launch_waiting(self) -> None:
+    def _dispatch_waiting(self) -> None:
         """Send the requests that wait, as far as connections take them."""
         if self._waiting:
             waiting, self._waiting = self._waiting, {}
             for exchange in waiting.values():
                 if not exchange.over:
-                    self._launch(exchange)
+                    self._dispatch(exchange)
 
     def flush(self) -> None:
         if self._waiting and not self._connecting and not self._done:
-            self._launch_waiting()
+            self._dispatch_waiting()
         super().flush()
 
-    def _exchange_ended(self, exchange: Exchange) -> None:
+    def _exchange_ended(self, exchange: StreamExchange) -> None:
         # A cancelled request is released at once: the app may stay silent for as long as it likes.
         self._waiting.pop(exchange.client_stream_id, None)
-        if self._delays and (delay := self._delays.pop(exchange.client_stream_id, None)) is not None:
-            delay.cancel()
 
     async def _connect(self) -> None:
         app = self._new_app()
         problem = ""
         try:
             async with asyncio.timeout(self._options.dial_timeout_s or None):
-                app.endpoint.channel = await self.caller.dial(app.endpoint)
+                app.endpoint.channel = await self._caller.dial(app.endpoint)
         except TimeoutError:
-            problem = "did not take the connection in time"
+            problem = "did not accept the connection in time"
         except (OSError, ProxyError) as error:
             problem = "cannot be reached"
             self._manager.burst_log.warning(f"app of {self._options.service!r} cannot be reached: {error}")
@@ -231,7 +139,7 @@ class InboundHttp2Connection(Http2DownstreamConnection):
         else:
             self._apps.append(app)
             self._unflushed.add(app)
-            self._launch_waiting()
+            self._dispatch_waiting()
             self.flush()
             return
         if any(each.exchanges for each in self._apps):
@@ -241,36 +149,42 @@ class InboundHttp2Connection(Http2DownstreamConnection):
         for exchange in waiting.values():
             if exchange.over:
                 continue
-            if isinstance(self._client.channel, MuxStream):
+            if isinstance(self._endpoint.channel, MuxStream):
                 # The app of another instance may be reachable; the caller learns that ours is not when it opens its
                 # next connection.
                 self._refuse(exchange)
             else:
-                self._reply(exchange, 503, f"{self._options.service!r} {problem}", "app-down")
-        if isinstance(self._client.channel, MuxStream):
+                self._reply(exchange, LocalReply(503, UPSTREAM_UNAVAILABLE, f"{self._options.service!r} {problem}"))
+        if isinstance(self._endpoint.channel, MuxStream):
             self.drain()
         self.flush()
 
-    def not_processed(self, exchange: Exchange, *, going_away: bool) -> None:
+    def response_began(self, exchange: StreamExchange, event: ResponseReceived) -> None:
+        lease = lease_of(exchange.server.endpoint.channel) if exchange.server is not None else None
+        if lease is not None and event.status >= 200:
+            lease.responded(event.status)
+        super().response_began(exchange, event)
+
+    def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
         if exchange.response_received:  # the app answered nevertheless; the response goes to the client
             exchange.request_ended = True
             return
         exchange.not_processed_count += 1
         if exchange.not_processed_count <= GOAWAY_RETRIES_MAX and exchange.can_be_resent:
             exchange.rewind()
-            self._launch(exchange)
+            self._dispatch(exchange)
         else:
             self._refuse(exchange)
 
-    def server_ended(self, exchange: Exchange, error: Exception | None) -> None:
+    def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
         if isinstance(error, StreamError):  # a lost connection is logged once, by the connection
             self._manager.burst_log.warning(f"app of {self._options.service!r}: {error}")
         super().server_ended(exchange, error)
 
-    def _server_lost(self, exchange: Exchange, error: Exception | None) -> None:
-        reason = why_unusable(error, began=False)
-        self._reply(exchange, 502, self._manager.unusable(reason), "app-down")
-        self._manager.on_unusable(self.caller.identity.service, reason)
+    def _server_lost(self, exchange: StreamExchange, error: Exception | None) -> None:
+        failure = describe_failure(error, started=False)
+        self._reply(exchange, self._manager.bad_gateway(failure))
+        self._caller.report_bad_response(failure)
 
     def _app_ended(self, app: Http2UpstreamConnection, error: Exception | None) -> None:
         if app in self._apps:
@@ -278,7 +192,7 @@ class InboundHttp2Connection(Http2DownstreamConnection):
         if error is not None:
             self._manager.burst_log.warning(f"app of {self._options.service!r}: {error}")
         if self._waiting and not self._done:
-            self._launch_waiting()
+            self._dispatch_waiting()
 
     def _finish(self) -> None:
         if self._done:

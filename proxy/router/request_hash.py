@@ -7,14 +7,16 @@ import re
 from collections.abc import Callable, Sequence
 
 from proxy.clusters.hashing import hash_of
-from proxy.matching.conditions import Asked, Field, parameters
+from proxy.matching.conditions import parameters
+from proxy.message.head import RequestView
+from proxy.message.headers import Headers
 from raftstate.model.plan import HashPolicy
 
 _COOKIE = re.compile(rb"\s*([^=;\s]+)\s*=\s*\"?([^;\"]*)")
 
 
 def hash_request(
-    policies: Sequence[HashPolicy], asked: Asked, source_ip: str, random: Callable[[], float]
+    policies: Sequence[HashPolicy], asked: RequestView, source_ip: str, random: Callable[[], float]
 ) -> tuple[int | None, tuple[str, ...]]:
     """Return a request's hash (None: nothing to hash) and the cookies to set with the response."""
     parts: list[bytes] = []
@@ -24,14 +26,13 @@ def hash_request(
         if policy.source_ip:
             value = source_ip.encode() or None
         elif policy.field == "header":
-            wanted = policy.field_value.lower().encode()
-            values = [given for name, given in asked.fields if name == wanted]
+            values = asked.headers.values(policy.field_value.lower().encode())
             value = b",".join(values) if values else None
         elif policy.field == "query_parameter":
             text = parameters(asked.target.partition(b"?")[2]).get(policy.field_value)
             value = None if text is None else text.encode("latin-1", "replace")
         elif policy.field == "cookie":
-            value = _cookie(asked.fields, policy.field_value.encode())
+            value = _cookie(asked.headers, policy.field_value.encode())
             if value is None and (policy.cookie_ttl_s or policy.cookie_session):
                 made = f"{int(random() * 2**53):014x}{int(random() * 2**53):014x}"
                 value = made.encode()
@@ -45,12 +46,11 @@ def hash_request(
     return (hash_of(b"\0".join(parts)) if parts else None), cookies
 
 
-def _cookie(fields: Sequence[Field], wanted: bytes) -> bytes | None:
-    for name, value in fields:
-        if name == b"cookie":
-            for key, given in _COOKIE.findall(value):
-                if key == wanted:
-                    return bytes(given).rstrip()
+def _cookie(headers: Headers, wanted: bytes) -> bytes | None:
+    for value in headers.values(b"cookie"):
+        for key, given in _COOKIE.findall(value):
+            if key == wanted:
+                return bytes(given).rstrip()
     return None
 
 

@@ -221,10 +221,8 @@ class RouteIndex:
 
 def host_of(request: DecodedRequest) -> str:
     """Return a request's host in lower case, without its port and without a trailing dot (RFC 3986, 3.2.2)."""
-    for name, value in request.fields:
-        if name == b"host":
-            return value.partition(b":")[0].rstrip(b".").lower().decode("latin-1")
-    return ""
+    host = request.headers.first(b"host") or b""
+    return host.partition(b":")[0].rstrip(b".").lower().decode("latin-1")
 
 
 def _is_wildcard(host: str) -> bool:

@@ -8,22 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
+from proxy.channels.peer_channel import ForeignChannel
+from proxy.channels.peername import source_address
+from proxy.channels.socket_channel import SocketChannel
 from proxy.clusters.balancer import Instance, Key
+from proxy.clusters.cluster import INSTANCE_FAULTS
 from proxy.errors import ConnectFailed, StreamClosed
 from proxy.mux import frames
 from proxy.mux.core import MuxStream
-from proxy.mux.peer_channel import ForeignChannel
-from proxy.mux.peername import source_address
 from proxy.mux.session import MuxSession
 from proxy.net.channel import Channel, Data, join
-from proxy.net.socket_channel import SocketChannel
 from proxy.net.trusted import plain_address
-from proxy.router.decision import INSTANCE_FAULTS
 from proxy.router.request_hash import hash_connection
-from proxy.router.routes import InstancePicker
-from proxy.router.service import UpstreamService
+from proxy.router.route import InstancePicker
+from proxy.router.router import Router
+from proxy.telemetry.access_log import Outside
 
 REPLAY_BYTES = 64 * 1024
 """Bytes stored for another attempt; the app is read no further until an instance has accepted."""
@@ -35,10 +36,27 @@ _COUNTED: Final = frozenset({frames.DENIED, frames.APP_DOWN})
 """Refusals that the callee's sidecar counts among the calls of the mesh."""
 
 
-class PendingCalls:
-    """Calls of one upstream that no instance has accepted yet: one timer for all of them."""
+class ClientConnection(Protocol):
+    """A client's connection to an upstream, of any protocol."""
 
-    def __init__(self) -> None:
+    @property
+    def instance(self) -> Instance | None:
+        """The instance that the whole connection goes to, if there is one."""
+        ...
+
+    def cut(self, reason: str) -> None:
+        """End the connection now, whatever is in flight."""
+        ...
+
+
+class TcpCalls:
+    """What the TCP calls of one upstream share, including one timer for those that no instance has accepted yet."""
+
+    def __init__(self, router: Router, connections: set[ClientConnection]) -> None:
+        self.router = router
+        self.connections = connections
+        self.logs_clients = False
+        """Whether the access log has the address of each client."""
         self.deadlines: dict[TcpCall, float] = {}
         """Calls whose stream is open, the earliest deadline first."""
         self._delayed: list[list[TcpCall]] = [[] for _ in range(OPEN_DELAY_TURNS)]
@@ -75,13 +93,13 @@ class AppConnection(SocketChannel):
 
     __deletable__ = ("call",)  # for mypyc: which attributes may be deleted
 
-    def __init__(self, service: UpstreamService, pending: PendingCalls) -> None:
+    def __init__(self, calls: TcpCalls) -> None:
         super().__init__()
-        self.call = TcpCall(service, pending, self)
+        self.call = TcpCall(calls, self)
         self.peer = self.call
-        self._stats = service.stats
-        self._service = service if service.observer is not None else None
-        self._started = time.monotonic() if self._service is not None else 0.0
+        self._calls = calls
+        self._stats = calls.router.telemetry.stats
+        self._started = time.monotonic()
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
@@ -93,27 +111,29 @@ class AppConnection(SocketChannel):
         self._stats.active -= 1
         self._stats.bytes_in += self.received
         self._stats.bytes_out += self.sent
-        if self._service is not None:
-            instance = self.call.instance
-            if self._service.public:
-                self._service.note_outside(plain_address(source_address(self)), b"", self.call.reason)
-            self._service.observe_connection(
-                instance.key.instance if instance is not None else "", self.sent, time.monotonic() - self._started
+        telemetry = self._calls.router.telemetry
+        if telemetry.observer is not None:
+            instance = self.call.instance.key.instance if self.call.instance is not None else ""
+            client = (
+                Outside(plain_address(source_address(self)), "", self.call.reason)
+                if self._calls.logs_clients
+                else None
             )
+            telemetry.connection_ended(instance, self.sent, time.monotonic() - self._started, client)
         self.call.end()
 
 
 class TcpCall:
     """One call: the app connection's peer until an instance has accepted, and the attempts at that."""
 
-    def __init__(self, service: UpstreamService, pending: PendingCalls, app: AppConnection) -> None:
-        self.service = service
+    def __init__(self, calls: TcpCalls, app: AppConnection) -> None:
+        self._cluster = calls.router.cluster
         self.app = app
         self.peer: Channel = app
         self.instance: Instance | None = None
         self.reason = ""
         """Why the last attempt failed."""
-        self._pending = pending
+        self._calls = calls
         self._unaccepted = True
         """Whether the app is connected and no instance has accepted yet."""
         self._replay: list[Data] = []
@@ -129,20 +149,23 @@ class TcpCall:
         self._counted = False
         """Whether the last instance's sidecar has refused the call, and counted that."""
         self._tried: set[Key] = set()
-        self._picker: InstancePicker = service.balancer
+        self._picker: InstancePicker = self._cluster.balancer
         self._hash: int | None = None
 
     def start(self) -> None:
         """Make the first attempt."""
-        service = self.service
-        service.connections.add(self)
-        if reason := service.unavailable() or service.too_many_connections():
+        router, connections = self._calls.router, self._calls.connections
+        connections.add(self)
+        reason, most = router.unavailable(), self._cluster.options.connections_max
+        if not reason and len(connections) > most:
+            reason = f"more than {most} connections"
+        if reason:
             # A turn later: the app, whose connect() is hardly over, sees its connection made, and then reset.
             asyncio.get_running_loop().call_soon(self._fail, "unavailable", reason)
         else:
-            service.retries.connection()
-            if service.routing is not None:
-                destination = service.routing.connection().destination
+            self._cluster.retries.connection()
+            if router.routing is not None:
+                destination = router.routing.connection().destination
                 self._picker = destination
                 self._hash = hash_connection(destination.hash_policies, source_address(self.app))
             self._attempt()
@@ -152,32 +175,32 @@ class TcpCall:
     def _attempt(self, *, free: bool = True) -> None:
         """``free``: the last attempt reached no app, so this one does not take from the retry budget; hundreds may
         wait for one connection to an instance that ends."""
-        service = self.service
-        now = service.pool.poller.now()
+        cluster = self._cluster
+        now = time.monotonic()
         self._release_instance()
         if self._stream_full:
             self.stream_flow(full=False)  # the last attempt's stream was full, not the next one's
         instance = self._picker.pick(now, self._tried, self._hash)
         if instance is None:
-            self._fail("exhausted", self.reason or self._picker.why_none())
+            self._fail("exhausted" if cluster.keys else "unavailable", self.reason or self._picker.why_none())
             return
         if self._attempts:
-            if self._attempts >= MAX_ATTEMPTS or not (free or service.take_retry()):
+            if self._attempts >= MAX_ATTEMPTS or not (free or cluster.retries.take(now)):
                 self._fail("retries", f"{self.reason}; no more retries")
                 return
-            service.count("lictor_retries_total")
+            cluster.count("lictor_retries_total")
         self._attempts += 1
         self._tried.add(instance.key)
         self.instance = instance
         instance.active += 1
-        session = service.pool.ready(instance.key)
+        session = cluster.ready_session(instance)
         if session is None:
-            service.tasks.spawn(self._connect(instance))
+            cluster.tasks.spawn(self._connect(instance))
         elif self._replay or self._eof:
             self._open(session, instance)
         else:
             self._session = session
-            self._pending.open_soon(self)
+            self._calls.open_soon(self)
 
     def open_now(self) -> None:
         """Open the stream, if that still waits for the app's first bytes."""
@@ -186,9 +209,9 @@ class TcpCall:
             self._open(session, self.instance)
 
     async def _connect(self, instance: Instance) -> None:
-        service = self.service
+        cluster = self._cluster
         try:
-            result = await service.connect(instance)
+            result = await cluster.connect(instance)
         except ConnectFailed as error:
             if self._unaccepted and self.instance is instance:
                 if error.ours:
@@ -206,7 +229,7 @@ class TcpCall:
 
     def _open(self, session: MuxSession, instance: Instance) -> None:
         if session.closed or not session.core.can_open:
-            self.service.tasks.spawn(self._connect(instance))
+            self._cluster.tasks.spawn(self._connect(instance))
             return
         guard = _UnacceptedStream(self)
         stream = self._stream = guard.stream = session.core.open(instance.key.service, guard, self)
@@ -214,9 +237,9 @@ class TcpCall:
             stream.write(data)
         if self._eof:
             stream.write_eof()
-        deadlines = self._pending.deadlines
+        deadlines = self._calls.deadlines
         if self not in deadlines:
-            deadlines[self] = self.service.pool.poller.now() + ACCEPT_TIMEOUT_S
+            deadlines[self] = time.monotonic() + ACCEPT_TIMEOUT_S
 
     def accept_timed_out(self) -> None:
         """Give up on an instance that neither accepted nor refused in time."""
@@ -243,7 +266,7 @@ class TcpCall:
     def _retry(self, instance: Instance, reason: str, *, free: bool = True) -> None:
         """Report a failed instance, and try the next one; ``free`` as for :meth:`_attempt`."""
         self.reason = reason
-        self.service.report_failure(instance, reason)
+        self._cluster.report_unreachable(instance, reason)
         self._attempt(free=free)
 
     def stream_lost(self, stream: MuxStream, reason: str) -> None:
@@ -283,9 +306,9 @@ class TcpCall:
             self._unaccepted = False
             self._drop_deadline()
             self._replay = []
-            self.service.report_refused(cause, text)
+            self._calls.router.telemetry.connection_refused(cause, text)
             if not self._counted:
-                self.service.refused(text)
+                self._calls.router.telemetry.not_forwarded(text)
             self.app.abort(StreamClosed(text))
 
     def cut(self, reason: str) -> None:
@@ -305,7 +328,7 @@ class TcpCall:
         self._drop_deadline()
         self._replay = []
         self._release_instance()
-        self.service.connections.discard(self)
+        self._calls.connections.discard(self)
         del self.app.call  # the two refer to each other; parted, they are freed without the cyclic collector
 
     def _release_instance(self) -> None:
@@ -315,7 +338,7 @@ class TcpCall:
         self._stream = self._session = None
 
     def _drop_deadline(self) -> None:
-        self._pending.deadlines.pop(self, None)
+        self._calls.deadlines.pop(self, None)
 
     # StreamOwner
 
@@ -329,12 +352,12 @@ class TcpCall:
         instance, self._stream = self.instance, None
         self._counted = code in _COUNTED
         reason = f"{instance.key.instance} refused: {frames.CODE_NAMES.get(code, str(code))}: {text}"
-        self.service.count("lictor_refusals_received_total", reason=frames.CODE_NAMES.get(code, "other"))
+        self._cluster.count("lictor_refusals_received_total", reason=frames.CODE_NAMES.get(code, "other"))
         if code in INSTANCE_FAULTS:
             self._retry(instance, reason)
         else:
             self.reason = reason
-            instance.owner.refused(instance, self.service.pool.poller.now())
+            instance.owner.refused(instance, time.monotonic())
             self._attempt()
 
     def stream_closed(self, stream: MuxStream) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from proxy.http import metrics as http_metrics
-from proxy.http.options import HttpCounters
+from proxy.http.counters import HttpCounters
 from proxy.listeners.mesh import MeshListener
 from proxy.logs.line_writer import DROPPED, dropped_lines
 from proxy.roles.context import ProxyContext
@@ -17,7 +17,7 @@ from raftstate.model.intention import AUDIT
 def register_gauges(context: ProxyContext, roles: Roles, mesh: MeshListener, ready: Callable[[], bool]) -> None:
     """Register the gauges in ``context.metrics``. Idempotent."""
     config, memory, gauges = context.config, context.memory, context.metrics.gauges
-    mirrored = roles.sidecar.inbound.service.copied
+    mirrored = roles.mirrored
     http_metrics.export(context.metrics, lambda: _http_counters(context, roles))
     context.telemetry.register_gauges(context.metrics)
     gauges["lictor_sessions"] = lambda: [
@@ -51,5 +51,5 @@ def register_gauges(context: ProxyContext, roles: Roles, mesh: MeshListener, rea
 
 def _http_counters(context: ProxyContext, roles: Roles) -> Iterator[tuple[Labels, HttpCounters]]:
     for calls in roles.admissions():
-        yield from calls.service.http_counters()
+        yield from calls.service.traffic.http_counters()
     yield from context.upstreams.http_counters()

@@ -16,6 +16,7 @@ from proxy.roles.role import Role
 from proxy.roles.sidecar import SidecarRole
 from proxy.roles.terminating_gateway import TerminatingGatewayRole
 from raftstate.model.request_limits import Demand
+from raftstate.model.request_tests import CopyCounts, joined_copies
 
 
 class Roles:
@@ -53,6 +54,10 @@ class Roles:
         self._context.upstreams.tick(now, sweep=sweep)
         if sweep and self._context.ports.errors:
             self.apply({sections.UPSTREAMS})
+
+    def mirrored(self) -> tuple[CopyCounts, ...]:
+        """Return the outcomes of mirrored requests, by target service."""
+        return joined_copies(one for role in self._all for one in role.mirrored())
 
     def admissions(self) -> list[InboundCalls]:
         """Return the admission of each service that receives calls from the mesh."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from proxy.http.local_reply import RATE_LIMITED, OwnReply
+from proxy.message.local_reply import RATE_LIMIT, LocalReply
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
 from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal
@@ -26,13 +26,15 @@ class OwnRefusals:
         if destination := destination_of(upstream, text):
             self._add(me.service, destination, upstream.protocol, _reason(me.service, upstream, text), now)
 
-    def add_outside(self, gateway: str, destination: str, reply: OwnReply, now: float) -> None:
+    def add_outside(self, gateway: str, destination: str, reply: LocalReply, now: float) -> None:
         """Count a request from outside that a gateway refused because of a limit or its token."""
-        if reply.origin == RATE_LIMITED:
-            text = f"Clients of {gateway} make too many requests to {destination}: the limit is {reply.text}."
+        if reply.reason is RATE_LIMIT:
+            text = f"Clients of {gateway} make too many requests to {destination}: the limit is {reply.message}."
             reason = Refusal("limited", "", text)
         else:
-            reason = Refusal("token", "", f"Requests to {destination} at {gateway} need a token, and {reply.text}.")
+            reason = Refusal(
+                "token", "", f"Requests to {destination} at {gateway} need a token, and {reply.message}."
+            )
         self._add(gateway, destination, "http", reason, now)
 
     def _add(self, source: str, destination: str, protocol: str, reason: Refusal, now: float) -> None:

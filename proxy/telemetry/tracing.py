@@ -12,18 +12,19 @@ from __future__ import annotations
 import os
 import re
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
 from typing import NamedTuple
 
+from proxy.message.headers import HeaderNames, Headers, headers_of
 from raftstate.model.sidecar import Key
-
-Field = tuple[bytes, bytes]
 
 SAMPLED = 0x01
 _KNOWN_FLAGS = 0x03
 """``sampled`` and ``random``; all others are sent as zero (section 3.2.2.5 of the specification)."""
 _RANDOM = 0x02
 _TRACEPARENT = re.compile(rb"(?!ff)([0-9a-f]{2})-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})(-.*)?")
+_PARENT = HeaderNames((b"traceparent",))
+_PARENT_AND_STATE = HeaderNames((b"traceparent", b"tracestate"))
 _STATE_BYTES_MAX = 512
 """Length of a ``tracestate`` that must be supported (section 3.3.1.5); a longer one is forwarded but not exported."""
 _THRESHOLD_BITS = 56
@@ -57,15 +58,14 @@ def read_traceparent(value: bytes) -> TraceParent | None:
     return TraceParent(trace_id.decode(), parent_id.decode(), int(flags, 16))
 
 
-def trace_id_of(fields: Iterable[Field]) -> str:
-    """Return the trace id in header fields with lower-case names; empty without one."""
-    found: TraceParent | None = None
-    count = 0
-    for name, value in fields:
-        if name == b"traceparent":
-            found = read_traceparent(value)
-            count += 1
-    return found.trace_id if found is not None and count == 1 else ""
+def _traceparent_of(values: list[bytes]) -> TraceParent | None:
+    return read_traceparent(values[0]) if len(values) == 1 else None
+
+
+def trace_id_of(headers: Headers) -> str:
+    """Return the trace id in a request's headers; empty without one."""
+    found = _traceparent_of(headers.values(b"traceparent"))
+    return found.trace_id if found is not None else ""
 
 
 class RequestTrace:
@@ -113,33 +113,19 @@ class RequestTrace:
         """Whether a span is exported."""
         return bool(self.flags & SAMPLED)
 
-    def sent_to(self, key: object) -> None:
+    def sent_to(self, key: Key) -> None:
         """Note an attempt at the instance with this key."""
         self.attempts += 1
-        if isinstance(key, Key):
-            self.peer = (key.address, key.port)
+        self.peer = (key.address, key.port)
 
     def traceparent(self) -> bytes:
         """Return the ``traceparent`` to forward; empty for none."""
         return f"00-{self.trace_id}-{self.span_id}-{self.flags:02x}".encode() if self.trace_id else b""
 
-    def fields(self, fields: Iterable[Field]) -> list[Field]:
-        """Return the header fields to forward."""
-        kept = [field for field in fields if not self._drops(field[0])]
-        if self.trace_id:
-            kept.append((b"traceparent", self.traceparent()))
-        return kept
-
-    def lines(self, fields: Sequence[Field], lines: Sequence[bytes]) -> list[bytes]:
-        """Return the header lines to forward, one for each field."""
-        kept = [line for (name, _), line in zip(fields, lines, strict=True) if not self._drops(name)]
-        if self.trace_id:
-            kept.append(b"traceparent: " + self.traceparent())
-        return kept
-
-    def _drops(self, name: bytes) -> bool:
-        # ``tracestate`` belongs to the ``traceparent`` with which it arrived.
-        return name == b"traceparent" or (name == b"tracestate" and not self.parent_id)
+    def propagate(self, headers: Headers) -> Headers:
+        """Return the headers to forward. ``tracestate`` belongs to the ``traceparent`` with which it arrived."""
+        kept = headers.without(_PARENT if self.parent_id else _PARENT_AND_STATE)
+        return kept.plus(headers_of([(b"traceparent", self.traceparent())])) if self.trace_id else kept
 
 
 class Tracer:
@@ -158,24 +144,10 @@ class Tracer:
         self._random = random
         self._clock = clock
 
-    def begin(self, fields: Iterable[Field], host: bytes = b"") -> RequestTrace | None:
-        """Return what is to be made of a request with these header fields, names in lower case; None: nothing.
-
-        ``host`` is where it was sent to, unless a field says so. A request that is not sampled is sent on as it came.
-        """
-        value = state = b""
-        parents = 0
-        stated = False
-        for name, content in fields:
-            if name == b"traceparent":
-                value = content
-                parents += 1
-            elif name == b"tracestate":
-                state = state + b"," + content if stated else content
-                stated = True
-            elif name == b"host":
-                host = content
-        parent = read_traceparent(value) if parents == 1 else None
+    def begin(self, headers: Headers) -> RequestTrace | None:
+        """Return the trace context of a request; None if it is forwarded as it came, as an unsampled one is."""
+        parents, states = headers.values(b"traceparent"), headers.values(b"tracestate")
+        parent, state, host = _traceparent_of(parents), b",".join(states), headers.first(b"host") or b""
         if parent is not None:
             if not parent.sampled:
                 return None
@@ -195,7 +167,7 @@ class Tracer:
             sampled = int(trace_id[-_THRESHOLD_BITS // 4 :], 16) >= self._threshold
             flags = _RANDOM | (SAMPLED if sampled else 0)
             return RequestTrace(trace_id, "", self._id(8), flags, began_ns=self._clock(), host=host)
-        return RequestTrace() if parents or stated else None
+        return RequestTrace() if parents or states else None
 
     def _id(self, size: int) -> str:
         while True:

@@ -54,3 +54,8 @@ class AcmeAccount(Row, frozen=True):
     id: str
     """What the account was made for: directory, e-mail and external account."""
     sealed_key: bytes
+
+
+def challenge_path(token: str) -> bytes:
+    """Return the path at which a CA fetches the response to an HTTP-01 challenge (RFC 8555, section 8.3)."""
+    return b"/.well-known/acme-challenge/" + token.encode()

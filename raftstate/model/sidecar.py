@@ -329,6 +329,22 @@ class Watch(Wire, frozen=True, omit_defaults=True):
     out, which line is in force."""
 
 
+class TrustedGateway(Wire, frozen=True, omit_defaults=True):
+    """An ingress gateway, whose ``X-Forwarded-For`` can be trusted."""
+
+    name: str
+    claim_headers: tuple[str, ...] = ()
+    """The claim headers that it removes from its clients' requests, and so may send."""
+
+
+class CallerTrust(Wire, frozen=True, omit_defaults=True):
+    """Which headers a service can trust, and from whom."""
+
+    gateways: tuple[TrustedGateway, ...] = ()
+    claim_headers: tuple[str, ...] = ()
+    """The claim headers of the JWT providers that protect the service at gateways."""
+
+
 class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     """One line of the stream."""
 
@@ -371,6 +387,8 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     """For the same: the addresses of the mesh's hosts. No name outside may lead there."""
     token_error: str | None = None
     """With ``registered`` False: the sidecar is still registered, but its ACL token was rejected, as this says."""
+    trust: CallerTrust | None = None
+    """Agents before 0.4.0 do not send it."""
 
 
 def settings_of(config: object) -> dict[str, Any]:

@@ -46,7 +46,7 @@ class GrpcStage(Stage):
     def leases(self) -> int:
         """What the balancers think is under way."""
         upstream = self.client.sidecar.upstreams.by_name["backend"]
-        return sum(one.active for each in upstream.service.balancers.values() for one in each.instances.values())
+        return sum(one.active for each in upstream.cluster.balancers.values() for one in each.instances.values())
 
 
 @contextlib.asynccontextmanager

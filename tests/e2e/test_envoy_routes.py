@@ -16,6 +16,8 @@ from cli.sidecar.envoy import find_binary
 from node.xds.plan import http_match
 from node.xds.types import address, typed
 from proxy.matching.conditions import Conditions, DecodedRequest
+from proxy.message.head import RequestView
+from proxy.message.headers import headers_of
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import Match, QueryCondition
 from tests.e2e.support_envoy import need_envoy
@@ -122,7 +124,10 @@ def test_a_route_takes_the_same_requests(envoy: int) -> None:
         (match, asked)
         for number, match in enumerate(MATCHES)
         for asked in REQUESTS
-        if takes(connection, number, asked) is not Conditions(match).hold(DecodedRequest(asked))
+        if takes(connection, number, asked)
+        is not Conditions(match).hold(
+            DecodedRequest(RequestView(asked.method, asked.target, headers_of(asked.fields)))
+        )
     ]
     connection.close()
     assert not wrong

@@ -157,7 +157,7 @@ async def test_what_a_stalled_stream_makes_the_sidecar_hold_is_counted() -> None
 async def test_a_connection_that_the_app_cut_is_made_again() -> None:
     async with setting() as (_, server, _, channel), asyncio.timeout(30):
         assert await channel.unary_unary("/test.Echo/Unary")(b"x") == b"x"
-        for connection in list(server.sidecar._inbound.http.http2.connections):
+        for connection in list(server.sidecar._inbound.http.manager.connections):
             for app in list(connection._apps):  # type: ignore[attr-defined]
                 app.endpoint.channel.abort()
                 app.endpoint.abort(None)  # as if the app had cut it
@@ -170,7 +170,7 @@ async def test_draining_ends_the_connection_after_the_call() -> None:
         await both.write(b"one")
         assert await both.read() == b"one"
         draining = asyncio.create_task(server.sidecar.drain(20))
-        await until(lambda: server.sidecar._inbound.http.http2.draining)
+        await until(lambda: server.sidecar._inbound.http.manager.draining)
         await both.write(b"two")
         assert await both.read() == b"two", "the call under way goes on"
         await both.done_writing()
@@ -292,7 +292,7 @@ async def test_rapid_resets_are_cut_off() -> None:
                 await client.writer.drain()
             while await client.reader.read(65536):
                 pass
-        assert not server.sidecar._inbound.http.http2.connections
+        assert not server.sidecar._inbound.http.manager.connections
         assert service.calls.total() < 2000
 
 

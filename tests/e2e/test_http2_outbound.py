@@ -95,7 +95,7 @@ async def test_many_streams_at_once_need_more_links_than_one() -> None:
         for number, call in enumerate(calls):
             assert await call.read() == b"b1%d" % number
         assert s.leases() == 400
-        assert len(s.client.sidecar.upstreams.by_name["backend"].http2_instances._links) == 1
+        assert len(s.client.sidecar.upstreams.by_name["backend"].router.pools.http2._links) == 1
         for call in calls:
             await call.done_writing()
             assert await call.read() is grpc.aio.EOF
@@ -229,7 +229,7 @@ async def test_a_client_that_resets_streams_at_once_is_cut_off() -> None:
             while await reader.read(65536):
                 pass
         await hang_up(writer)
-        await until(lambda: not s.client.sidecar.upstreams.by_name["backend"].http2.connections)
+        await until(lambda: not s.client.sidecar.upstreams.by_name["backend"]._http.connections)
         await until(lambda: s.leases() == 0)
         assert s.echoes["b1"].calls[UNARY] < 4000
 
@@ -272,7 +272,7 @@ async def test_a_foreign_peer_is_dialled_with_http2() -> None:
         async with s.channel() as channel:
             assert await counted(channel, 50) == {b"b1": 50}
             assert await channel.unary_unary(UNARY)(b"z" * 1_000_000) == b"b1" + b"z" * 1_000_000
-        links = s.client.sidecar.upstreams.by_name["backend"].http2_instances._links
+        links = s.client.sidecar.upstreams.by_name["backend"].router.pools.http2._links
         assert echo.calls[UNARY] == 51
         assert sum(map(len, links.values())) == 1, "its stream limit is awaited"
         await echo.server.stop(0)

@@ -83,7 +83,7 @@ async def test_draining_the_caller_lets_calls_end() -> None:
         await both.write(b"one")
         assert await both.read() == b"b1one"
         draining = asyncio.create_task(s.client.sidecar.drain(20))
-        await until(lambda: s.client.sidecar.upstreams.by_name["backend"].http2.draining)
+        await until(lambda: s.client.sidecar.upstreams.by_name["backend"]._http.draining)
         await both.write(b"two")
         assert await both.read() == b"b1two"
         await both.done_writing()

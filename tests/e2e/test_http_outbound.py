@@ -28,11 +28,11 @@ async def test_requests_of_one_connection_are_spread(mesh: Mesh) -> None:
     assert sorted(body for _, body in answers) == [b"0"] * 4 + [b"1"] * 4 + [b"2"] * 4
     assert [app.connections for app in apps] == [1, 1, 1], "streams are kept between requests"
     upstream = client.sidecar.upstreams.by_name["backend"]
-    assert upstream.service.http_counters.requests == {("GET", 200, "app"): 12}
+    assert upstream.http_counters.requests == {("GET", 200, "app"): 12}
     labels = 'direction="outbound",source="web",destination="backend"'
     assert f"lictor_http_request_seconds_count{{{labels}}} 12" in client.sidecar.metrics.render()
-    assert all(instance.active == 0 for instance in upstream.service.balancer.instances.values())
-    assert upstream.http1.in_flight == 0
+    assert all(instance.active == 0 for instance in upstream.cluster.balancer.instances.values())
+    assert upstream.router.limits.in_flight == 0
     # Another connection of the app goes on using the streams of the first one.
     await ask(client, *[get() for _ in range(6)])
     assert [app.connections for app in apps] == [1, 1, 1]
@@ -63,7 +63,7 @@ async def test_any_request_goes_elsewhere_when_an_app_behind_permissions_is_down
     await mesh.apps[0].stop()
     answers = await ask(client, *[post(b"x" * 1000) for _ in range(5)], *[get() for _ in range(5)])
     assert answers == [(200, b"1")] * 10
-    first, _ = client.sidecar.upstreams.by_name["backend"].service.balancer.instances.values()
+    first, _ = client.sidecar.upstreams.by_name["backend"].cluster.balancer.instances.values()
     assert first.ejections
     await servers[1].sidecar.close()
     (answer,) = await ask(client, get())
@@ -79,14 +79,14 @@ async def test_an_instance_that_takes_a_session_and_then_no_stream_is_given_up_o
     client, servers = await fleet(mesh, App(), App(answer=simple(b"1")), config={"load_balancer": "round_robin"})
     servers[0].answer_no_stream()
     upstream = client.sidecar.upstreams.by_name["backend"]
-    upstream.http1_instances.accept_timeout_s = 1.0
+    upstream.router.pools.http1.accept_timeout_s = 1.0
     assert await ask(client, get(), get()) == [(200, b"1")] * 2
-    first, _ = upstream.service.balancer.instances.values()
+    first, _ = upstream.cluster.balancer.instances.values()
     assert first.ejections
     await client.route("backend", servers[0].endpoint, protocol="http")
     assert [status for status, _ in await ask(client, post(b"x"))] == [502], "it may be seen yet"
-    assert upstream.http1.in_flight == first.active == 0
-    assert not upstream.http1_instances.opening
+    assert upstream.router.limits.in_flight == first.active == 0
+    assert not upstream.router.pools.http1.opening
 
 
 @with_mesh
@@ -115,7 +115,7 @@ async def test_a_request_that_an_app_may_have_seen_is_repeated_only_if_idempoten
     assert len(apps[0].seen) == 1
     # The destination's own filter is not in the way here (a tcp service): the sidecar sees the cut itself.
     upstream = client.sidecar.upstreams.by_name["backend"]
-    assert all(instance.active == 0 for instance in upstream.service.balancer.instances.values())
+    assert all(instance.active == 0 for instance in upstream.cluster.balancer.instances.values())
 
 
 @with_mesh
@@ -140,7 +140,7 @@ async def test_one_request_that_no_app_survives_takes_no_instance_from_the_other
     client, _ = await fleet(mesh, App(answer=answer), App(answer=answer), config=config)
     answers = await ask(client, get(), get("/poison"), get(), get("/slow"), get(), get("/poison"), get())
     assert [status for status, _ in answers] == [200, 503, 200, 504, 200, 503, 200]
-    instances = client.sidecar.upstreams.by_name["backend"].service.balancer.instances.values()
+    instances = client.sidecar.upstreams.by_name["backend"].cluster.balancer.instances.values()
     assert [instance.ejections for instance in instances] == [0, 0]
 
 
@@ -224,9 +224,9 @@ async def test_websocket_through_both_filters(mesh: Mesh) -> None:
         assert await reader.read() == b""
     await hang_up(writer)
     upstream = client.sidecar.upstreams.by_name["backend"]
-    await until(lambda: not upstream.service.connections and not upstream.http1.connections)
-    assert upstream.http1.in_flight == 0
-    assert all(instance.active == 0 for instance in upstream.service.balancer.instances.values())
+    await until(lambda: not upstream.connections and not upstream._http.connections)
+    assert upstream.router.limits.in_flight == 0
+    assert all(instance.active == 0 for instance in upstream.cluster.balancer.instances.values())
 
 
 @with_mesh

@@ -35,7 +35,7 @@ async def test_too_many_requests_are_turned_away(mesh: Mesh) -> None:
     (answer,) = await ask(client, get())
     assert answer[0] == 503
     assert b"in flight already" in answer[1]
-    assert client.sidecar.upstreams.by_name["backend"].service.http_counters.requests == {("GET", 503, "limited"): 1}
+    assert client.sidecar.upstreams.by_name["backend"].http_counters.requests == {("GET", 503, "limited"): 1}
     release.set()
     assert [status for ((status, _),) in await asyncio.gather(*held)] == [200, 200]
     assert (await ask(client, get()))[0][0] == 200
@@ -70,15 +70,19 @@ async def test_requests_wait_while_all_connections_that_may_be_are_in_use(mesh: 
     held.let(1)
     assert (await ask(client, get()))[0][0] == 200, "so that there is a session"
     asked = [asyncio.create_task(ask(client, get())) for _ in range(4)]
-    await until(lambda: held.now == 2 and upstream.http1.pending == 2)
+    await until(lambda: held.now == 2 and upstream.router.limits.pending == 2)
     head = await ask_for_head(client)
     assert head.startswith(b"HTTP/1.1 503 ")
     assert b"\r\nx-envoy-overloaded: true\r\n" in head
-    assert upstream.service.http_counters.requests[("GET", 503, "limited")] == 1
+    assert upstream.http_counters.requests[("GET", 503, "limited")] == 1
     held.let(4)
     assert [status for ((status, _),) in await asyncio.gather(*asked)] == [200] * 4
     assert held.most == 2
-    assert (upstream.http1.pending, upstream.http1.slots_taken, upstream.http1.in_flight) == (0, 0, 0)
+    assert (upstream.router.limits.pending, upstream.router.limits.slots_taken, upstream.router.limits.in_flight) == (
+        0,
+        0,
+        0,
+    )
 
 
 @with_mesh
@@ -98,7 +102,7 @@ async def test_connections_of_the_app_are_bounded(mesh: Mesh, protocol: str, mon
     await client.route("backend", servers[0].endpoint, protocol=protocol)
     upstream = client.sidecar.upstreams.by_name["backend"]
     held = [await client.dial() for _ in range(2)]
-    await until(lambda: len(upstream.service.connections) == 2)
+    await until(lambda: len(upstream.connections) == 2)
     reader, writer = await client.dial()
     with contextlib.suppress(ConnectionError):
         assert await reader.read() == b""
@@ -111,7 +115,7 @@ async def test_connections_of_the_app_are_bounded(mesh: Mesh, protocol: str, mon
         writer.write(get())
         assert await reader.readuntil(b"\r\n") == b"HTTP/1.1 200 OK\r\n"
         await hang_up(writer)
-    await until(lambda: not upstream.service.connections)
+    await until(lambda: not upstream.connections)
     assert (await ask(client, get()))[0][0] == 200
 
 
@@ -135,7 +139,7 @@ async def test_who_went_away_is_told_from_who_merely_sends_no_more(
     waiting.write_eof()
     await until(lambda: held.now == 2)
     gone.close()
-    await until(lambda: len(upstream.service.connections) == 1)
+    await until(lambda: len(upstream.connections) == 1)
     held.let(2)
     assert (await reader.read()).startswith(b"HTTP/1.1 200 OK\r\n")
     await hang_up(waiting)
@@ -151,18 +155,18 @@ async def test_what_waits_for_a_connection_may_give_up_time_out_or_be_let_in(mes
     await until(lambda: held.now == 1)
     _, writer = await client.dial()
     writer.write(get())
-    await until(lambda: upstream.http1.pending == 1)
+    await until(lambda: upstream.router.limits.pending == 1)
     sock: socket.socket = writer.get_extra_info("socket")
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # its end is a reset, no half-close
     writer.transport.abort()
-    await until(lambda: upstream.http1.pending == 0)
+    await until(lambda: upstream.router.limits.pending == 0)
     endpoints = [server.endpoint for server in servers]
     await client.route("backend", *endpoints, protocol="http", config={**config, "request_timeout_ms": 100})
     assert (await ask(client, get()))[0][0] == 504
-    assert upstream.http1.pending == 0
+    assert upstream.router.limits.pending == 0
     await client.route("backend", *endpoints, protocol="http", config=config)
     second = asyncio.create_task(ask(client, get()))
-    await until(lambda: upstream.http1.pending == 1)
+    await until(lambda: upstream.router.limits.pending == 1)
     await client.route("backend", *endpoints, protocol="http", config={"limits": {"max_connections": 2}})
     await until(lambda: held.now == 2)
     held.let(2)
@@ -170,7 +174,11 @@ async def test_what_waits_for_a_connection_may_give_up_time_out_or_be_let_in(mes
     # Where there may be none, none is waited for.
     await client.route("backend", *endpoints, protocol="http", config={"limits": {"max_connections": 0}})
     assert (await ask(client, get()))[0][0] == 503
-    assert (upstream.http1.pending, upstream.http1.slots_taken, upstream.http1.in_flight) == (0, 0, 0)
+    assert (upstream.router.limits.pending, upstream.router.limits.slots_taken, upstream.router.limits.in_flight) == (
+        0,
+        0,
+        0,
+    )
 
 
 @with_mesh
@@ -183,13 +191,13 @@ async def test_too_many_requests_that_await_a_connection_are_turned_away(mesh: M
     await client.route("backend", nobody, protocol="http", config=config)
     upstream = client.sidecar.upstreams.by_name["backend"]
     held = [asyncio.create_task(ask(client, get())) for _ in range(2)]
-    await until(lambda: upstream.http1.pending == 2)
+    await until(lambda: upstream.router.limits.pending == 2)
     (answer,) = await ask(client, get())
     assert answer[0] == 503
-    assert b"waiting for a connection already" in answer[1]
+    assert b"waiting for a connection" in answer[1]
     silent.close()  # which resets those that it had taken
     assert [status for ((status, _),) in await asyncio.gather(*held)] == [503, 503]
-    assert upstream.http1.pending == 0
+    assert upstream.router.limits.pending == 0
     await client.route("backend", server.endpoint, protocol="http", config=config)
     assert (await ask(client, get()))[0][0] == 200
     # Who needs none that is still to be made is not pending.

@@ -174,5 +174,5 @@ async def test_each_grpc_stream_is_decided_anew() -> None:
         metrics = server.sidecar.metrics.render()
         assert 'lictor_cut_total{direction="inbound",reason="denied"} 2' in metrics
         assert metrics.count('grpc_status="7",origin="denied"') == 2
-        (connection,) = server.sidecar._inbound.http.http2.connections
+        (connection,) = server.sidecar._inbound.http.manager.connections
         assert not connection._exchanges  # type: ignore[attr-defined]

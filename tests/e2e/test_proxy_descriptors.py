@@ -48,9 +48,9 @@ async def test_an_instance_is_not_blamed_for_what_we_have_not(mesh: Mesh, protoc
                 call.sendall(bytes.fromhex("0000040105000000018286") + b"\x84\x81")
             else:
                 call.sendall(b"GET / HTTP/1.1\r\nHost: b\r\n\r\n")
-            await until(lambda: upstream.service.stats.total == 1)
-            await until(lambda: not upstream.service.connections or upstream.service.http_counters.latency_count == 1)
-    (instance,) = upstream.service.balancer.instances.values()
+            await until(lambda: upstream.router.telemetry.stats.total == 1)
+            await until(lambda: not upstream.connections or upstream.http_counters.latency_count == 1)
+    (instance,) = upstream.cluster.balancer.instances.values()
     assert (instance.failures, instance.ejections, instance.active) == (0, 0, 0)
     if protocol == "tcp":
         assert await client.ask() == b"b1\n"

@@ -34,7 +34,7 @@ WAIT_S = PATIENCE_S
 
 def call_of(member: Member, name: str = "backend") -> TcpCall:
     """Return the one call that the member's app is making."""
-    (call,) = member.sidecar.upstreams.by_name[name].service.connections
+    (call,) = member.sidecar.upstreams.by_name[name].connections
     assert isinstance(call, TcpCall)
     return call
 
@@ -82,7 +82,7 @@ async def echo_all(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -
 
 def stream_is_full(member: Member) -> bool:
     """Whether the member's one call has something that its instance does not take."""
-    connections = member.sidecar.upstreams.by_name["backend"].service.connections
+    connections = member.sidecar.upstreams.by_name["backend"].connections
     return any(isinstance(each, TcpCall) and each._stream_full for each in connections)
 
 
@@ -146,7 +146,7 @@ async def test_a_slow_foreign_peer_makes_us_hold_little_though_much_had_waited_f
     with socket.create_connection(("127.0.0.1", client.ports.upstreams["backend"])) as app:
         app.setblocking(False)
         sending = asyncio.create_task(loop.sock_sendall(app, sent))
-        await until(lambda: bool(client.sidecar.upstreams.by_name["backend"].service.connections))
+        await until(lambda: bool(client.sidecar.upstreams.by_name["backend"].connections))
         call = call_of(client)
         await until(lambda: call._paused)
         sock, _ = await loop.sock_accept(listener)

@@ -10,9 +10,9 @@ import aiohttp
 import msgspec
 import pytest
 
+from proxy.channels.socket_channel import SocketChannel
 from proxy.identity.contexts import make_material
 from proxy.net.poller import Poller
-from proxy.net.socket_channel import SocketChannel
 from proxy.net.tls import TlsTransport
 from raftstate.model.certificates import Revocation
 from tests.support.loops import with_mesh

@@ -212,7 +212,7 @@ async def test_a_crowd_of_calls_to_an_instance_that_ends_goes_to_another(mesh: M
     await client.route("backend", stale, protocol=protocol)
     async with asyncio.timeout(PATIENCE_S):
         calls = [asyncio.create_task(call()) for _ in range(300)]
-        balancers = client.sidecar.upstreams.by_name["backend"].service.balancers
+        balancers = client.sidecar.upstreams.by_name["backend"].cluster.balancers
         await until(lambda: sum(one.active for each in balancers.values() for one in each.instances.values()) == 300)
         await client.route("backend", stale, server.endpoint, protocol=protocol)
         end.set()

@@ -59,7 +59,7 @@ async def test_a_requests_time_begins_at_its_end_and_is_over_at_the_end_of_the_r
         await ends(reader)
     assert since.took(1.7, "the response") > 0.95
     assert len(stage.apps["b1"].seen) == 2, "what has begun is not tried again"
-    assert stage.client.sidecar.upstreams.by_name["backend"].http1.in_flight == 0
+    assert stage.client.sidecar.upstreams.by_name["backend"].router.limits.in_flight == 0
     await hang_up(writer)
 
 
@@ -83,7 +83,7 @@ async def test_a_route_ends_requests_on_which_nothing_is_said(mesh: Mesh) -> Non
     ((status, _, body),) = await ask(stage.client, get("/slow"))
     assert (status, body) == (200, b"tick" * 15), "it speaks, so it lives, however long it takes"
     ((status, _, body),) = await ask(stage.client, get("/silent"))
-    assert (status, b"nothing was said for 0.5 s" in body) == (504, True)
+    assert (status, b"idle timeout after 0.5 s" in body) == (504, True)
     with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
         await ask(stage.client, get("/stops"))
 
@@ -134,10 +134,10 @@ async def test_a_route_ends_websockets_on_which_neither_side_says_anything(mesh:
         talking.cancel()
         assert await ends(client_speaks[0]) == b"", "and no longer"
         upstream = stage.client.sidecar.upstreams.by_name["backend"]
-        assert upstream.http1.in_flight == 1
+        assert upstream.router.limits.in_flight == 1
     for _, writer in (silent, client_speaks, app_speaks):
         await hang_up(writer)
-    await until(lambda: not upstream.http1.connections)
+    await until(lambda: not upstream._http.connections)
 
 
 async def ends(reader: asyncio.StreamReader) -> bytes:

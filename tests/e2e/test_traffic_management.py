@@ -230,9 +230,9 @@ async def test_retries_follow_the_route(mesh: Mesh) -> None:
     assert [status for status, _, _ in await ask(stage.client, get("/once"))] == [503]
     assert len(seen) == 2
     upstream = stage.client.sidecar.upstreams.by_name["backend"]
-    assert upstream.http1.in_flight == 0
+    assert upstream.router.limits.in_flight == 0
     assert all(
-        one.active == 0 for balancer in upstream.service.balancers.values() for one in balancer.instances.values()
+        one.active == 0 for balancer in upstream.cluster.balancers.values() for one in balancer.instances.values()
     )
 
 

@@ -11,8 +11,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.clusters.balancer import Balancer
+from proxy.filters.path_rewrite import rewritten
+from proxy.http.route import HeaderEdit
+from proxy.message.head import RequestView
+from proxy.message.headers import Headers, headers_of
 from proxy.router.request_hash import hash_request
-from proxy.router.routes import Routing, change_lines
+from proxy.router.routes import Routing
 from raftstate.chain import check_entry, compile_plan
 from raftstate.model.plan import HashPolicy, HeaderChange, Match, Node, Plan, ResolverNode, Route, RouterNode, Target
 from raftstate.model.sidecar import Endpoint
@@ -20,10 +24,9 @@ from raftstate.model.sidecar import Endpoint
 HTTP = {"Protocol": "http"}
 
 
-class Head:
-    def __init__(self, target: str = "/", method: str = "GET", **fields: str) -> None:
-        self.method, self.target = method.encode(), target.encode()
-        self.fields = [(name.replace("_", "-").encode(), value.encode()) for name, value in fields.items()]
+def head_of(target: str = "/", method: str = "GET", **fields: str) -> RequestView:
+    pairs = [(name.replace("_", "-").encode(), value.encode()) for name, value in fields.items()]
+    return RequestView(method.encode(), target.encode(), headers_of(pairs))
 
 
 def routing(entries: dict[tuple[str, str], dict[str, Any]], seed: int = 3) -> Routing:
@@ -37,7 +40,7 @@ def routing(entries: dict[tuple[str, str], dict[str, Any]], seed: int = 3) -> Ro
     return Routing(plan, balancers, chance)
 
 
-def taken(table: Routing, head: Head) -> str:
+def taken(table: Routing, head: RequestView) -> str:
     instance = table.request(head).destination.pick(0.0)
     assert instance is not None
     return instance.key.instance.split(".")[0]
@@ -56,38 +59,58 @@ def matching(**http: Any) -> Routing:
 @pytest.mark.parametrize(
     ("http", "hits", "misses"),
     [
-        ({"PathExact": "/a"}, [Head("/a"), Head("/a?x")], [Head("/a/"), Head("/A"), Head("/")]),
-        ({"PathExact": "/A", "CaseInsensitive": True}, [Head("/a"), Head("/A")], [Head("/ab")]),
-        ({"PathPrefix": "/a"}, [Head("/a"), Head("/ab/c")], [Head("/b"), Head("/?/a")]),
-        ({"PathPrefix": "/aB", "CaseInsensitive": True}, [Head("/Ab/c")], [Head("/b")]),
-        ({"PathRegex": "/u/[0-9]+"}, [Head("/u/12?q")], [Head("/u/12/x"), Head("/u/"), Head("/U/1")]),
-        ({"PathRegex": "/u/[0-9]+", "CaseInsensitive": True}, [Head("/U/12")], [Head("/u/x")]),
-        ({"Methods": ["put", "POST"]}, [Head(method="PUT"), Head(method="POST")], [Head()]),
-        ({"Header": [{"Name": "X-A", "Present": True}]}, [Head(x_a="")], [Head(x_b="1")]),
-        ({"Header": [{"Name": "x-a", "Present": True, "Invert": True}]}, [Head()], [Head(x_a="1")]),
-        ({"Header": [{"Name": "x-a", "Exact": "on"}]}, [Head(x_a="on")], [Head(x_a="ON"), Head(x_a="one"), Head()]),
-        ({"Header": [{"Name": "x-a", "Exact": "on", "IgnoreCase": True}]}, [Head(x_a="oN")], [Head(x_a="one")]),
-        ({"Header": [{"Name": "x-a", "Exact": "on", "Invert": True}]}, [Head(x_a="off"), Head()], [Head(x_a="on")]),
-        ({"Header": [{"Name": "x-a", "Prefix": "a"}]}, [Head(x_a="ab")], [Head(x_a="ba")]),
-        ({"Header": [{"Name": "x-a", "Suffix": "a"}]}, [Head(x_a="ba")], [Head(x_a="ab")]),
-        ({"Header": [{"Name": "x-a", "Contains": "mo"}]}, [Head(x_a="demo")], [Head(x_a="m-o")]),
-        ({"Header": [{"Name": "x-a", "Regex": "v[12]"}]}, [Head(x_a="v2")], [Head(x_a="v21"), Head(x_a="v3")]),
+        ({"PathExact": "/a"}, [head_of("/a"), head_of("/a?x")], [head_of("/a/"), head_of("/A"), head_of("/")]),
+        ({"PathExact": "/A", "CaseInsensitive": True}, [head_of("/a"), head_of("/A")], [head_of("/ab")]),
+        ({"PathPrefix": "/a"}, [head_of("/a"), head_of("/ab/c")], [head_of("/b"), head_of("/?/a")]),
+        ({"PathPrefix": "/aB", "CaseInsensitive": True}, [head_of("/Ab/c")], [head_of("/b")]),
+        ({"PathRegex": "/u/[0-9]+"}, [head_of("/u/12?q")], [head_of("/u/12/x"), head_of("/u/"), head_of("/U/1")]),
+        ({"PathRegex": "/u/[0-9]+", "CaseInsensitive": True}, [head_of("/U/12")], [head_of("/u/x")]),
+        ({"Methods": ["put", "POST"]}, [head_of(method="PUT"), head_of(method="POST")], [head_of()]),
+        ({"Header": [{"Name": "X-A", "Present": True}]}, [head_of(x_a="")], [head_of(x_b="1")]),
+        ({"Header": [{"Name": "x-a", "Present": True, "Invert": True}]}, [head_of()], [head_of(x_a="1")]),
+        (
+            {"Header": [{"Name": "x-a", "Exact": "on"}]},
+            [head_of(x_a="on")],
+            [head_of(x_a="ON"), head_of(x_a="one"), head_of()],
+        ),
+        ({"Header": [{"Name": "x-a", "Exact": "on", "IgnoreCase": True}]}, [head_of(x_a="oN")], [head_of(x_a="one")]),
+        (
+            {"Header": [{"Name": "x-a", "Exact": "on", "Invert": True}]},
+            [head_of(x_a="off"), head_of()],
+            [head_of(x_a="on")],
+        ),
+        ({"Header": [{"Name": "x-a", "Prefix": "a"}]}, [head_of(x_a="ab")], [head_of(x_a="ba")]),
+        ({"Header": [{"Name": "x-a", "Suffix": "a"}]}, [head_of(x_a="ba")], [head_of(x_a="ab")]),
+        ({"Header": [{"Name": "x-a", "Contains": "mo"}]}, [head_of(x_a="demo")], [head_of(x_a="m-o")]),
+        (
+            {"Header": [{"Name": "x-a", "Regex": "v[12]"}]},
+            [head_of(x_a="v2")],
+            [head_of(x_a="v21"), head_of(x_a="v3")],
+        ),
         (
             {"QueryParam": [{"Name": "q", "Present": True}]},
-            [Head("/?q"), Head("/?a&q=")],
-            [Head("/?qq=1"), Head("/")],
+            [head_of("/?q"), head_of("/?a&q=")],
+            [head_of("/?qq=1"), head_of("/")],
         ),
-        ({"QueryParam": [{"Name": "q", "Exact": "a b"}]}, [Head("/?q=a+b"), Head("/?q=a%20b")], [Head("/?q=ab")]),
-        ({"QueryParam": [{"Name": "q", "Regex": "[0-9]"}]}, [Head("/?q=1&q=x")], [Head("/?q=x&q=1"), Head("/?q=12")]),
+        (
+            {"QueryParam": [{"Name": "q", "Exact": "a b"}]},
+            [head_of("/?q=a+b"), head_of("/?q=a%20b")],
+            [head_of("/?q=ab")],
+        ),
+        (
+            {"QueryParam": [{"Name": "q", "Regex": "[0-9]"}]},
+            [head_of("/?q=1&q=x")],
+            [head_of("/?q=x&q=1"), head_of("/?q=12")],
+        ),
         (
             {"PathPrefix": "/a", "Methods": ["GET"], "Header": [{"Name": "x", "Exact": "1"}]},
-            [Head("/a", x="1")],
-            [Head("/a"), Head("/b", x="1"), Head("/a", "POST", x="1")],
+            [head_of("/a", x="1")],
+            [head_of("/a"), head_of("/b", x="1"), head_of("/a", "POST", x="1")],
         ),
-        ({}, [Head(), Head("/x", "POST")], []),
+        ({}, [head_of(), head_of("/x", "POST")], []),
     ],
 )
-def test_a_route_takes_what_it_says(http: dict[str, Any], hits: list[Head], misses: list[Head]) -> None:
+def test_a_route_takes_what_it_says(http: dict[str, Any], hits: list[RequestView], misses: list[RequestView]) -> None:
     table = matching(**http)
     assert [taken(table, head) for head in hits] == ["hit"] * len(hits)
     assert [taken(table, head) for head in misses] == ["web"] * len(misses)
@@ -106,7 +129,7 @@ def test_splits_give_each_its_percentage(parts: list[int], seed: int) -> None:
     )
     wanted = {f"s{n}": w / 100 for n, w in enumerate(weights) if n}
     wanted |= {"x": weights[0] / 400, "y": weights[0] * 3 / 400}
-    counted = Counter(taken(table, Head()) for _ in range(4000))
+    counted = Counter(taken(table, head_of()) for _ in range(4000))
     assert counted.keys() <= wanted.keys()
     for name, share in wanted.items():
         # Five standard deviations, so that it never fails by chance, and a wrong percentage does.
@@ -116,7 +139,7 @@ def test_splits_give_each_its_percentage(parts: list[int], seed: int) -> None:
 def test_a_split_of_nothing_takes_nothing() -> None:
     splits = [{"Weight": 0, "Service": "none"}, {"Weight": 100, "Service": "all"}]
     table = routing({("service-splitter", "web"): {"Splits": splits}})
-    assert {taken(table, Head()) for _ in range(500)} == {"all"}
+    assert {taken(table, head_of()) for _ in range(500)} == {"all"}
 
 
 @pytest.mark.parametrize(
@@ -138,8 +161,8 @@ def test_a_prefix_is_rewritten(match: Match, rewrite: str, target: str, asked: s
     table = Routing(
         Plan("web", "http", "r", nodes, {"t": Target("t", "web")}), {"t": Balancer(lambda: 0.5)}, lambda: 0.5
     )
-    way = table.request(Head(target))
-    assert way.target(target.encode()) == asked.encode()
+    way = table.request(head_of(target))
+    assert rewritten(target.encode(), way.rewrites) == asked.encode()
 
 
 _NAMES = st.sampled_from(["X-A", "x-b", "Accept", "x-C"])
@@ -151,10 +174,9 @@ def test_headers_are_removed_set_and_added(
     given_: list[tuple[str, str]], add: dict[str, str], to: dict[str, str], remove: list[str]
 ) -> None:
     fields = [(name.lower().encode(), value.encode()) for name, value in given_]
-    lines = [f"{name}: {value}".encode() for name, value in given_]
-    before = (list(fields), list(lines))
-    after, wire = change_lines(fields, lines, [HeaderChange(add, to, tuple(remove))])
-    assert (fields, lines) == before
+    block = "".join(f"\r\n{name}: {value}" for name, value in given_).encode()
+    edit = HeaderEdit(HeaderChange(add, to, tuple(remove)))
+    after, wire = edit.apply(Headers(fields)).fields(), edit.apply(Headers(None, block)).block().split(b"\r\n")[1:]
     gone = {name.lower() for name in (*remove, *to)}
     kept = [(name.lower(), value) for name, value in given_ if name.lower() not in gone]
     wanted = [*kept, *((n.lower(), v) for n, v in to.items()), *((n.lower(), v) for n, v in add.items())]
@@ -163,27 +185,27 @@ def test_headers_are_removed_set_and_added(
 
 
 def test_what_a_request_is_hashed_by() -> None:
-    def hashed(head: Head, *policies: HashPolicy) -> int | None:
+    def hashed(head: RequestView, *policies: HashPolicy) -> int | None:
         return hash_request(policies, head, "10.0.0.9", lambda: 0.25)[0]
 
     header, query = HashPolicy("header", "X-User", terminal=True), HashPolicy("query_parameter", "u")
-    assert hashed(Head(), header) is None
-    assert hashed(Head(x_user="a"), header) == hashed(Head("/other", x_user="a"), header)
-    assert hashed(Head(x_user="a"), header) != hashed(Head(x_user="b"), header)
+    assert hashed(head_of(), header) is None
+    assert hashed(head_of(x_user="a"), header) == hashed(head_of("/other", x_user="a"), header)
+    assert hashed(head_of(x_user="a"), header) != hashed(head_of(x_user="b"), header)
     # Terminal: what comes after a value that was found is not looked at, and is when there was none.
-    assert hashed(Head("/?u=1", x_user="a"), header, query) == hashed(Head("/?u=2", x_user="a"), header, query)
-    assert hashed(Head("/?u=1"), header, query) != hashed(Head("/?u=2"), header, query)
-    assert hashed(Head(), HashPolicy(source_ip=True)) is not None
+    assert hashed(head_of("/?u=1", x_user="a"), header, query) == hashed(head_of("/?u=2", x_user="a"), header, query)
+    assert hashed(head_of("/?u=1"), header, query) != hashed(head_of("/?u=2"), header, query)
+    assert hashed(head_of(), HashPolicy(source_ip=True)) is not None
     cookie = HashPolicy("cookie", "sid", cookie_session=True, cookie_path="/x")
-    assert hashed(Head(cookie='a=1; sid="k"'), cookie) == hashed(Head(cookie="sid=k; b=2"), cookie)
-    assert hashed(Head(cookie="sid=k ; b=2"), cookie) == hashed(Head(cookie="sid=k"), cookie)
-    _, (made,) = hash_request([cookie], Head(cookie="other=1"), "", lambda: 0.25)
+    assert hashed(head_of(cookie='a=1; sid="k"'), cookie) == hashed(head_of(cookie="sid=k; b=2"), cookie)
+    assert hashed(head_of(cookie="sid=k ; b=2"), cookie) == hashed(head_of(cookie="sid=k"), cookie)
+    _, (made,) = hash_request([cookie], head_of(cookie="other=1"), "", lambda: 0.25)
     name, rest = made.split("=", 1)
     assert (name, rest.split("; ", 1)[1]) == ("sid", "Path=/x; HttpOnly")
-    assert hash_request([HashPolicy("cookie", "sid")], Head(), "", lambda: 0.25) == (None, ())
+    assert hash_request([HashPolicy("cookie", "sid")], head_of(), "", lambda: 0.25) == (None, ())
     # Who gets several cookies at once must keep all of them, or its next request would be hashed otherwise.
     brief = HashPolicy("cookie", "brief", cookie_ttl_s=0.25)
-    given, cookies = hash_request([cookie, brief], Head(), "", iter((0.1, 0.2, 0.3, 0.4)).__next__)
+    given, cookies = hash_request([cookie, brief], head_of(), "", iter((0.1, 0.2, 0.3, 0.4)).__next__)
     assert [text.partition("=")[0] for text in cookies] == ["sid", "brief"]
     assert "Max-Age=1;" in cookies[1], "an age of 0 would take the cookie away"
-    assert hashed(Head(cookie="; ".join(text.partition(";")[0] for text in cookies)), cookie, brief) == given
+    assert hashed(head_of(cookie="; ".join(text.partition(";")[0] for text in cookies)), cookie, brief) == given

@@ -10,13 +10,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.authz import Decision, Request
-from proxy.http.caller import Caller
-from proxy.http.options import HttpCounters, HttpOptions
+from proxy.http.counters import HttpCounters
+from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel, Data
-from proxy.router.entry import InboundHttp
-from proxy.router.h1_app import InboundConnection
+from proxy.router.h1_app import AppHttp1Connection
 from raftstate.model.identity import Identity
 from tests.support.http_filter import undated
+from tests.support.inbound import Caller, InboundHttp
 
 ALLOWED = Decision(True, None, "test")
 DENIED = Decision(False, None, "test")
@@ -156,7 +156,7 @@ async def run(
     return app, client
 
 
-def check_bounds(connection: InboundConnection, app: FakeApp) -> None:
+def check_bounds(connection: AppHttp1Connection, app: FakeApp) -> None:
     parser = connection._parser
     queued = sum(len(piece) for message in parser.messages for piece in message.body)
     assert queued <= 16 * 1024

@@ -9,12 +9,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.authz import Decision
-from proxy.http.caller import Caller
-from proxy.http.options import HttpCounters, HttpOptions
+from proxy.http.counters import HttpCounters
+from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel
-from proxy.router.entry import InboundHttp
 from raftstate.model.identity import Identity
 from tests.property.test_http_fuzz import Recorder, split
+from tests.support.inbound import Caller, InboundHttp
 
 OPTIONS = HttpOptions(service="db", head_bytes_max=2000, response_header_count_max=20, linger_s=0.01)
 ALLOWED = Decision(True, None, "test")

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from proxy.http.errors import BadRequest
 from proxy.http.h1.head import read_request_head
+from proxy.message.headers import Headers
 from proxy.telemetry.tracing import TraceParent, Tracer, read_traceparent, trace_id_of
 
 LOWER_HEX = "0123456789abcdef"
@@ -79,7 +80,7 @@ def test_a_value_is_read_as_the_specification_says(value: bytes) -> None:
 def test_what_is_valid_is_read(made: tuple[bytes, TraceParent]) -> None:
     value, meaning = made
     assert read_traceparent(value) == meaning
-    assert trace_id_of([(b"traceparent", value)]) == meaning.trace_id
+    assert trace_id_of(Headers([(b"traceparent", value)])) == meaning.trace_id
 
 
 names = st.sampled_from([b"traceparent", b"tracestate", b"host", b"x-one", b"accept"])
@@ -89,14 +90,14 @@ heads = st.lists(st.tuples(names, values), max_size=8)
 
 @given(heads, st.sampled_from([0.0, 0.3, 1.0]))
 def test_what_is_sent_on_is_one_valid_context_or_none(fields: list[tuple[bytes, bytes]], ratio: float) -> None:
-    trace = Tracer(ratio).begin(fields)
+    trace = Tracer(ratio).begin(Headers(fields))
     parents = [value for name, value in fields if name == b"traceparent"]
     parent = read_traceparent(parents[0]) if len(parents) == 1 else None
     if trace is None:  # nothing is changed: nothing there is invalid
         assert parent is not None or not any(name.startswith(b"trace") for name, _ in fields)
         assert parent is None or not parent.sampled
         return
-    sent = trace.fields(fields)
+    sent = trace.propagate(Headers(fields)).fields()
     others = [field for field in fields if not field[0].startswith(b"trace")]
     assert [field for field in sent if not field[0].startswith(b"trace")] == others, "nothing else is touched"
     given_on = [value for name, value in sent if name == b"traceparent"]
@@ -113,8 +114,6 @@ def test_what_is_sent_on_is_one_valid_context_or_none(fields: list[tuple[bytes, 
         assert states == []
         assert len(given_on) == (1 if ratio else 0)
         assert all(read_traceparent(value) is not None for value in given_on)
-    lines = [name + b": " + value for name, value in fields]
-    assert trace.lines(fields, lines) == [name + b": " + value for name, value in sent], "both forms agree"
 
 
 any_names = st.sampled_from(
@@ -133,9 +132,9 @@ def test_a_heads_lines_stay_those_of_its_fields(raw: list[tuple[bytes, bytes]]) 
         head = read_request_head(b"GET", b"/", "1.1", [(b"Host", b"b"), *raw], keep_alive=True)
     except BadRequest:
         return
-    trace = Tracer(1.0).begin(head.fields)
+    trace = Tracer(1.0).begin(head.headers)
     if trace is None:
         return
-    sent = trace.lines(head.fields, head.lines)
-    assert [line.partition(b":")[0].lower() for line in sent] == [name for name, _ in trace.fields(head.fields)]
-    assert sum(line.lower().startswith(b"traceparent:") for line in sent) == 1
+    sent = trace.propagate(head.headers)
+    assert sent.fields() == trace.propagate(Headers(head.headers.fields())).fields()
+    assert sent.block().lower().count(b"\r\ntraceparent:") == 1

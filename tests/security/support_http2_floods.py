@@ -13,16 +13,16 @@ import pytest
 from hpack import Encoder
 
 from proxy.authz import Decision, Request
-from proxy.http.caller import Caller
-from proxy.http.h2.downstream import Http2DownstreamConnection
+from proxy.http.counters import HttpCounters
+from proxy.http.h2.downstream import Http2Connection
 from proxy.http.h2.frames import PREFACE, frame
 from proxy.http.h2.upstream import Http2UpstreamConnection
-from proxy.http.options import HttpCounters, HttpOptions, OutboundOptions
+from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel, Data
-from proxy.router.entry2 import InboundHttp2, OutboundHttp2
 from tests.support.http2_cases import ACK, SETTINGS
+from tests.support.inbound import Caller, InboundHttp2
 from tests.unit.proxy.http2.support_inbound import ALLOWED, WEB
-from tests.unit.proxy.http2.support_outbound import Fleet
+from tests.unit.proxy.http2.support_outbound import Fleet, OutboundSide
 
 READ_BYTES = 16 * 1024
 """What the floods send at once."""
@@ -94,7 +94,7 @@ class Far:
 class Victim:
     """A side with one client and one connection beyond it, to an app or an instance, on which one request went."""
 
-    def __init__(self, side: InboundHttp2 | OutboundHttp2, connection: Http2DownstreamConnection, *ends: Far) -> None:
+    def __init__(self, side: InboundHttp2 | OutboundSide, connection: Http2Connection, *ends: Far) -> None:
         self.side, self.connection = side, connection
         self.client, self.far = ends
         self._next = 1
@@ -126,7 +126,7 @@ async def staged(direction: str, decision: Decision = ALLOWED, **options: Any) -
     """A side to which nothing was said yet."""
     client, far = Far(), Far()
     http = HttpOptions(service="db", sweep_s=0.01, **options)
-    side: InboundHttp2 | OutboundHttp2
+    side: InboundHttp2 | OutboundSide
     if direction == "inbound":
 
         async def dial(peer: Channel) -> Channel:
@@ -137,9 +137,9 @@ async def staged(direction: str, decision: Decision = ALLOWED, **options: Any) -
             return decision
 
         side = InboundHttp2(http)
-        connection: Http2DownstreamConnection = side.serve(client, Caller(WEB, dial, decide, HttpCounters()))
+        connection: Http2Connection = side.serve(client, Caller(WEB, dial, decide, HttpCounters()))
     else:
-        fleet = Fleet("a", None, Far)  # type: ignore[arg-type]
+        fleet = Fleet("a" if decision is ALLOWED else "", Far)  # type: ignore[arg-type]
         if decision is ALLOWED:
             link = Http2UpstreamConnection(
                 linger_s=0.01,
@@ -148,9 +148,7 @@ async def staged(direction: str, decision: Decision = ALLOWED, **options: Any) -
             )
             fleet.links["a"], fleet.ends["a"] = link, far
             link.attach(far)
-        else:
-            fleet.keys = ""  # there is nobody to ask
-        side = OutboundHttp2(OutboundOptions(http=http), fleet, HttpCounters())
+        side = OutboundSide(http, fleet)
         connection = side.serve(client)
     victim = Victim(side, connection, client, far)
     try:

@@ -45,8 +45,8 @@ class Site(QuietHandler):
 @pytest.fixture
 async def edge(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[tuple[Gateway, list[str]]]:
     """A plain listener, and what the app behind it was asked."""
-    monkeypatch.setattr("proxy.router.service.PUBLIC_HEAD_S", 1.0)
-    monkeypatch.setattr("proxy.router.service.PUBLIC_IDLE_S", 1.0)
+    monkeypatch.setattr("proxy.listeners.ingress_upstream.HEAD_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("proxy.listeners.ingress_upstream.IDLE_TIMEOUT_S", 1.0)
     Site.seen = []
     with serving_http(Site) as port:
         async with Mesh() as mesh:

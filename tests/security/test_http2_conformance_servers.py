@@ -170,7 +170,7 @@ async def test_8_1_1_what_is_malformed_is_counted_told_and_logged(
         v.side.on_request_ended = lambda _party, _protocol, request, answer, *_: told.append((request, answer))
         v.send(PREFACE + SETTINGS + ACK + headers(ASK + literal(b"X-Secret", b"s3cret"), end=True))
         v.send(headers(ASK + LENGTH_3, stream=3) + data(b"four", stream=3))
-        assert v.connection._stats.requests == {("", 0, "malformed"): 1, ("POST", 0, "malformed"): 1}
+        assert v.connection.client.counters.requests == {("", 0, "malformed"): 1, ("POST", 0, "malformed"): 1}
         length, answer = (b"content-length", b"3"), (0, "malformed", 0)
         assert told == [((b"", b"", []), answer), ((b"POST", b"/", [length]), answer)]
     assert "is refused: a malformed message: a field's name is b'X-Secret'" in caplog.text
@@ -180,7 +180,7 @@ async def test_8_1_1_what_is_malformed_is_counted_told_and_logged(
 @both
 async def test_5_1_2_streams_beyond_the_limit_are_refused(direction: str) -> None:
     async with staged(direction) as v:
-        most = v.connection._client.core._streams_max
+        most = v.connection._endpoint.core._streams_max
         v.send(PREFACE + SETTINGS + ACK + v.requests(most + 2, end=False))
         await turns()
         assert v.client.resets == [(2 * most + at, E.REFUSED_STREAM) for at in (1, 3)]
@@ -287,7 +287,7 @@ async def test_who_greets_is_waited_for_no_longer(direction: str) -> None:
         awaited = []
         for said in (b"", PREFACE + SETTINGS, ACK):
             v.send(said)
-            awaited.append(v.connection._client._settings_timer is not None)
+            awaited.append(v.connection._endpoint._settings_timer is not None)
         assert awaited == [True, True, False]
         v.send(ASKED_ALL)
         await turns()

@@ -48,8 +48,8 @@ BEYOND = struct.pack(">L", (1 << 31) - 1)
 async def test_rapid_reset(direction: str, how: str) -> None:
     """By resets of its own, and by those that it makes us send."""
     async with attacked(direction) as v:
-        many = 20 * v.connection.resets_max
-        most = v.connection.resets_max
+        many = 20 * v.side.options.resets_max
+        most = v.side.options.resets_max
         if how == "RST_STREAM":
             flood = v.requests(many, after=RESET)
         elif how == "a window beyond bounds":
@@ -78,7 +78,7 @@ async def test_malformed_requests_without_end(direction: str, how: str) -> None:
     async with attacked(direction) as v:
         passed = v.far.frames[1]
         flood = []
-        for at in range(v._next, v._next + 40 * v.connection.resets_max, 2):
+        for at in range(v._next, v._next + 40 * v.side.options.resets_max, 2):
             if how == "a body that is too long":
                 flood += [frame(1, 4, at, length), frame(0, 0, at, b"four")]
             else:
@@ -86,7 +86,7 @@ async def test_malformed_requests_without_end(direction: str, how: str) -> None:
         v.send(b"".join(flood))
         assert v.client.aborted
         assert v.client.codes == [ErrorCodes.ENHANCE_YOUR_CALM]
-        assert v.client.frames[3] <= v.connection.resets_max + READ_BYTES // 10
+        assert v.client.frames[3] <= v.side.options.resets_max + READ_BYTES // 10
         if how != "a body that is too long":
             assert v.far.frames[1] == passed
         assert v.under_way == 0
@@ -95,7 +95,7 @@ async def test_malformed_requests_without_end(direction: str, how: str) -> None:
 @both
 async def test_resets_of_those_who_use_most_of_what_they_open_are_no_flood(direction: str) -> None:
     async with attacked(direction) as v:
-        for _ in range(v.connection.resets_max + 100):
+        for _ in range(v.side.options.resets_max + 100):
             at = v._next
             v.send(v.requests(2))
             v.send(frame(3, 0, at, RESET))
@@ -111,7 +111,7 @@ async def test_a_header_block_that_does_not_end(direction: str, piece: int) -> N
         v.send(frame(1, 0, v._next, ASKED) + frame(9, 0, v._next, bytes(piece)) * 1000)
         assert v.client.ended
         assert v.client.codes == [ErrorCodes.ENHANCE_YOUR_CALM]
-        core = v.connection._client.core
+        core = v.connection._endpoint.core
         assert (core._fragments, core._partial_frame) == ([], b""), "nothing of it is kept"
         assert core._block_bytes <= BLOCK_BYTES_MAX + 16384
         assert v.far.frames[1] == 1, "nothing of it went on"
@@ -127,9 +127,9 @@ async def test_a_header_list_that_unfolds(direction: str) -> None:
         v.send(frame(1, 4, at, ASKED + b"\xbf" * 10_000))
         assert v.client.resets == [(at, ErrorCodes.ENHANCE_YOUR_CALM)]
         assert v.far.frames[1] == 2
-        assert v.connection._client.core._decoder._block == b""
+        assert v.connection._endpoint.core._decoder._block == b""
         held = v.side.memory.held
-        for n in range(2 * v.connection.resets_max):
+        for n in range(2 * v.side.options.resets_max):
             v.send(frame(1, 4, at + 2 + 2 * n, ASKED + b"\xbf" * 100))
         assert v.client.aborted
         assert v.client.codes == [ErrorCodes.ENHANCE_YOUR_CALM]
@@ -190,5 +190,5 @@ async def test_what_asks_for_nothing_is_not_answered_and_not_kept(direction: str
         v.send(nothing * 20_000)
         assert (v.client.bytes, v.far.bytes) == (sent, passed)
         assert not v.client.over
-        assert v.connection._client.core._streams == {}
+        assert v.connection._endpoint.core._streams == {}
         assert v.side.memory.held == 0

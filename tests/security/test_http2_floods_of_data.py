@@ -57,7 +57,7 @@ async def test_data_and_headers_of_streams_that_are_gone(direction: str) -> None
         windows = v.client.frames[8] * 13
         assert v.client.bytes <= sent + windows, "but the connection's window, which is to stay as wide as it is"
         assert not v.client.over
-        assert v.connection._client.core._streams == {}
+        assert v.connection._endpoint.core._streams == {}
 
 
 @both
@@ -77,7 +77,7 @@ async def test_requests_that_we_answer_ourselves(direction: str) -> None:
 async def test_a_client_that_takes_nothing_of_what_it_asks_for(direction: str) -> None:
     """A window of 0 on all streams, each with a long answer."""
     async with attacked(direction) as v:
-        budget = v.side.memory = MemoryBudget(1_000_000)
+        budget = v.side.manager.memory = MemoryBudget(1_000_000)
         v.send(frame(4, 0, 0, struct.pack(">HL", 4, 0)))
         peak = 0
         for _ in range(200):

@@ -285,7 +285,7 @@ async def test_a_peer_that_fails_over_an_offered_session_is_called_without_one(m
         await until(lambda: not client.sidecar.context.pool._foreign)
     assert failed == TICKETLESS_CONNECTIONS_MAX
     assert not any(foreign.resumed[3:])
-    (instance,) = client.sidecar.upstreams.by_name["backend"].service.balancer.instances.values()
+    (instance,) = client.sidecar.upstreams.by_name["backend"].cluster.balancer.instances.values()
     assert (instance.ejections, instance.failures) == (0, 0)
     assert await client.ask() == b"hi\n"
     await until(lambda: not client.sidecar.context.pool._foreign)

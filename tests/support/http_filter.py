@@ -10,15 +10,14 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from proxy.authz import Decision, Policy, Request, compile_policy
-from proxy.http.caller import Caller
-from proxy.http.options import HttpCounters, HttpOptions
-from proxy.http.replies import client_cert_header
+from proxy.channels.socket_channel import SocketChannel, as_protocol, dial_by
+from proxy.http.counters import HttpCounters
+from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel
 from proxy.net.poller import Poller
-from proxy.net.socket_channel import SocketChannel, as_protocol, dial_by
-from proxy.router.entry import InboundHttp
 from raftstate.model.identity import Identity
 from raftstate.model.intention import Intention
+from tests.support.inbound import Caller, InboundHttp
 
 WEB = Identity(service="web", instance="web-1", trust_domain="td.consul", datacenter="dc1")
 OWN_URI = "spiffe://td.consul/ns/default/dc/dc1/svc/db"
@@ -167,15 +166,14 @@ async def rig(app: App | None = None, policy: Policy = ALLOW_ALL, **options: Any
     stats = HttpCounters()
     options.setdefault("linger_s", 0.2)
     options.setdefault("sweep_s", 0.02)
-    http = InboundHttp(HttpOptions(service="db", uri=OWN_URI, **options))
-    identity = client_cert_header(WEB, OWN_URI, "ab" * 32)
+    http = InboundHttp(HttpOptions(service="db", **options), identifies_caller=True)
     made: Rig
 
     class Accepted(SocketChannel):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             super().connection_made(transport)
             decide = permissive(lambda: made.policy)
-            http.serve(self, Caller(WEB, dial, decide, stats, identity))
+            http.serve(self, Caller(WEB, dial, decide, stats, "ab" * 32))
 
     listener = await loop.create_server(lambda: as_protocol(Accepted()), "127.0.0.1", 0)
     made = Rig(http, app, stats, listener.sockets[0].getsockname()[1], policy)

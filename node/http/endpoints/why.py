@@ -29,6 +29,8 @@ from node.mesh.troubles import RECENT_S
 from node.mesh.why import CAUSES, NOTHING, Facts, Met, Share, Verdict, explain, trouble_of
 from node.queries.gateways import entries_of
 from proxy.authz import Policy, Request, Tokens, compile_policy
+from proxy.message.head import RequestView
+from proxy.message.headers import NO_HEADERS
 from raftstate.acl import READ
 from raftstate.chain.destination import place_of
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS
@@ -51,15 +53,6 @@ from raftstate.state.intentions import described
 
 routes = Routes("why", read=BODY)
 PARAMETERS = frozenset({"source", "destination", "method", "path", "dc", "token"})
-
-
-@dataclass(frozen=True)
-class _Asked:
-    """The head of a request, as routes match it."""
-
-    method: bytes
-    target: bytes
-    fields: tuple[tuple[bytes, bytes], ...] = ()
 
 
 @dataclass(frozen=True)
@@ -277,7 +270,11 @@ class _Gathering:
             return [_Way(100.0, (Target("", destination),))], ""
         from proxy.router.routes import route_of  # an agent routes nothing itself
 
-        asked = _Asked(self._asked[0].encode(), self._asked[1].encode()) if self._asked is not None else None
+        asked = (
+            RequestView(self._asked[0].encode(), self._asked[1].encode(), NO_HEADERS)
+            if self._asked is not None
+            else None
+        )
         route = route_of(plan, asked)
         name = route.next_node if route is not None else plan.start
         node = plan.nodes[name]

@@ -1,65 +1,53 @@
-"""Downstream connections of HTTP/1.1: each request is sent to a server, and its response back to the client.
+"""Downstream HTTP/1.1 connections: each request passes the pipeline, and its bytes are pumped to and from a server.
 
-:mod:`proxy.http.h1.request_reader` reads the requests. Subclasses choose the server: the local app
-(:mod:`proxy.router.h1_app`) or an instance in the mesh (:mod:`proxy.router.h1`).
+:mod:`proxy.http.h1.request_reader` reads the requests. Subclasses in :mod:`proxy.router` provide the server.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from proxy.http.errors import OutOfMemoryBudget, why_unusable
-from proxy.http.h1.head import add_host, asks_for_login, trailer_lines
-from proxy.http.h1.parser import OVERLOADED, Message
+from proxy.channels.socket_channel import SocketChannel
+from proxy.errors import StreamClosed
+from proxy.http.client import Client
+from proxy.http.errors import OutOfMemoryBudget, describe_failure, timeout_reply
+from proxy.http.exchange import Exchange
+from proxy.http.h1.head import Http1Response, add_host, asks_for_login, local_response, trailer_lines
+from proxy.http.h1.parser import Message
 from proxy.http.h1.request_reader import RequestReader
 from proxy.http.h1.tunnel import Tunnel
 from proxy.http.h1.upstream import UpstreamConnection, joined
-from proxy.http.manager import NEVER, ConnectionManager
-from proxy.http.options import LIMITED, HttpStats
-from proxy.http.replies import local_reply
-from proxy.net.channel import Channel, Data
-from proxy.telemetry.tracing import RequestTrace
+from proxy.http.manager import ConnectionManager
+from proxy.http.pipeline import Pause
+from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
+from proxy.message.local_reply import CUT, HEADERS_TIMEOUT, OUT_OF_MEMORY, LocalReply
+from proxy.net.channel import Data
 
 
-class DownstreamConnection(RequestReader):
+class Http1Connection(RequestReader):
     """A client's connection, with the upstream connection of its active request."""
 
-    def __init__(
-        self,
-        manager: ConnectionManager,
-        channel: Channel,
-        stats: HttpStats,
-        on_done: Callable[[], None] | None,
-        *,
-        replay_bytes_max: int,
-    ) -> None:
-        super().__init__(manager, channel, stats, on_done)
+    def __init__(self, manager: ConnectionManager, client: Client, *, replay_bytes_max: int) -> None:
+        super().__init__(manager, client)
+        self._exchange: Exchange | None = None
+        """The exchange of the active request, or of the request that opened the tunnel."""
+        self._pipeline = manager.pipeline
+        """The pipeline of that exchange."""
         self._replay: list[bytes] | None = None
         """What was sent of the active request, while it may be sent again."""
         self._replay_bytes = 0
         self._replay_bytes_max = replay_bytes_max
         self._server: UpstreamConnection | None = None
-        """The connection on which the active request is sent; after a login, which stays with this client."""
+        """The connection on which the active request is sent."""
         self._login = False
-        """Whether the client has begun a login that holds for the upstream connection: nobody else may use that, and
-        the two end together."""
+        """Whether the client uses connection-based authentication, such as NTLM. Its upstream connection is then
+        never shared, and the two end together."""
         self._silent = False
         """Whether the response has paused since the client ended its side."""
-        self._started = self._loop.time()
-        self._complete_at = NEVER
-        """When the active request was complete; kept where its response has a time limit."""
-        self._response_bytes = 0
-        """Bytes of the active request's response; counted when requests are logged or traced."""
-        self._retry_after_s = 0
-        """When the client may ask again, as the next reply of our own says; 0: it says nothing."""
-        self._tracer = manager.tracer
-        self._trace: RequestTrace | None = None
-        """How the active request's trace context is handled; None: passed on as it came."""
+        manager.add(self)
 
-    # Hooks for subclasses
+    # Hooks for the router
 
-    def _route(self, message: Message) -> None:
-        """Route the active request: :meth:`_launch` it, or reply."""
+    def _route(self, message: Message, exchange: Exchange) -> None:
+        """Handle a request that has passed the filters: :meth:`_launch` it, or reply."""
         raise NotImplementedError
 
     def _connect(self, message: Message) -> None:
@@ -67,73 +55,90 @@ class DownstreamConnection(RequestReader):
         raise NotImplementedError
 
     def _retry(self, server: UpstreamConnection, error: Exception | None, message: Message) -> bool:
-        """Handle the loss of the upstream connection before a response; return whether the request was sent again."""
+        """Handle the loss of the upstream connection before a response. Return False to have a 502 sent."""
         raise NotImplementedError
 
-    def _release_server(self, server: UpstreamConnection) -> None:
-        """Release the upstream connection after a complete response. It can take another request unless it is
-        ``lost``."""
-        raise NotImplementedError
+    def _retry_timeout(self, message: Message, expired: int) -> bool:
+        """Handle a timeout before the response started. Return False to have a 504 sent."""
+        return False
 
-    def _remote_party(self) -> tuple[str, str]:
-        """Return service and instance of the remote party, as far as known."""
-        raise NotImplementedError
+    def _discards(self, status: int) -> bool:
+        """Whether a response with this status is discarded in favour of another attempt."""
+        return False
 
-    def _timed_out(self, message: Message) -> None:
-        """Handle a response that did not begin in time. The upstream connection is dropped already."""
-        self._reply(504, f"{self._options.service!r} did not answer in time", "timeout")
+    def _release_server(self, server: UpstreamConnection, status: int) -> None:
+        """Release the upstream connection after a complete response. It is reusable unless it is ``lost``."""
 
-    def _launch(self, message: Message, head: bytes) -> None:
-        """Start sending the active request with this head."""
-        self._replay = [head]
-        self._replay_bytes = 0
-        self.deadline = NEVER
-        if message.complete:
-            self._await_response()
-        self._connect(message)
+    def _bad_gateway(self, failure: str) -> None:
+        """Reply that the server sent no valid response."""
+        self._reply(self._manager.bad_gateway(failure))
 
-    def _send(self, message: Message, server: UpstreamConnection) -> None:
-        """Send the active request from its beginning."""
-        head, replay = message.head, self._replay
-        assert head is not None
-        assert replay is not None
-        self._connecting = False
-        if server is not self._server:
-            self._server = server
-            self._server_full = False
-            if self._full:
-                server.channel.pause_reading()
-        server.begin(head, keep_client=head.keep_alive and not self._manager.draining)
-        if head.has_body:
-            self._request_sent = False
-            self._forward(message, list(replay))
+    # For the connection's manager
+
+    def recheck(self) -> int:
+        """Let the filters decide again on the request in flight; return 1 if it was ended.
+
+        A client that has received nothing of the response gets the local reply; otherwise the connection is cut.
+        """
+        exchange = self._exchange
+        if exchange is None or self._closing:
+            return 0
+        reply = self._pipeline.on_policy_change(exchange)
+        if reply is None:
+            return 0
+        if exchange.status:
+            self.cut(StreamClosed(reply.message))
         else:
-            self._request_sent = True
-            server.channel.write(replay[0])
+            self._drop_server()
+            self._reply(reply)
+            self._advance()
+        return 1
 
-    def _await_response(self) -> None:
-        """Start the response's time limit: the request is complete."""
-        limit_s = self._response_limit_s()
-        if limit_s:
-            if self._complete_at == NEVER:
-                self._complete_at = self._loop.time()
-            self.deadline = self._complete_at + limit_s
-            self._manager.note_deadline(self.deadline)
+    def waiting_for_client(self, since: float) -> bool:
+        """Whether a request from before ``since`` is waiting for its client."""
+        message, exchange = self._active, self._exchange
+        if self._tunnelled or (exchange is not None and exchange.started > since):
+            return False
+        if self._full:
+            return True
+        return message is not None and message.head is not None and bool(message.head.length) and not message.complete
 
-    def _response_limit_s(self) -> float:
-        """Return the time that the whole response may take; 0: no limit."""
-        return self._options.response_timeout_s
+    def bytes_moved(self) -> int:
+        """Return how many bytes the client has sent and read."""
+        channel = self._channel
+        if not isinstance(channel, SocketChannel):
+            return 0
+        return channel.received + channel.sent - channel.transport.get_write_buffer_size()
 
-    def _finish_by(self) -> float:
-        limit_s = self._response_limit_s()
-        return self._complete_at + limit_s if limit_s else NEVER
+    def cut(self, error: Exception | None = None) -> None:
+        """Drop both connections at once, with everything in flight."""
+        if not self._done:
+            self._record_end(0, CUT)
+            self._channel.abort(error)
+            self._finish()
+
+    def drain(self) -> None:
+        """Close when idle; let a response in flight announce the close."""
+        server = self._server
+        if server is not None and server.head is None:
+            server.keep_client = False
+        super().drain()
+
+    def expire(self) -> None:
+        """Handle a deadline that has passed."""
+        timeouts = self._exchange.timeouts if self._exchange is not None else None
+        if not self._tunnelled or timeouts is None:
+            super().expire()
+        elif timeouts.expired(self._loop.time()) != NOT_EXPIRED:
+            self.cut(StreamClosed(f"idle timeout after {timeouts.idle_s:g} s"))
+        else:
+            self._arm(timeouts)
 
     # Channel: called by the client's connection
 
     def abort(self, error: Exception | None = None) -> None:
-        """Take the loss of the client's connection."""
-        if self._active is not None:
-            self._count(0, "cut")
+        """Handle the loss of the client's connection."""
+        self._record_end(0, CUT)
         self._finish()
 
     def pause_reading(self) -> None:
@@ -148,87 +153,92 @@ class DownstreamConnection(RequestReader):
         if not self._closing:
             self._advance()
 
-    def cut(self, error: Exception | None = None) -> None:
-        """Drop both connections at once, with everything under way."""
-        if not self._done:
-            if self._active is not None:
-                self._count(0, "cut")
-            self._channel.abort(error)
-            self._finish()
-
-    def drain(self) -> None:
-        """Close when idle; let a response under way announce the close."""
-        server = self._server
-        if server is not None and server.head is None:
-            server.keep_client = False
-        super().drain()
-
     # Requests
 
     def _begin(self, message: Message) -> None:
-        self._response_bytes = 0
-        self._trace = None
-        self._started = self._loop.time()
-        self._complete_at = NEVER
+        exchange = self._exchange = Exchange(self.client, "http/1.1", self._loop.time())
+        pipeline = self._pipeline = self._manager.pipeline
+        self.deadline = NEVER
         head = message.head
-        if message.refusal is not None or head is None:
-            self._refuse(message)
+        if head is not None:
+            if head.http10:
+                add_host(head, self._options.service)
+            exchange.receive(head)
+        if message.refusal is not None:
+            self._reject(message)
             return
-        if head.http10:
-            add_host(head, self._options.service)
-        self._route(message)
+        verdict = pipeline.on_request(exchange)
+        if verdict is None:
+            self._route(message, exchange)
+        elif isinstance(verdict, Pause):
+            self._connecting = True
+            pipeline.wait(exchange, verdict, self._resume)
+        else:
+            self._reply(verdict)
+
+    def _resume(self, exchange: Exchange, reply: LocalReply | None) -> None:
+        message = self._active
+        if message is None or self._closing:
+            return
+        self._connecting = False
+        if reply is None:
+            self._route(message, exchange)
+        else:
+            self._reply(reply)
+        self._advance()
+
+    def _launch(self, message: Message, exchange: Exchange) -> None:
+        """Start forwarding the active request as the filters have left it."""
+        head = message.head
+        assert head is not None
+        head.upgrade = exchange.upgrade
+        self._replay = [head.wire(exchange.target, exchange.headers)]
+        self._replay_bytes = 0
+        exchange.request_complete = message.complete
+        if exchange.timeouts is not None:
+            self._update_timeouts(exchange, exchange.timeouts, sent=False)
+        self._connect(message)
+
+    def _send(self, message: Message, server: UpstreamConnection) -> None:
+        """Send the active request from its beginning."""
+        head, replay, exchange = message.head, self._replay, self._exchange
+        assert head is not None
+        assert replay is not None
+        assert exchange is not None
+        self._connecting = False
+        if server is not self._server:
+            self._server = server
+            self._server_full = False
+            if self._full:
+                server.channel.pause_reading()
+        if exchange.timeouts is not None:
+            self._update_timeouts(exchange, exchange.timeouts, sent=True)
+        server.begin(head, keep_client=head.keep_alive and not self._manager.draining)
+        if head.has_body:
+            self._request_sent = False
+            self._forward(message, list(replay))
+        else:
+            self._request_sent = True
+            server.channel.write(replay[0])
 
     def _more(self, message: Message) -> None:
         self._forward(message, [])
 
-    def _deadline_passed(self, message: Message) -> None:
-        if message.complete and (self._server is None or self._server.head is None):
-            self._drop_server()
-            self._connecting = False
-            self._timed_out(message)
-            self._advance()
-        elif self._silent or self._finish_by() <= self._loop.time():
-            self.cut()
-        else:
-            self.deadline = self._finish_by()
-            self._manager.note_deadline(self.deadline)
-
-    def _refuse(self, message: Message) -> None:
-        refusal = message.refusal
-        assert refusal is not None
-        origin = "overloaded" if refusal.status == OVERLOADED else "malformed"
-        if origin == "overloaded":
-            self._manager.burst_log.warning(f"{self._options.service!r}: a request is refused: {refusal}")
-        self._reply(refusal.status, str(refusal), origin, close=True)
-
     def _forward(self, message: Message, out: list[bytes]) -> None:
         """Send ``out``, then what was received of the active request's body."""
-        head, server = message.head, self._server
+        server, exchange = self._server, self._exchange
         if message.refusal is not None:
             responding = server is not None and server.head is not None
             self._drop_server()
             if responding:
                 self.cut()
             else:
-                self._refuse(message)
+                self._reject(message)
             return
-        if server is None or head is None:
+        if server is None or exchange is None:
             return
         if not self._request_sent or message.body:
-            fresh: list[bytes] = []
-            if message.body:
-                if head.chunked:
-                    for piece in message.body:
-                        fresh += (b"%x\r\n" % len(piece), piece, b"\r\n")
-                else:
-                    fresh += message.body
-                message.body.clear()
-            if message.complete and not message.sent:
-                message.sent = True
-                if head.chunked:
-                    trailers = trailer_lines(message.trailers) if message.keep_trailers else b""
-                    fresh.append(b"0\r\n" + trailers + b"\r\n")
-                self._await_response()
+            fresh = self._take_body(message, exchange)
             if message.complete:
                 self._request_sent = True
             if fresh:
@@ -238,6 +248,29 @@ class DownstreamConnection(RequestReader):
             for piece in joined(out):
                 server.channel.write(piece)
 
+    def _take_body(self, message: Message, exchange: Exchange) -> list[bytes]:
+        """Return what has arrived of the body since the last call, framed for the server."""
+        chunked = message.head is not None and message.head.chunked
+        fresh: list[bytes] = []
+        if message.body:
+            for piece in message.body:
+                if exchange.body_copy is not None:
+                    exchange.body_copy.add(piece)
+                if chunked:
+                    fresh += (b"%x\r\n" % len(piece), piece, b"\r\n")
+                else:
+                    fresh.append(piece)
+            message.body.clear()
+            self._note_activity()
+        if message.complete and not message.sent:
+            message.sent = exchange.request_complete = True
+            if chunked:
+                trailers = trailer_lines(message.trailers) if exchange.keep_trailers else b""
+                fresh.append(b"0\r\n" + trailers + b"\r\n")
+            if exchange.timeouts is not None:
+                self._update_timeouts(exchange, exchange.timeouts, sent=True)
+        return fresh
+
     def _store_for_replay(self, pieces: list[bytes]) -> None:
         if self._replay is not None:
             self._replay_bytes += sum(map(len, pieces))
@@ -246,36 +279,107 @@ class DownstreamConnection(RequestReader):
             else:
                 self._replay += pieces
 
+    def _reject(self, message: Message) -> None:
+        """Reply to a malformed request, and close."""
+        refusal = message.refusal
+        assert refusal is not None
+        if refusal.reason is OUT_OF_MEMORY:
+            self._manager.burst_log.warning(f"{self._options.service!r}: rejected a request: {refusal}")
+        self._reply(refusal.reply(), close=True)
+
+    # Timeouts
+
+    def _update_timeouts(self, exchange: Exchange, timeouts: Timeouts, *, sent: bool) -> None:
+        if exchange.request_complete:
+            timeouts.await_response(self._loop.time(), sent=sent)
+        self._arm(timeouts)
+
+    def _arm(self, timeouts: Timeouts) -> None:
+        self.deadline = timeouts.deadline
+        self._manager.note_deadline(self.deadline)
+
+    def _note_activity(self) -> None:
+        timeouts = self._exchange.timeouts if self._exchange is not None else None
+        if timeouts is not None and timeouts.idle_s:
+            timeouts.active_at = self._loop.time()
+
+    def _deadline_passed(self, message: Message) -> None:
+        exchange = self._exchange
+        assert exchange is not None
+        timeouts = exchange.timeouts
+        expired = timeouts.expired(self._loop.time()) if timeouts is not None else NOT_EXPIRED
+        if exchange.status and (self._silent or expired != NOT_EXPIRED):
+            self.cut()
+        elif timeouts is None:
+            self.deadline = NEVER
+        elif expired == NOT_EXPIRED:
+            self._arm(timeouts)
+        else:
+            self._drop_server()
+            self._connecting = False
+            if not self._retry_timeout(message, expired):
+                self._reply(timeout_reply(self._options.service, expired, timeouts))
+            self._advance()
+
+    def _head_timed_out(self) -> None:
+        self._active = Message(None)
+        self._exchange = Exchange(self.client, "http/1.1", self._loop.time() - self._options.head_timeout_s)
+        self._pipeline = self._manager.pipeline
+        self._reply(LocalReply(408, HEADERS_TIMEOUT, "the request's headers took too long"))
+
+    def _pass_end(self) -> None:
+        server = self._server
+        if server is not None and self._request_sent and server.end_requests() and server.head is not None:
+            # A client that is gone and not just silent resets the connection, but only when the app sends something.
+            self._silent = True
+            self.deadline = min(self.deadline, self._after(self._options.silence_s))
+            self._manager.note_deadline(self.deadline)
+
     # ResponseHandler: called by the upstream connection
 
+    def response_head(self, server: UpstreamConnection, head: Http1Response) -> bool:
+        exchange = self._exchange
+        if server is not self._server or exchange is None:
+            return True
+        if self._discards(head.status):
+            return False
+        exchange.status = head.status
+        if exchange.timeouts is not None:
+            exchange.timeouts.response_started()
+        if self._pipeline.edits_responses:
+            self._pipeline.on_response(exchange, head)
+        return True
+
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
-        if server is self._server:
+        exchange = self._exchange
+        if server is self._server and exchange is not None:
             self._silent = False
-            if self._manager.on_request_ended is not None:
-                self._response_bytes += sum(map(len, pieces))
+            if exchange.timeouts is not None:
+                self._note_activity()
+            if self._pipeline.observes:
+                exchange.response_bytes += sum(map(len, pieces))
             for piece in joined(pieces):
                 self._channel.write(piece)
 
     def response_complete(self, server: UpstreamConnection) -> None:
-        message, head = self._active, server.head
-        if server is not self._server or message is None or head is None:
+        message, head, exchange = self._active, server.head, self._exchange
+        if server is not self._server or message is None or head is None or exchange is None:
             return
         now = self._loop.time()
-        self._count(head.status, "app", now)
+        self._pipeline.on_end(exchange, now)
         if not (server.reusable and self._request_sent):
             server.close()
             self._server = None
         keep_client = server.keep_client  # another request may use the connection in a moment
-        request, status = message.head, head.status
-        if self._login or status == 401 or status == 407 or (request is not None and request.logs_in):
-            self._login = self._login or asks_for_login(head) or (request is not None and request.logs_in)
+        logs_in, status = message.head is not None and message.head.logs_in, head.status
+        if self._login or logs_in or status == 401 or status == 407:
+            self._login = self._login or logs_in or asks_for_login(head)
             keep_client = keep_client and not (self._login and self._server is None)
-        self._release_server(server)
-        whole = message.complete
-        self._active = self._replay = None
+        self._release_server(server, status)
+        self._close_exchange()
         idle_s = self._options.idle_timeout_s
         self.deadline = now + idle_s if idle_s else NEVER
-        if not whole or not keep_client:
+        if not message.complete or not keep_client:
             self._close()
             return
         if self._parser.held is not None:
@@ -283,18 +387,21 @@ class DownstreamConnection(RequestReader):
         self._advance()
 
     def response_switched(self, server: UpstreamConnection, rest: Data) -> None:
-        if server is not self._server:
+        message, exchange = self._active, self._exchange
+        if server is not self._server or message is None or exchange is None:
             return
-        message = self._active
-        is_connect = message is not None and message.head is not None and message.head.method == b"CONNECT"
-        self._count(200 if is_connect else 101, "app")
-        unsent = message.body if message is not None else []
+        exchange.status = 200 if exchange.method == b"CONNECT" else 101
+        self._pipeline.on_end(exchange, self._loop.time())
         self._active = self._replay = None
         self._tunnelled = True
         self.deadline = NEVER
-        early = [*unsent, self._parser.held or b"", *self._backlog]
+        if exchange.timeouts is not None:
+            exchange.timeouts.upgraded()
+            self._arm(exchange.timeouts)
+        early = [*message.body, self._parser.held or b"", *self._backlog]
         self._backlog.clear()
-        Tunnel(self._channel, server.channel, self._tunnel_ended, self._activity_callback())
+        on_activity = self._note_activity if self.deadline != NEVER else None
+        Tunnel(self._channel, server.channel, self._tunnel_ended, on_activity)
         for data in early:
             if data:
                 server.channel.write(data)
@@ -305,12 +412,8 @@ class DownstreamConnection(RequestReader):
         if self._reading_paused and not self._server_full:
             self._channel.resume_reading()
 
-    def _activity_callback(self) -> Callable[[], None] | None:
-        """Return a callback for activity in the tunnel that begins."""
-        return None
-
     def _tunnel_ended(self) -> None:
-        self._server = None  # its channel has ended by itself
+        self._server = None  # its channel has ended already
         self._finish()
 
     def server_lost(self, server: UpstreamConnection, error: Exception | None) -> None:
@@ -319,21 +422,19 @@ class DownstreamConnection(RequestReader):
         self._server = None
         self._server_full = False
         message = self._active
-        if message is None or message.head is None:
+        if message is None:
             if self._login:
                 self._close()
             else:
                 self._settle()
         elif server.head is not None or (self._login and server.request_count > 1 and not server.response_began):
             self.cut(error)
+        elif isinstance(error, OutOfMemoryBudget):
+            self._manager.burst_log.warning(f"{self._options.service!r}: {error}")
+            self._reply(error.reply())
+            self._advance()
         elif not self._retry(server, error, message):
-            if isinstance(error, OutOfMemoryBudget):
-                self._manager.burst_log.warning(f"{self._options.service!r}: {error}")
-                self._reply(OVERLOADED, str(error), "overloaded")
-            else:
-                party, reason = self._remote_party()[0], why_unusable(error, began=server.response_began)
-                self._reply(502, self._manager.unusable(reason), "app-down")
-                self._manager.on_unusable(party, reason)
+            self._bad_gateway(describe_failure(error, started=server.response_began))
             self._advance()
 
     def server_full(self, server: UpstreamConnection, full: bool) -> None:
@@ -346,53 +447,61 @@ class DownstreamConnection(RequestReader):
 
     # Ends
 
-    def _reply(self, status: int, error: str, origin: str, *, close: bool = False) -> None:
-        """Answer the active request ourselves and end it."""
-        message = self._active
+    def _reply(self, reply: LocalReply, *, close: bool = False) -> None:
+        """Send a local reply to the active request, which ends it."""
+        message, exchange, pipeline = self._active, self._exchange, self._pipeline
         assert message is not None
+        assert exchange is not None
         head = message.head
         self._connecting = False
         close = close or head is None or not head.keep_alive or not message.complete or self._manager.draining
-        self._channel.write(
-            local_reply(
-                status,
-                error,
-                head_only=head is not None and head.method == b"HEAD",
-                close=close,
-                http10=head is not None and head.http10,
-                limited=origin == LIMITED,
-                retry_after_s=self._retry_after_s,
-            )
-        )
-        self._retry_after_s = 0
-        self._count(status, origin)
-        self._active = self._replay = None
+        reply = pipeline.on_local_reply(exchange, reply)
+        headers, body = reply.content()
+        response = local_response(reply.status, headers)
+        pipeline.on_response(exchange, response)
+        extra = b"content-length: %d\r\n" % len(body) if reply.status != 204 else b""
+        if close:
+            extra += b"connection: close\r\n"
+        elif head is not None and head.http10:
+            extra += b"connection: keep-alive\r\n"
+        exchange.status = reply.status
+        pipeline.on_end(exchange, self._loop.time())
+        self._close_exchange()
         self.deadline = self._after(self._options.idle_timeout_s)
+        self._channel.write(response.wire(extra=extra, body=b"" if exchange.method == b"HEAD" else body))
         if close:
             self._close()
-        elif self._parser.held is not None:
+        elif self._parser.held is not None and not self._done:
             self._parser.resume()
 
-    def _count(self, status: int, origin: str, now: float | None = None) -> None:
-        message = self._active
-        head = message.head if message is not None else None
-        seconds = (self._loop.time() if now is None else now) - self._started
-        self._stats.request(head.method_name if head is not None else "", status, seconds, origin)
-        if self._manager.on_request_ended is not None:
-            request = (head.method, head.target, head.fields) if head is not None else (b"", b"", ())
-            answer = (status, origin, self._response_bytes)
-            self._manager.on_request_ended(self._remote_party(), "http/1.1", request, answer, seconds, self._trace)
+    def _record_end(self, status: int, origin: str) -> None:
+        """Record that the active request, if there is one, ends without a complete response."""
+        exchange = self._exchange
+        if self._active is not None and exchange is not None:
+            self._active = None
+            exchange.status, exchange.origin = status, origin
+            self._pipeline.on_end(exchange, self._loop.time())
 
-    def _pass_end(self) -> None:
-        server = self._server
-        if server is not None and self._request_sent and server.end_requests() and server.head is not None:
-            # A client that is gone and not just silent resets the connection, but only when the app says something.
-            self._silent = True
-            self.deadline = min(self.deadline, self._after(self._options.silence_s))
-            self._manager.note_deadline(self.deadline)
+    def _close_exchange(self) -> None:
+        """Release what the active request holds."""
+        exchange = self._exchange
+        self._active = self._replay = self._exchange = None
+        if exchange is not None:
+            self._pipeline.on_close(exchange)
 
     def _drop_server(self) -> None:
         server, self._server = self._server, None
         self._server_full = False
         if server is not None:
             server.close()
+
+    def _finish(self) -> None:
+        if self._done:
+            return
+        self._record_end(0, CUT)
+        super()._finish()
+        self._close_exchange()
+        self._manager.connections.discard(self)
+        on_close, self.client.on_close = self.client.on_close, None
+        if on_close is not None:
+            on_close()

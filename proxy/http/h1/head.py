@@ -1,6 +1,6 @@
-"""Heads of HTTP/1.1 messages: from parsed fields to what is decided on and what is sent on.
+"""Heads of HTTP/1.1 messages: validation of what was parsed, and serialization of what is forwarded.
 
-Only what was parsed reaches the other side: heads are written anew, a line for each field.
+Only validated headers reach the other side.
 
 Sources: RFC 9110 (hop-by-hop fields 7.6.1, trailers 6.5.1), RFC 9112 (targets 3.2, framing 6).
 """
@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from http import HTTPStatus
 from typing import Final
 
-from proxy.authz import Request
 from proxy.http.date import date_line
 from proxy.http.errors import BadRequest, BadResponse
-
-Field = tuple[bytes, bytes]
-FORWARDED_CERT: Final = b"x-forwarded-client-cert"
+from proxy.message.head import CLIENT_CERT, NOT_WITH_UNDERSCORES, RequestHead, ResponseHead
+from proxy.message.headers import NO_HEADERS, Field, Headers
 
 PLAIN: Final = 0
 DROP: Final = 1
@@ -31,12 +30,9 @@ LOGIN: Final = 9
 _KINDS: Final = {
     b"host": HOST, b"connection": CONNECTION, b"content-length": LENGTH, b"transfer-encoding": CODING,
     b"upgrade": UPGRADE, b"expect": EXPECT, b"keep-alive": DROP, b"proxy-connection": DROP, b"te": DROP,
-    b"http2-settings": DROP, FORWARDED_CERT: DROP, b"date": DATE, b"authorization": LOGIN,
+    b"http2-settings": DROP, CLIENT_CERT: DROP, b"date": DATE, b"authorization": LOGIN,
     b"proxy-authorization": LOGIN,
 }  # fmt: skip
-METHOD_NAMES: Final = {
-    name.encode(): name for name in ("GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE", "CONNECT")
-}
 _NOT_BY_CONNECTION: Final = frozenset(
     (b"host", b"content-length", b"transfer-encoding", b"authorization", b"cookie", b"te", b"close", b"keep-alive")
 )
@@ -46,11 +42,9 @@ _NOT_IN_TRAILERS: Final = frozenset(
         b"host", b"connection", b"content-length", b"transfer-encoding", b"upgrade", b"expect", b"keep-alive", b"te",
         b"proxy-connection", b"trailer", b"authorization", b"cookie", b"set-cookie", b"content-type",
         b"content-encoding", b"content-range", b"range", b"cache-control", b"max-forwards", b"www-authenticate",
-        b"proxy-authorization", b"proxy-authenticate", FORWARDED_CERT,
+        b"proxy-authorization", b"proxy-authenticate", CLIENT_CERT,
     )
 )  # fmt: skip
-NOT_BY_UNDERSCORE: Final = frozenset((b"content-length", b"transfer-encoding", FORWARDED_CERT))
-"""CGI-like apps read ``_`` as ``-``: identity and framing must not be forged that way."""
 HOST_VALUE: Final = re.compile(rb"[A-Za-z0-9._~%!$&'()*+,;=:\[\]\-]*")
 _ABSOLUTE: Final = re.compile(rb"https?://([^/?#@]+)((?:[/?].*)?)", re.IGNORECASE | re.DOTALL)
 _AUTHORITY: Final = re.compile(rb"(?:[A-Za-z0-9._~%!$&'()*+,;=\-]+|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}")
@@ -58,96 +52,70 @@ _AUTHORITY: Final = re.compile(rb"(?:[A-Za-z0-9._~%!$&'()*+,;=\-]+|\[[0-9A-Fa-f:
 _UPGRADE: Final = re.compile(rb"[A-Za-z0-9!#$%&'*+.^_`|~\-]+(?:/[A-Za-z0-9!#$%&'*+.^_`|~\-]+)?")
 _CARRIES_REQUESTS: Final = frozenset((b"h2c", b"h2", b"http", b"tls"))
 """Protocols to which no connection switches: their requests would bypass the permissions."""
-VIA: Final = {False: b"via: 1.1 lictor", True: b"via: 1.0 lictor"}
+VIA: Final = {False: b"\r\nvia: 1.1 lictor", True: b"\r\nvia: 1.0 lictor"}
 """By whether the request came as HTTP/1.0 (RFC 9110, section 7.6.3)."""
 _ORDINARY_CONNECTION: Final = (b",keep-alive", b",close")
+_PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
 _BLANKS: Final = (b" ", b"\t")
 LENGTH_DIGITS_MAX: Final = 20
 """As many as a 64-bit number has; Python refuses to parse numbers of thousands of digits."""
 _LOGIN_OF_CONNECTION: Final = re.compile(rb"(?:^|,)[ \t]*(?:NTLM|Negotiate|Nego2|Kerberos)(?![^ \t,])", re.IGNORECASE)
 """Authentication schemes whose login holds for the connection, and so for whoever uses it next."""
-IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 
-NAMES: Final[dict[bytes, tuple[bytes, int]]] = {}
-"""Cache of field names: lower-case form and kind. Bounded."""
-
-
-def classify(name: bytes) -> tuple[bytes, int]:
-    """Return a field name, which must be a token, in lower case, and its kind."""
-    lower = name.lower()
-    kind = _KINDS.get(lower, PLAIN)
-    if b"_" in lower and lower.replace(b"_", b"-") in NOT_BY_UNDERSCORE:
-        kind = DROP
-    if len(NAMES) < 4096 and len(name) <= 64:
-        NAMES[name] = (lower, kind)
-    return lower, kind
+_kinds_by_spelling: Final[dict[bytes, int]] = {}
+"""A bounded cache."""
 
 
-class RequestHead:
-    """The start line and fields of a request, checked."""
+def _kind_of(name: bytes) -> int:
+    """Return the kind of a header by its name, which must be a token."""
+    kind = _kinds_by_spelling.get(name, -1)
+    if kind < 0:
+        lower = name.lower()
+        kind = _KINDS.get(lower, PLAIN)
+        if b"_" in lower and lower.replace(b"_", b"-") in NOT_WITH_UNDERSCORES:
+            kind = DROP
+        if len(_kinds_by_spelling) < 4096 and len(name) <= 64:
+            _kinds_by_spelling[name] = kind
+    return kind
+
+
+class Http1Request(RequestHead):
+    """A request's head, with the framing and connection options of HTTP/1.1."""
 
     def __init__(self, method: bytes, target: bytes, *, http10: bool, keep_alive: bool) -> None:
-        self.method = method
-        self.target = target
+        super().__init__(method, target, NO_HEADERS)
         self.http10 = http10
         self.keep_alive = keep_alive
-        self.fields: list[Field] = []
-        """End-to-end fields, names in lower case."""
-        self.lines: list[bytes] = []
-        """The same fields as lines to send, without line ends."""
         self.length: int | None = None
         self.chunked = False
-        self.upgrade = b""
-        """The protocols asked for by ``Upgrade``, if a connection may switch to each of them."""
         self.expects = False
         """Whether the client waits for a 100 before it sends the body."""
-        self.is_shared = False
-        """Whether equal heads have the same lists of fields and lines."""
         self.logs_in = False
-        """Whether the client logs in, and the login holds for the connection."""
+        """Whether the client authenticates by a scheme that holds for the whole connection."""
 
     @property
     def has_body(self) -> bool:
         """Whether a body can follow."""
         return self.chunked or bool(self.length)
 
-    @property
-    def idempotent(self) -> bool:
-        """Whether repeating the request has the same effect as sending it once (RFC 9110, section 9.2.2)."""
-        return self.method in IDEMPOTENT
-
-    @property
-    def method_name(self) -> str:
-        """The method as text."""
-        return METHOD_NAMES.get(self.method) or self.method.decode("latin-1")
-
-    def request(self) -> Request:
-        """Return the request as permissions see it."""
-        made = Request(self.method_name, self.target.decode("latin-1"), self.fields)
-        made.is_shared = self.is_shared
-        return made
-
-    def wire(self, target: bytes, identity: bytes = b"") -> bytes:
-        """Return the head to send, with this target and, as ``x-forwarded-client-cert``, this identity."""
-        lines = [self.method + b" " + target + b" HTTP/1.1", *self.lines, VIA[self.http10]]
-        if self.chunked:
-            lines.append(b"transfer-encoding: chunked")
+    def wire(self, target: bytes, headers: Headers) -> bytes:
+        """Return the head to send, with this target and these headers."""
+        end = b"\r\n\r\n"
         if self.upgrade:
-            lines.append(b"connection: upgrade\r\nupgrade: " + self.upgrade)
-        if identity:
-            lines.append(b"x-forwarded-client-cert: " + identity)
-        lines.append(b"\r\n")
-        return b"\r\n".join(lines)
+            end = b"\r\nconnection: upgrade\r\nupgrade: " + self.upgrade + end
+        if self.chunked:
+            end = b"\r\ntransfer-encoding: chunked" + end
+        return b"".join((self.method, b" ", target, b" HTTP/1.1", headers.block(), VIA[self.http10], end))
 
 
 def read_request_head(
     method: bytes, target: bytes, version: str, raw: Sequence[Field], *, keep_alive: bool
-) -> RequestHead:
+) -> Http1Request:
     """Check and sort the fields of a request. Raises :class:`BadRequest`."""
     if version != "1.1" and version != "1.0":
         raise BadRequest(505, f"HTTP version {version} is not spoken here")
-    head = RequestHead(method, target, http10=version == "1.0", keep_alive=keep_alive)
-    fields, lines = head.fields, head.lines
+    head = Http1Request(method, target, http10=version == "1.0", keep_alive=keep_alive)
+    lines: list[bytes] = []
     host: bytes | None = None
     connection = b""
     coding: bytes | None = None
@@ -156,7 +124,7 @@ def read_request_head(
         if value[-1:] in _BLANKS:
             # the parser leaves trailing blanks, which are no part of the value (RFC 9110, section 5.5)
             value = value.rstrip(b" \t")
-        lower, kind = NAMES.get(name) or classify(name)
+        kind = _kind_of(name)
         if kind:
             if kind == DROP:
                 continue
@@ -183,8 +151,9 @@ def read_request_head(
                 head.expects = value.lower() == b"100-continue" and not head.http10
             elif kind == LOGIN and _LOGIN_OF_CONNECTION.search(value):
                 head.logs_in = True
-        fields.append((lower, value))
-        lines.append(name + b": " + value)
+        lines += (b"\r\n", name, b": ", value)
+    head.headers = Headers(None, b"".join(lines))
+    head.authority = host or b""
     if host is None:
         if not head.http10:
             raise BadRequest(400, "Host header is missing")
@@ -197,25 +166,17 @@ def read_request_head(
     if target[:1] != b"/" or b"#" in target:
         _read_target(head)
     if connection and connection not in _ORDINARY_CONNECTION:
-        _drop_listed(head, connection)
+        head.headers = _without_listed(head.headers, connection)
         if upgrade is not None and b"upgrade" in (word.strip() for word in connection.split(b",")):
             head.upgrade = upgrade if _may_switch(upgrade) else b""
     return head
 
 
-def add_host(head: RequestHead, service: str) -> None:
-    """Add the ``Host`` that HTTP/1.1 requires (RFC 9112, section 3.2) to a request of HTTP/1.0 without one."""
-    for name, _ in head.fields:
-        if name == b"host":
-            return
-    host = service.encode()
-    head.fields = [*head.fields, (b"host", host)]
-    head.lines = [*head.lines, b"host: " + host]
-
-
-def lines_to(host: bytes, lines: list[bytes]) -> list[bytes]:
-    """Return the lines of a request's fields with another ``Host``."""
-    return [b"host: " + host, *[line for line in lines if line[:5].lower() != b"host:"]]
+def add_host(head: Http1Request, service: str) -> None:
+    """Add the ``Host`` that HTTP/1.1 requires (RFC 9112, section 3.2) to an HTTP/1.0 request without one."""
+    if head.headers.first(b"host") is None:
+        head.authority = service.encode()
+        head.headers = head.headers.with_host(head.authority)
 
 
 def protocols(upgrade: bytes) -> list[bytes]:
@@ -231,7 +192,7 @@ def _may_switch(upgrade: bytes) -> bool:
     return True
 
 
-def _read_target(head: RequestHead) -> None:
+def _read_target(head: Http1Request) -> None:
     """Reduce an absolute target to its path, and take its host for that of ``Host`` (RFC 9112, section 3.2.2); refuse
     an invalid target."""
     if b"#" in head.target:
@@ -249,18 +210,17 @@ def _read_target(head: RequestHead) -> None:
     if not HOST_VALUE.fullmatch(authority):
         raise BadRequest(400, "the request target's host is malformed")
     head.target = rest if rest[:1] == b"/" else b"/" + rest
-    kept = [at for at, (name, _) in enumerate(head.fields) if name != b"host"]
-    head.fields = [(b"host", authority), *[head.fields[at] for at in kept]]
-    head.lines = [b"Host: " + authority, *[head.lines[at] for at in kept]]
+    head.authority = authority
+    head.headers = head.headers.with_host(authority)
 
 
-def _drop_listed(head: RequestHead | ResponseHead, connection: bytes) -> None:
+def _without_listed(headers: Headers, connection: bytes) -> Headers:
+    """Return the headers without those that ``Connection`` lists as hop-by-hop."""
     listed = {word.strip() for word in connection.split(b",")} - _NOT_BY_CONNECTION
-    if listed:
-        kept = [at for at, (name, _) in enumerate(head.fields) if name not in listed]
-        if len(kept) != len(head.fields):
-            head.fields = [head.fields[at] for at in kept]
-            head.lines = [head.lines[at] for at in kept]
+    lines = headers.block().split(b"\r\n")[1:]
+    return Headers(
+        None, b"".join([b"\r\n" + line for line in lines if line.partition(b":")[0].lower() not in listed])
+    )
 
 
 def without_upgrade(method: bytes, target: bytes, version: str, raw: Sequence[Field]) -> bytes:
@@ -280,49 +240,51 @@ def without_upgrade(method: bytes, target: bytes, version: str, raw: Sequence[Fi
     return b"".join(pieces)
 
 
-class ResponseHead:
-    """The start line and fields of a response, checked."""
+class Http1Response(ResponseHead):
+    """A response's head, with the framing of HTTP/1.1."""
 
     def __init__(self, status: int, reason: bytes) -> None:
-        self.status = status
+        super().__init__(status, NO_HEADERS)
         self.reason = reason
-        self.fields: list[Field] = []
-        self.lines: list[bytes] = []
         self.length: int | None = None
         self.chunked = False
         self.dated = False
-        """Whether the response says when it was made."""
-        self.derived: list[object] | None = None
-        """What was made of the fields, for all heads that share them; None: no others do."""
+        """Whether the response has a ``Date``."""
         self.upgrade = b""
 
     def wire(self, *, extra: bytes = b"", body: bytes = b"") -> bytes:
         """Return the head to send, with the lines ``extra``, each with its line end, and then ``body``.
 
-        A final response without a date gets the present one (RFC 9110, section 6.6.1).
+        A final response without a date gets the current one (RFC 9110, section 6.6.1).
         """
         if not self.dated and self.status >= 200:
             extra = date_line() + extra
-        return b"\r\n".join((b"HTTP/1.1 %d %b" % (self.status, self.reason), *self.lines, extra + b"\r\n" + body))
+        start = b"HTTP/1.1 %d %b" % (self.status, self.reason)
+        return b"".join((start, self.headers.block(), b"\r\n", extra, b"\r\n", body))
 
 
-def asks_for_login(head: ResponseHead) -> bool:
-    """Whether a 401 or 407 asks for a login that holds for the connection."""
-    for name, value in head.fields:
-        if name in (b"www-authenticate", b"proxy-authenticate") and _LOGIN_OF_CONNECTION.search(value):
-            return True
-    return False
+def local_response(status: int, headers: Headers) -> Http1Response:
+    """Return the head of a local reply."""
+    head = Http1Response(status, _PHRASES.get(status, b"Error"))
+    head.headers = headers
+    return head
 
 
-def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> ResponseHead:
+def asks_for_login(head: Http1Response) -> bool:
+    """Whether a 401 or 407 asks for authentication by a scheme that holds for the whole connection."""
+    challenges = head.headers.values(b"www-authenticate") + head.headers.values(b"proxy-authenticate")
+    return _LOGIN_OF_CONNECTION.search(b",".join(challenges)) is not None
+
+
+def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Http1Response:
     """Check and sort the fields of a response. Raises :class:`BadResponse`."""
-    head = ResponseHead(status, reason)
-    fields, lines = head.fields, head.lines
+    head = Http1Response(status, reason)
+    lines: list[bytes] = []
     connection = b""
     for name, value in raw:
         if value[-1:] in _BLANKS:
             value = value.rstrip(b" \t")  # the parser leaves trailing blanks, as above
-        lower, kind = NAMES.get(name) or classify(name)
+        kind = _kind_of(name)
         if kind == DATE:
             head.dated = True
         elif kind and kind not in (HOST, EXPECT, LOGIN):
@@ -346,15 +308,14 @@ def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Resp
             head.length = int(value)
             if status < 200 or status == 204:  # RFC 9110, section 8.6: these have none
                 continue
-        fields.append((lower, value))
-        lines.append(name + b": " + value)
+        lines += (b"\r\n", name, b": ", value)
+    head.headers = Headers(None, b"".join(lines))
     if head.chunked and head.length is not None:
         raise BadResponse("the app's response has Transfer-Encoding and Content-Length")
     if connection and connection not in _ORDINARY_CONNECTION:
-        _drop_listed(head, connection)
+        head.headers = _without_listed(head.headers, connection)
     if status == 426 and head.upgrade:  # RFC 9110, section 15.5.22: it says which protocol the app wants
-        head.fields += [(b"connection", b"upgrade"), (b"upgrade", head.upgrade)]
-        head.lines += [b"connection: upgrade", b"upgrade: " + head.upgrade]
+        head.headers = Headers(None, head.headers.block() + b"\r\nconnection: upgrade\r\nupgrade: " + head.upgrade)
     return head
 
 

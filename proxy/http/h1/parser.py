@@ -1,4 +1,4 @@
-"""Parser of HTTP/1.1 requests: httptools (llhttp, strict), behind the cache of :mod:`proxy.http.h1.head_cache`.
+"""Parser of HTTP/1.1 requests: httptools (llhttp, strict).
 
 Parsing only collects into :attr:`RequestParser.messages`; the caller acts after :meth:`RequestParser.feed` has
 returned. So a request that is malformed in the bytes at hand is refused before any of it was sent on.
@@ -12,10 +12,11 @@ from typing import Final
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from proxy.http.errors import BadRequest
-from proxy.http.h1.head import Field, RequestHead, read_request_head, without_upgrade
-from proxy.http.h1.head_cache import TRIALS, cache_request, cached_request
+from proxy.http.h1.head import Http1Request, read_request_head, without_upgrade
 from proxy.http.h1.refused_head import KEPT_BYTES_MAX, HeadRefused, RefusedHead, end_of_requests, may_be_rewritten
 from proxy.http.options import HttpOptions
+from proxy.message.headers import Field
+from proxy.message.local_reply import OUT_OF_MEMORY
 from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Data
 
@@ -25,22 +26,18 @@ FIELD_BYTES: Final = 128
 """Memory that a field takes beside its bytes."""
 _SPLITS_MAX: Final = 64
 """Of received bytes, so many places are tried at which a chunked body may end."""
-OVERLOADED: Final = 503
-"""Status of the reply when there is no memory for a request's head."""
 
 
 class Message:
     """A request as far as it was parsed, or the reason for refusing it."""
 
-    def __init__(self, head: RequestHead | None, refusal: BadRequest | None = None) -> None:
+    def __init__(self, head: Http1Request | None, refusal: BadRequest | None = None) -> None:
         self.head = head
         self.refusal = refusal
         """If set: reply with it, then close. On a message with a head, the body is malformed."""
         self.body: list[bytes] = []
         """Parsed pieces of the body that the caller has not taken yet."""
         self.trailers: list[Field] = []
-        self.keep_trailers = True
-        """False when permissions decided on the head: trailers come after the decision and are dropped."""
         self.complete = False
         self.sent = False
         """Whether the caller has taken all of the body."""
@@ -72,8 +69,6 @@ class RequestParser:
         self.held: Data | None = None
         """What follows a request for an upgrade: raw bytes if the server switches, otherwise to be parsed
         (:meth:`resume`)."""
-        self._cache_misses = 0
-        """Cache misses in a row; on a connection whose heads all differ, few are cached."""
         self._refused_head: RefusedHead | None = None
         """A head that llhttp refused and that may be rewritten once it is whole."""
         self._rewritten = False
@@ -96,8 +91,6 @@ class RequestParser:
         self._until_switch = 0
         """Bytes that are left of the body of a request for an upgrade."""
         self._fed = 0
-        self._count = 0
-        """Number of fields of the last request."""
         self._bad: BadRequest | None = None
         self._incomplete_bytes = 0
         """Bytes that have produced nothing yet: an incomplete head, trailers or chunk extensions."""
@@ -133,9 +126,6 @@ class RequestParser:
             self._feed_body_before_switch(bytes(data))
             return
         in_head = self._message is None
-        fresh = in_head and not self.begun and isinstance(data, bytes) and not self._rewritten
-        if fresh and self._feed_cached(bytes(data)):
-            return
         before = len(self.messages)
         self._fed = len(data)
         parser = self._parser
@@ -166,10 +156,6 @@ class RequestParser:
                     )  # the rest may be trailers
                 if self._held_bytes or self._incomplete_bytes:
                     self._check_memory()
-                if fresh and message is None and len(self.messages) == before + 1:
-                    self._cache_misses += 1
-                    if self._cache_misses <= TRIALS or self._cache_misses % TRIALS == 0:
-                        self._cache_head(bytes(data), self.messages[-1])
                 return
             self._incomplete_bytes += self._fed
             if in_head:
@@ -208,28 +194,7 @@ class RequestParser:
         if count > self._options.header_count_max:
             self._refuse(BadRequest(431, "request has too many headers or trailers"))
         elif not self._count_held(size):
-            self._refuse(BadRequest(OVERLOADED, "the sidecar holds too many requests that are not whole"))
-
-    def _feed_cached(self, data: bytes) -> bool:
-        """Take a whole request from the cache; return False when ``data`` is not one that is cached."""
-        options = self._options
-        found = cached_request(data, options.head_bytes_max, options.header_count_max)
-        if found is None:
-            return False
-        self._cache_misses = 0
-        head, end = found
-        message = Message(head)
-        if end < len(data):
-            message.body.append(data[end:])
-        message.complete = True
-        self.messages.append(message)
-        self._incomplete_bytes = 0
-        return True
-
-    def _cache_head(self, data: bytes, message: Message) -> None:
-        """Cache the head of ``message``, which was all of ``data``."""
-        if message.head is not None and message.refusal is None and not message.trailers and self.held is None:
-            cache_request(data, message.head, self._count)
+            self._refuse(BadRequest(503, "the proxy is buffering too many incomplete requests", OUT_OF_MEMORY))
 
     def _rewrite(self, refused: RefusedHead, data: bytes) -> None:
         """Add ``data`` to a head that llhttp refused, and parse it anew when it is whole."""
@@ -368,7 +333,6 @@ class RequestParser:
             self._bad = error
             raise
         self._url = b""
-        self._count = len(fields)
         self._incomplete_bytes = 0
         self.begun = False
         self._left = head.length or 0

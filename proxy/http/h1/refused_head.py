@@ -20,7 +20,7 @@ from typing import Final
 from httptools import HttpParserError, HttpRequestParser
 
 from proxy.errors import ProxyError
-from proxy.http.options import METHODS
+from proxy.http.counters import METHODS
 
 KEPT_BYTES_MAX: Final = 16 * 1024
 """Of a head that arrives in pieces, so much is kept in case that llhttp refuses it."""

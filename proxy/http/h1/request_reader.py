@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable
 
+from proxy.http.client import Client
 from proxy.http.h1.parser import SLICE_BYTES, Message, RequestParser
-from proxy.http.manager import NEVER, ConnectionManager
-from proxy.http.options import HttpStats
-from proxy.http.replies import local_reply
-from proxy.mux.core import NO_PEER
-from proxy.net.channel import Channel, Data
+from proxy.http.manager import ConnectionManager
+from proxy.http.timeouts import NEVER
+from proxy.net.channel import NO_PEER, Channel, Data
 
 log = logging.getLogger("lictor.proxy.http")
 
@@ -27,15 +25,12 @@ when they have sent all of it."""
 class RequestReader:
     """The reading part of a client's connection, and its channel's peer. Used on the event loop only."""
 
-    def __init__(
-        self, manager: ConnectionManager, channel: Channel, stats: HttpStats, on_done: Callable[[], None] | None
-    ) -> None:
+    def __init__(self, manager: ConnectionManager, client: Client) -> None:
+        self.client = client
         self._manager = manager
         self._loop = manager.loop
-        self._channel = channel
-        self._stats = stats
+        self._channel = client.channel
         self._options = manager.options
-        self._on_done = on_done
         self._parser = RequestParser(self._options, manager.memory)
         self._backlog: deque[Data] = deque()
         """Received bytes that are not parsed yet."""
@@ -61,8 +56,7 @@ class RequestReader:
         self.deadline = self._after(self._options.idle_timeout_s)
         """When :meth:`expire` is due, by the loop's clock."""
         self.peer: Channel = NO_PEER
-        channel.peer = self
-        manager.add(self)
+        client.channel.peer = self
 
     # Hooks for subclasses
 
@@ -76,6 +70,10 @@ class RequestReader:
 
     def _deadline_passed(self, message: Message) -> None:
         """Handle the active request's deadline."""
+        raise NotImplementedError
+
+    def _head_timed_out(self) -> None:
+        """Reply to a request whose head took too long, and close."""
         raise NotImplementedError
 
     def _drop_server(self) -> None:
@@ -146,10 +144,9 @@ class RequestReader:
             self.cut()
         elif self._active is not None:
             self._deadline_passed(self._active)
+        elif self._parser.begun:
+            self._head_timed_out()
         else:
-            if self._parser.begun:
-                self._channel.write(local_reply(408, "the request's headers took too long", close=True))
-                self._stats.request("", 408, self._options.head_timeout_s, "timeout")
             self._close()
 
     # Requests
@@ -256,9 +253,6 @@ class RequestReader:
         self.deadline = NEVER
         self._drop_server()
         self._parser.release()
-        self._manager.connections.discard(self)
-        if self._on_done is not None:
-            self._on_done()
 
     def _after(self, seconds: float) -> float:
         return self._loop.time() + seconds if seconds else NEVER

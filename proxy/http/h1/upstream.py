@@ -6,17 +6,16 @@ It parses the responses and writes them anew in a form that the client understan
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from typing import Protocol
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-from proxy.http.errors import BadResponse, OutOfMemoryBudget, UnwantedStatus
-from proxy.http.h1.head import Field, RequestHead, ResponseHead, protocols, read_response_head, trailer_lines
-from proxy.http.h1.head_cache import TRIALS, cache_response, cached_response
+from proxy.http.errors import BadResponse, DiscardedResponse, OutOfMemoryBudget
+from proxy.http.h1.head import Http1Request, Http1Response, protocols, read_response_head, trailer_lines
 from proxy.http.h1.parser import FIELD_BYTES
 from proxy.http.h1.refused_head import KEPT_BYTES_MAX, HeadRefused, RefusedHead, may_be_rewritten
 from proxy.http.options import HttpOptions
+from proxy.message.headers import Field
 from proxy.mux.core import NO_PEER
 from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Channel, Data
@@ -46,6 +45,12 @@ class ResponseHandler(Protocol):
     """Receiver of responses: the downstream connection whose request is under way. Each call names the upstream
     connection, since one may come after it was released."""
 
+    def response_head(self, server: UpstreamConnection, head: Http1Response) -> bool:
+        """Edit the final response's head before it is serialized. Return False to discard the response.
+
+        Called while parsing, so it must not write to or close a connection.
+        """
+
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
         """Take bytes for the client. ``server.head`` is set once the final response's head is among them."""
 
@@ -65,13 +70,13 @@ class ResponseHandler(Protocol):
 class UpstreamConnection:
     """A connection to a server, as the peer of its channel: dial with it, then set :attr:`channel`."""
 
-    request: RequestHead
+    request: Http1Request
     """The request under way, or the last one."""
 
     def __init__(self, owner: ResponseHandler, options: HttpOptions, memory: MemoryBudget) -> None:
         self.channel: Channel = NO_PEER
         self.peer: Channel = NO_PEER
-        self.head: ResponseHead | None = None
+        self.head: Http1Response | None = None
         """The final response's head, once it was received."""
         self.busy = False
         """Whether a request is under way."""
@@ -83,10 +88,6 @@ class UpstreamConnection:
         self.reusable = True
         self.keep_client = True
         """Whether the client's connection can stay open after this response; final once the head was received."""
-        self.edit: Callable[[ResponseHead], None] | None = None
-        """Changes the final response's head before it is sent on."""
-        self.discards_status: Callable[[int], bool] | None = None
-        """Returns True for a status whose response is to be discarded: the request will be sent elsewhere."""
         self._owner = owner
         self._options = options
         self._memory = memory
@@ -96,10 +97,6 @@ class UpstreamConnection:
         self._reason = b""
         self._out: list[bytes] = []
         self._bad: BadResponse | None = None
-        self._cacheable: tuple[list[Field], list[bytes], int] | None = None
-        """For the cache: fields and lines before any edit, and the number of fields received."""
-        self._cache_misses = 0
-        """Cache misses in a row; on a connection whose heads all differ, few are cached."""
         self._incomplete_bytes = 0
         self._chunks = self._until_eof = self._switched = self._informational = self._interim = False
         self._requests_ended = False
@@ -117,7 +114,7 @@ class UpstreamConnection:
         """Send what follows to another handler."""
         self._owner = owner
 
-    def begin(self, request: RequestHead, *, keep_client: bool) -> None:
+    def begin(self, request: Http1Request, *, keep_client: bool) -> None:
         """Expect the response to ``request``; ``keep_client``: the client's connection may stay open after it."""
         self.request = request
         self.head = None
@@ -195,12 +192,7 @@ class UpstreamConnection:
         if not self.busy:
             self._fail(BadResponse("the app sent bytes that nobody asked for"))
             return
-        if not self.response_began:
-            self.response_began = True
-            if isinstance(data, bytes) and len(data) <= SLICE_BYTES:
-                if not self._take_cached(data):
-                    self._feed(data, first=True)
-                return
+        self.response_began = True
         if len(data) <= SLICE_BYTES:
             self._feed(data)
             return
@@ -209,42 +201,13 @@ class UpstreamConnection:
             if not self._feed(view[at : at + SLICE_BYTES], view[at + SLICE_BYTES :]):
                 return
 
-    def _take_cached(self, data: bytes) -> bool:
-        """Take a whole response from the cache; return False when ``data`` is not one that is cached."""
-        request, options = self.request, self._options
-        if self.discards_status is not None or request.method == b"HEAD" or request.method == b"CONNECT":
-            return False
-        found = cached_response(data, options.response_head_bytes_max, options.response_header_count_max)
-        if found is None:
-            return False
-        self._cache_misses = 0
-        head, end = found
-        self.head = head
-        if self.edit is not None:
-            self.edit(head)
-        extra = b""
-        if not self.keep_client:
-            extra = b"connection: close\r\n"
-        elif request.http10:
-            extra = b"connection: keep-alive\r\n"
-        self.busy = False
-        self._owner.response_output(self, [head.wire(extra=extra, body=data[end:])])
-        if not self.lost:
-            self._owner.response_complete(self)
-        return True
-
-    def _feed(self, data: Data, later: Data = b"", *, first: bool = False) -> bool:
-        """Parse ``data``, which ``later`` follows at once; return whether that is still to be parsed.
-
-        ``first``: these are the response's first bytes; if they are all of it, its head is cached.
-        """
+    def _feed(self, data: Data, later: Data = b"") -> bool:
+        """Parse ``data``, which ``later`` follows at once; return whether that is still to be parsed."""
         parser = self._parser
         if parser is None:
             return False
         if self._refused_head is not None:
             return self._rewrite(self._refused_head, bytes(data), later)
-        if first:
-            self._cacheable = None
         text = self._head_text if self.head is None else None
         problem: BadResponse | None = None
         try:
@@ -280,10 +243,6 @@ class UpstreamConnection:
         if not self.busy:
             if problem is not None or later:
                 self.reusable = False  # the response was complete; what follows it is invalid
-            elif first and self.reusable and self._cacheable is not None and self.head is not None:
-                self._cache_misses += 1
-                if self._cache_misses <= TRIALS or self._cache_misses % TRIALS == 0:
-                    cache_response(bytes(data), self.head, *self._cacheable)
             if self.request.method == b"HEAD" and not self.lost:
                 self._parser = HttpResponseParser(self)  # the old parser may wait for a body
                 self._fields = []
@@ -384,12 +343,12 @@ class UpstreamConnection:
                 raise BadResponse("the app's response has too many headers")
             parser = self._parser
             assert parser is not None
-            self._read_head(parser, read_response_head(parser.get_status_code(), reason, fields), len(fields))
+            self._read_head(parser, read_response_head(parser.get_status_code(), reason, fields))
         except BadResponse as error:
             self._bad = error
             raise
 
-    def _read_head(self, parser: HttpResponseParser, head: ResponseHead, count: int) -> None:
+    def _read_head(self, parser: HttpResponseParser, head: Http1Response) -> None:
         request, status = self.request, head.status
         version = parser.get_http_version()
         if version not in ("1.1", "1.0"):
@@ -415,13 +374,9 @@ class UpstreamConnection:
             self._tunnel = []
             self._out.append(head.wire())
             return
-        if self.discards_status is not None and self.discards_status(status):
-            raise UnwantedStatus(f"it answered {status}")
+        if not self._owner.response_head(self, head):
+            raise DiscardedResponse(f"it responded with {status}")
         self.head = head
-        if version == "1.1" and request.method != b"HEAD" and not self._interim:
-            self._cacheable = (head.fields, head.lines, count)
-        if self.edit is not None:
-            self.edit(head)
         if not parser.should_keep_alive():
             self.reusable = False
         extra = b""

@@ -7,16 +7,17 @@ flow-control window in each direction.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
 from h2.errors import ErrorCodes
 
 from proxy.errors import ProxyError
-from proxy.http.errors import BadRequest
+from proxy.http.client import Client
+from proxy.http.errors import BadRequest, timeout_reply
+from proxy.http.exchange import Exchange
 from proxy.http.h2.core import Http2Core
-from proxy.http.h2.endpoint import STREAMS_MAX, Http2Endpoint
+from proxy.http.h2.endpoint import Http2Endpoint
 from proxy.http.h2.errors import Http2Error
 from proxy.http.h2.events import (
     DataReceived,
@@ -32,10 +33,22 @@ from proxy.http.h2.events import (
     WindowUpdated,
 )
 from proxy.http.h2.fields import FieldList
-from proxy.http.h2.head import RequestHead, forwarded, grpc_ending, grpc_status_of, local_reply, read_request
-from proxy.http.h2.upstream import Exchange, ExchangeOwner, Http2UpstreamConnection, Part, add_data, pump
-from proxy.http.manager import NEVER, ConnectionManager
-from proxy.http.options import HttpCounters, HttpStats
+from proxy.http.h2.head import (
+    Http2Request,
+    forwarded,
+    grpc_ending,
+    grpc_status_of,
+    local_response,
+    read_request,
+    response_fields,
+    response_head,
+)
+from proxy.http.h2.upstream import ExchangeOwner, Http2UpstreamConnection, Part, StreamExchange, add_data, pump
+from proxy.http.manager import ConnectionManager
+from proxy.http.pipeline import Pause
+from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
+from proxy.message.headers import headers_of
+from proxy.message.local_reply import CUT, MALFORMED, LocalReply
 from proxy.net.channel import Channel
 
 log = logging.getLogger("lictor.proxy.http")
@@ -53,37 +66,18 @@ IDLE_FRAMES_SHARE: Final = 10
 each."""
 
 
-class Http2DownstreamConnection(ExchangeOwner):
-    """Connection on which a client sends requests. Subclasses choose where they go: :meth:`_route` and the methods
-    after it."""
+class Http2Connection(ExchangeOwner):
+    """A client's connection. Requests pass the pipeline; subclasses in :mod:`proxy.router` provide the server."""
 
-    resets_max = 200
-    """Streams that a client may reset while they are more than half of those it opened; beyond that it is cut off
-    (CVE-2023-44487)."""
-    idle_frames_max = 0
-    """Frames without fields or data (settings, pings, priorities, windows, empty data) that a client may send within
-    :data:`IDLE_FRAMES_S`, however little else there is; 0: any number."""
-
-    def __init__(
-        self,
-        manager: ConnectionManager,
-        channel: Channel,
-        stats: HttpStats,
-        on_done: Callable[[], None] | None,
-        *,
-        streams_max: int = STREAMS_MAX,
-    ) -> None:
+    def __init__(self, manager: ConnectionManager, client: Client) -> None:
         self.now = monotonic()
+        self.client = client
         self._manager = manager
         self._options = manager.options
-        self._stats = stats
-        self._on_done = on_done
-        self._exchanges: dict[int, Exchange] = {}
+        self._exchanges: dict[int, StreamExchange] = {}
         """By the client's stream id."""
         self._answered_early: list[int] = []
         """Streams whose client may still send of a request that has its response."""
-        self._retry_after_s = 0
-        """When the client may ask again, as the next reply of our own says; 0: it says nothing."""
         self._unflushed: set[Http2UpstreamConnection] = set()
         """Upstream connections that may have something to send."""
         self._opened = self._resets = 0
@@ -98,73 +92,95 @@ class Http2DownstreamConnection(ExchangeOwner):
         """The client has seen that; streams that it opens nevertheless are refused."""
         self._done = False
         self.deadline = self._idle_deadline()
-        self._client = Http2Endpoint(
+        self._endpoint = Http2Endpoint(
             client=False,
             linger_s=manager.options.linger_s,
             list_bytes_max=manager.options.head_bytes_max,
             settings_timeout_s=manager.options.greeting_timeout_s,
-            streams_max=streams_max,
+            streams_max=manager.options.streams_max,
             on_events=self._client_events,
             on_end=self._client_ended,
             on_writable=self._client_writable,
         )
-        self._client.channel = channel
-        channel.peer = self._client
+        self._endpoint.channel = client.channel
+        client.channel.peer = self._endpoint
         manager.add(self)
-        self._client.flush()
+        self._endpoint.flush()
 
-    # Hooks for subclasses
+    # Hooks for the router
 
-    def _client_name(self) -> str:
-        """Return the name of the client for log lines."""
-        raise NotImplementedError
-
-    def _remote_party(self, exchange: Exchange) -> tuple[str, str]:
-        """Return service and instance of the remote party."""
-        raise NotImplementedError
-
-    def _new_exchange(self, stream_id: int) -> Exchange:
+    def _new_exchange(self, stream_id: int) -> StreamExchange:
         """Return the exchange for a new stream."""
-        return Exchange(self, stream_id, self.now)
+        return StreamExchange(self, self.client, stream_id)
 
-    def _route(self, exchange: Exchange) -> None:
-        """Choose an upstream connection for a new request and send it there, now or later."""
+    def _route(self, exchange: StreamExchange) -> None:
+        """Choose an upstream connection for a request that has passed the filters, and :meth:`_send` it there, now or
+        later, or reply."""
         raise NotImplementedError
 
-    def _server_lost(self, exchange: Exchange, error: Exception | None) -> None:
-        """Handle the loss of the upstream connection before a response began."""
+    def _server_lost(self, exchange: StreamExchange, error: Exception | None) -> None:
+        """Handle the loss of the upstream connection before a response started."""
         raise NotImplementedError
 
-    def _exchange_ended(self, exchange: Exchange) -> None:
+    def _retry_timeout(self, exchange: StreamExchange, expired: int) -> bool:
+        """Handle a timeout before the response started. Return False to have a 504 sent."""
+        return False
+
+    def _exchange_ended(self, exchange: StreamExchange) -> None:
         """Release what belongs to an exchange that has ended."""
 
-    def _edit_response(self, exchange: Exchange, message: FieldList) -> FieldList:
-        """Return the response's fields as the client gets them."""
-        return message
-
-    def _request_progress(self, exchange: Exchange) -> None:
-        """Note that more of the request was received, or all of it."""
-
-    def _timed_out(self, exchange: Exchange) -> None:
-        """Handle an exchange whose deadline has passed."""
-        text = f"{self._options.service!r} did not answer in time"
-        if exchange.status:
-            self._release_server(exchange, ErrorCodes.CANCEL)
-            self._end_early(exchange, 504, text)
-        else:
-            self._reply(exchange, 504, text, "timeout")
-
-    # For the connection's owner
+    # For the connection's manager
 
     @property
     def receiver(self) -> Channel:
         """The channel that takes the client's bytes."""
-        return self._client
+        return self._endpoint
+
+    def recheck(self) -> int:
+        """Let the filters decide again on each request in flight; return how many were ended.
+
+        A client that has received nothing of the response gets the local reply, and a gRPC client always a status.
+        """
+        ended = 0
+        self.now = monotonic()
+        for exchange in list(self._exchanges.values()):
+            reply = exchange.pipeline.on_policy_change(exchange)
+            if reply is not None:
+                self._revoke(exchange, reply)
+                ended += 1
+        self.flush()
+        return ended
+
+    def _revoke(self, exchange: StreamExchange, reply: LocalReply) -> None:
+        if not exchange.status:
+            self._reply(exchange, reply)
+            return
+        self._release_server(exchange, ErrorCodes.CANCEL)
+        for part in exchange.to_client:
+            exchange.waiting_bytes -= part.trailers.size if part.trailers is not None else len(part.data)
+        exchange.to_client = []
+        self._end_early(exchange, reply, ErrorCodes.CANCEL)
+
+    def waiting_for_client(self, since: float) -> bool:
+        """Whether a request from before ``since`` is waiting for its client. gRPC calls may take their time."""
+        for exchange in self._exchanges.values():
+            if exchange.started > since or exchange.received.grpc:
+                continue
+            if exchange.to_client or self._endpoint.full:
+                return True
+            sized = exchange.headers.first(b"content-length") is not None
+            if sized and not exchange.request_complete and not exchange.to_server:
+                return True
+        return False
+
+    def bytes_moved(self) -> int:
+        """Return how many bytes of data the client has sent and read."""
+        return self._endpoint.core.carried_bytes
 
     def cut(self, error: Exception | None = None) -> None:
         """Drop both connections at once, with everything under way."""
         if not self._done:
-            self._client.cut(error)
+            self._endpoint.cut(error)
             self._finish()
 
     def drain(self) -> None:
@@ -173,7 +189,7 @@ class Http2DownstreamConnection(ExchangeOwner):
         if not self._draining and not self._done:
             self._draining = True
             self.now = monotonic()
-            self._client.drain()
+            self._endpoint.drain()
             if not self._exchanges:
                 self._await_client()
 
@@ -206,19 +222,43 @@ class Http2DownstreamConnection(ExchangeOwner):
         elif self._exchanges:
             self.deadline = min([each.deadline for each in self._exchanges.values()])
 
-    def _set_deadline(self, exchange: Exchange, deadline: float) -> None:
-        """Set the time at which :meth:`_timed_out` is called."""
-        exchange.deadline = deadline
+    # Timeouts
+
+    def _update_timeouts(self, exchange: StreamExchange) -> None:
+        """Note activity or progress of an exchange."""
+        timeouts = exchange.timeouts
+        if timeouts is not None and not exchange.over:
+            timeouts.active_at = self.now
+            if exchange.request_complete:
+                timeouts.await_response(self.now, sent=exchange.server is not None)
+            self._arm(exchange, timeouts)
+
+    def _arm(self, exchange: StreamExchange, timeouts: Timeouts) -> None:
+        deadline = exchange.deadline = timeouts.deadline
         if deadline < self.deadline:
             self.deadline = deadline
             self._manager.note_deadline(deadline)
+
+    def _timed_out(self, exchange: StreamExchange) -> None:
+        timeouts = exchange.timeouts
+        assert timeouts is not None
+        expired = timeouts.expired(self.now)
+        if expired == NOT_EXPIRED:
+            self._arm(exchange, timeouts)
+            return
+        self._release_server(exchange, ErrorCodes.CANCEL)
+        reply = timeout_reply(self._options.service, expired, timeouts)
+        if exchange.status:
+            self._end_early(exchange, reply)
+        elif not self._retry_timeout(exchange, expired):
+            self._reply(exchange, reply)
 
     # Events of the client's connection
 
     def _client_events(self, endpoint: Http2Endpoint, events: list[Event]) -> None:
         self.now = monotonic()
         core = endpoint.core
-        if core.idle_frames > self.idle_frames_max > 0 and self._floods(core):
+        if core.idle_frames > self._options.idle_frames_max > 0 and self._floods(core):
             return
         try:
             for event in events:
@@ -231,15 +271,15 @@ class Http2DownstreamConnection(ExchangeOwner):
                     self._pump_to_client(exchange)
             self.flush()
         except Exception as error:  # a bug here must end this connection, not the session that carries others
-            log.exception("an HTTP/2 connection of %s is cut", self._client_name())
+            log.exception("an HTTP/2 connection of %s is cut", self.client.name)
             self.cut(error)
 
     def _floods(self, core: Http2Core) -> bool:
         """Whether the client sends frames for their own sake; then it is cut off."""
         if self.now - self._judged_at < IDLE_FRAMES_S and core.idle_frames > IDLE_FRAMES_SHARE * core.used_frames:
-            text = f"{self._client_name()} sends little but empty frames, settings and pings; cut off"
+            text = f"{self.client.name} sends little but empty frames, settings and pings; cut off"
             self._manager.burst_log.warning(text)
-            self._client.go_away(ErrorCodes.ENHANCE_YOUR_CALM)
+            self._endpoint.go_away(ErrorCodes.ENHANCE_YOUR_CALM)
             self.cut()
             return True
         core.idle_frames = core.used_frames = 0
@@ -252,7 +292,7 @@ class Http2DownstreamConnection(ExchangeOwner):
         elif isinstance(event, DataReceived):
             exchange = self._exchanges.get(event.stream_id)
             if exchange is None:
-                self._client.acknowledge(event.stream_id, event.flow)
+                self._endpoint.acknowledge(event.stream_id, event.flow)
             else:
                 self._request_data(exchange, event)
         elif isinstance(event, TrailersReceived):
@@ -264,8 +304,8 @@ class Http2DownstreamConnection(ExchangeOwner):
                     exchange.to_server.append(Part(b"", 0, end=True, trailers=trailers))
                 else:
                     exchange.to_server.append(Part(b"", 0, end=True))
-                exchange.complete_at = self.now
-                self._request_progress(exchange)
+                exchange.request_complete = True
+                self._update_timeouts(exchange)
                 self._pump_to_server(exchange)
         elif isinstance(event, WindowUpdated):
             if not event.stream_id:
@@ -277,7 +317,7 @@ class Http2DownstreamConnection(ExchangeOwner):
         elif isinstance(event, StreamReset):
             self._client_reset(event)
         elif isinstance(event, SettingsReceived | PingReceived):
-            if not self._client.count_control_frame():
+            if not self._endpoint.count_control_frame():
                 self.cut(ProxyError("client makes us answer but reads nothing"))
                 return
             if isinstance(event, SettingsReceived) and event.windows:
@@ -293,16 +333,18 @@ class Http2DownstreamConnection(ExchangeOwner):
             return  # it has its response
         self._resets += 1
         if event.text:
-            self._manager.burst_log.warning(f"a request of {self._client_name()} is refused: {event.text}")
+            self._manager.burst_log.warning(f"a request of {self.client.name} is refused: {event.text}")
         if exchange is not None:
-            self._count(exchange, 0, "malformed" if event.text else "cut")
+            self._record_cut(exchange, MALFORMED if event.text else CUT)
             self._release_server(exchange, ErrorCodes.CANCEL if event.text else event.code)
             self._remove(exchange)
         elif event.text:
-            self._count(self._new_exchange(event.stream_id), 0, "malformed")
-        if self._resets > self.resets_max and self._resets * 2 > self._opened:
-            self._manager.burst_log.warning(f"{self._client_name()} resets streams faster than it uses them; cut off")
-            self._client.go_away(ErrorCodes.ENHANCE_YOUR_CALM)
+            exchange = self._new_exchange(event.stream_id)
+            exchange.pipeline = self._manager.pipeline
+            self._record_cut(exchange, MALFORMED)
+        if self._resets > self._options.resets_max and self._resets * 2 > self._opened:
+            self._manager.burst_log.warning(f"{self.client.name} resets streams faster than it uses them; cut off")
+            self._endpoint.go_away(ErrorCodes.ENHANCE_YOUR_CALM)
             self.cut()
 
     def _request(self, event: RequestReceived) -> None:
@@ -312,37 +354,63 @@ class Http2DownstreamConnection(ExchangeOwner):
         exchange = self._exchanges[event.stream_id] = self._new_exchange(event.stream_id)
         if event.end:
             exchange.no_body = True
-            exchange.complete_at = self.now
+            exchange.request_complete = True
         message = event.message
+        pipeline = exchange.pipeline = self._manager.pipeline
         head = message.request
-        if not isinstance(head, RequestHead):
+        if not isinstance(head, Http2Request):
             try:
                 head = message.request = read_request(message)
             except BadRequest as error:
-                self._reply(exchange, error.status, str(error), "malformed")
+                self._reply(exchange, error.reply())
                 return
-        exchange.head = head
-        memory = self._manager.memory
-        if self._client_knows or memory.scarce:
+        exchange.receive(head)
+        if self._client_knows or self._manager.memory.scarce:
             self._refuse(exchange)
             return
         exchange.head_bytes = message.size
         self._account(exchange)
-        if not exchange.over:
-            tracer = self._manager.tracer
-            if tracer is not None:
-                exchange.trace = tracer.begin(head.fields, head.authority)
-            if event.end:
-                self._request_progress(exchange)
-            self._route(exchange)
+        if exchange.over:
+            return
+        verdict = pipeline.on_request(exchange)
+        if verdict is None:
+            self._launch(exchange)
+        elif isinstance(verdict, Pause):
+            pipeline.wait(exchange, verdict, self._resume)
+        else:
+            self._reply(exchange, verdict)
 
-    def _request_data(self, exchange: Exchange, event: DataReceived) -> None:
+    def _resume(self, exchange: Exchange, reply: LocalReply | None) -> None:
+        assert isinstance(exchange, StreamExchange)
+        self.now = monotonic()
+        if reply is not None:
+            self._reply(exchange, reply)
+        else:
+            for part in exchange.to_server:  # what arrived before the later filters ran
+                if exchange.body_copy is not None:
+                    exchange.body_copy.add(bytes(part.data))
+                if part.trailers is not None and not exchange.keep_trailers:
+                    exchange.waiting_bytes -= part.trailers.size
+                    part.trailers = None
+            self._launch(exchange)
+        self.flush()
+
+    def _launch(self, exchange: StreamExchange) -> None:
+        """Start forwarding a request as the filters have left it."""
+        head = exchange.received
+        assert isinstance(head, Http2Request)
+        exchange.sent_fields = head.field_list(exchange, exchange.scheme)
+        self._route(exchange)
+
+    def _request_data(self, exchange: StreamExchange, event: DataReceived) -> None:
         data = event.data
         size = len(data)
+        if exchange.body_copy is not None and exchange.paused is None:
+            exchange.body_copy.add(data)
         if event.end:
-            exchange.complete_at = self.now
+            exchange.request_complete = True
         elif not size:
-            self._client.acknowledge(exchange.client_stream_id, event.flow)
+            self._endpoint.acknowledge(exchange.client_stream_id, event.flow)
             return
         server = exchange.server
         if (
@@ -352,7 +420,7 @@ class Http2DownstreamConnection(ExchangeOwner):
         ):
             # The common case: nothing waits.
             self._unflushed.add(server)
-            self._client.acknowledge(exchange.client_stream_id, event.flow)
+            self._endpoint.acknowledge(exchange.client_stream_id, event.flow)
             if exchange.replay is not None:
                 exchange.replay.add(data, end=event.end)
             if event.end:
@@ -362,12 +430,11 @@ class Http2DownstreamConnection(ExchangeOwner):
             add_data(exchange.to_server, data, event.flow, end=event.end)
             exchange.waiting_bytes += size
             self._pump_to_server(exchange)
-        if not exchange.over:
-            self._request_progress(exchange)
+        self._update_timeouts(exchange)
 
     def _client_ended(self, endpoint: Http2Endpoint, error: Exception | None) -> None:
         if isinstance(error, Http2Error):
-            self._manager.burst_log.warning(f"an HTTP/2 connection of {self._client_name()} is ended: {error}")
+            self._manager.burst_log.warning(f"an HTTP/2 connection of {self.client.name} is ended: {error}")
         self.now = monotonic()
         self._finish()
 
@@ -379,7 +446,7 @@ class Http2DownstreamConnection(ExchangeOwner):
 
     # To and from the server
 
-    def _send(self, exchange: Exchange, server: Http2UpstreamConnection) -> bool:
+    def _send(self, exchange: StreamExchange, server: Http2UpstreamConnection) -> bool:
         """Open a stream for the exchange and send what was received of it; return False when no stream can be
         opened."""
         fields = exchange.sent_fields
@@ -391,16 +458,17 @@ class Http2DownstreamConnection(ExchangeOwner):
             exchange.request_ended = True
         elif exchange.to_server:
             self._pump_to_server(exchange)
+        self._update_timeouts(exchange)
         return True
 
-    def _pump_to_server(self, exchange: Exchange) -> None:
+    def _pump_to_server(self, exchange: StreamExchange) -> None:
         server = exchange.server
         if server is not None and exchange.to_server and not server.endpoint.closed:
             self._unflushed.add(server)
             if pump(
                 exchange,
                 exchange.to_server,
-                self._client,
+                self._endpoint,
                 exchange.client_stream_id,
                 server.endpoint,
                 exchange.server_stream_id,
@@ -409,7 +477,7 @@ class Http2DownstreamConnection(ExchangeOwner):
                 exchange.request_ended = True
         self._account(exchange)
 
-    def _pump_to_client(self, exchange: Exchange) -> None:
+    def _pump_to_client(self, exchange: StreamExchange) -> None:
         if not exchange.to_client:
             return
         server = exchange.server
@@ -420,14 +488,14 @@ class Http2DownstreamConnection(ExchangeOwner):
             exchange.to_client,
             server.endpoint if server is not None else None,
             exchange.server_stream_id,
-            self._client,
+            self._endpoint,
             exchange.client_stream_id,
         ):
             self._response_sent(exchange)
         else:
             self._account(exchange)
 
-    def _account(self, exchange: Exchange) -> None:
+    def _account(self, exchange: StreamExchange) -> None:
         """Count the bytes that the exchange holds; drop it when the process holds too much."""
         held = exchange.head_bytes + exchange.waiting_bytes
         if exchange.replay is not None:
@@ -440,24 +508,24 @@ class Http2DownstreamConnection(ExchangeOwner):
         memory.held += grown
         if grown > 0 and memory.over:
             memory.overruns += 1
-            text = f"a request of {self._client_name()} is dropped: the sidecar holds too much"
+            text = f"a request of {self.client.name} is dropped: the sidecar holds too much"
             self._manager.burst_log.warning(text)
-            self._count(exchange, 0, "cut")
+            self._record_cut(exchange)
             self._release_server(exchange, ErrorCodes.CANCEL)
-            self._client.reset(exchange.client_stream_id, ErrorCodes.ENHANCE_YOUR_CALM)
+            self._endpoint.reset(exchange.client_stream_id, ErrorCodes.ENHANCE_YOUR_CALM)
             self._remove(exchange)
 
-    def _response_sent(self, exchange: Exchange) -> None:
+    def _response_sent(self, exchange: StreamExchange) -> None:
         """End the exchange: all of its response was sent."""
-        self._count(exchange, exchange.status, exchange.origin)
-        if exchange.complete_at == NEVER:
+        exchange.pipeline.on_end(exchange, self.now)
+        if not exchange.request_complete:
             self._let_end(exchange.client_stream_id)
         self._release_server(exchange, None if exchange.request_ended else ErrorCodes.NO_ERROR)
         self._remove(exchange)
 
     # ExchangeOwner
 
-    def response_began(self, exchange: Exchange, event: ResponseReceived) -> None:
+    def response_began(self, exchange: StreamExchange, event: ResponseReceived) -> None:
         message = forwarded(event.message, response=True)
         if event.status >= 200:
             exchange.status = event.status
@@ -466,15 +534,25 @@ class Http2DownstreamConnection(ExchangeOwner):
                 self._account(exchange)
             if event.end:
                 exchange.grpc_status = message.grpc_status
-            message = self._edit_response(exchange, message)
-        self._client.send_fields(exchange.client_stream_id, message, end=event.end)
+            if exchange.timeouts is not None:
+                exchange.timeouts.response_started()
+            if exchange.pipeline.edits_responses:
+                head = response_head(event.status, message)
+                headers = head.headers
+                exchange.pipeline.on_response(exchange, head)
+                if head.headers is not headers:
+                    message = response_fields(head)
+        self._update_timeouts(exchange)
+        self._endpoint.send_fields(exchange.client_stream_id, message, end=event.end)
         if event.end:
             self._response_sent(exchange)
 
-    def response_data(self, exchange: Exchange, data: bytes, flow: int, *, end: bool) -> None:
+    def response_data(self, exchange: StreamExchange, data: bytes, flow: int, *, end: bool) -> None:
         size = len(data)
         exchange.response_bytes += size
-        client = self._client
+        if exchange.timeouts is not None:
+            exchange.timeouts.active_at = self.now
+        client = self._endpoint
         server = exchange.server
         if not size and not end:
             if server is not None:
@@ -493,7 +571,7 @@ class Http2DownstreamConnection(ExchangeOwner):
             exchange.waiting_bytes += size
             self._pump_to_client(exchange)
 
-    def response_trailers(self, exchange: Exchange, message: FieldList) -> None:
+    def response_trailers(self, exchange: StreamExchange, message: FieldList) -> None:
         trailers = forwarded(message, response=False)
         exchange.grpc_status = trailers.grpc_status
         if exchange.to_client:
@@ -501,21 +579,21 @@ class Http2DownstreamConnection(ExchangeOwner):
             exchange.waiting_bytes += trailers.size
             self._pump_to_client(exchange)
         else:
-            self._client.send_fields(exchange.client_stream_id, trailers, end=True)
+            self._endpoint.send_fields(exchange.client_stream_id, trailers, end=True)
             self._response_sent(exchange)
 
-    def server_writable(self, exchange: Exchange) -> None:
+    def server_writable(self, exchange: StreamExchange) -> None:
         self._pump_to_server(exchange)
 
-    def server_reset(self, exchange: Exchange, code: ErrorCodes | int) -> None:
+    def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
         if exchange.response_received:
             exchange.request_ended = True  # the rest of the request is not wanted; the response goes to the client
             return
-        self._count(exchange, 0, "cut")
-        self._client.reset(exchange.client_stream_id, code)
+        self._record_cut(exchange)
+        self._endpoint.reset(exchange.client_stream_id, code)
         self._remove(exchange)
 
-    def server_ended(self, exchange: Exchange, error: Exception | None) -> None:
+    def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
         self.now = monotonic()
         if exchange.response_received:
             exchange.request_ended = True
@@ -524,29 +602,27 @@ class Http2DownstreamConnection(ExchangeOwner):
         else:
             self._server_lost(exchange, error)
 
-    def _response_interrupted(self, exchange: Exchange, error: Exception | None) -> None:
+    def _response_interrupted(self, exchange: StreamExchange, error: Exception | None) -> None:
         """Handle the loss of the upstream connection within the response."""
         self.server_reset(exchange, ErrorCodes.INTERNAL_ERROR)
 
-    def _end_early(self, exchange: Exchange, status: int, text: str) -> None:
-        """End a response that has begun and whose upstream connection is released: a gRPC call by a status, any other
-        by a reset."""
-        exchange.deadline = NEVER
+    def _end_early(
+        self, exchange: StreamExchange, reply: LocalReply, code: ErrorCodes = ErrorCodes.INTERNAL_ERROR
+    ) -> None:
+        """End a response that has started and whose upstream connection is released: a gRPC call with the status for
+        ``reply``, any other with a reset."""
+        exchange.deadline, exchange.timeouts = NEVER, None
         if exchange.response_received:
-            exchange.request_ended = True  # complete, but the client has not taken all of it yet
+            exchange.request_ended = True  # complete, but the client has not read all of it yet
             return
-        if not exchange.head.grpc:
-            self._count(exchange, 0, "cut")
-            self._client.reset(exchange.client_stream_id, ErrorCodes.INTERNAL_ERROR)
+        if not exchange.received.grpc:
+            self._record_cut(exchange)
+            self._endpoint.reset(exchange.client_stream_id, code)
             self._remove(exchange)
             return
-        exchange.origin = "timeout" if status == 504 else "cut"
-        self._end_grpc(exchange, status, text)
-
-    def _end_grpc(self, exchange: Exchange, status: int, text: str) -> None:
-        """End a gRPC response that has begun by a status."""
-        exchange.grpc_status = grpc_status_of(status)
-        trailers = FieldList(grpc_ending(status, text))
+        reply = exchange.pipeline.on_local_reply(exchange, reply)
+        exchange.grpc_status = grpc_status_of(reply.status)
+        trailers = FieldList(grpc_ending(reply.status, reply.message))
         exchange.to_client.append(Part(b"", 0, end=True, trailers=trailers))
         exchange.waiting_bytes += trailers.size
         self._pump_to_client(exchange)
@@ -557,60 +633,63 @@ class Http2DownstreamConnection(ExchangeOwner):
             unflushed, self._unflushed = self._unflushed, set()
             for server in unflushed:
                 server.flush()
-        self._client.flush()
+        self._endpoint.flush()
         if not self._exchanges and not self._done:
             self._settle()
 
     # Ends
 
-    def _reply(self, exchange: Exchange, status: int, error: str, origin: str) -> None:
-        """Answer the request ourselves and end the exchange."""
-        exchange.grpc_status = grpc_status_of(status) if exchange.head.grpc else b""
-        self._count(exchange, status, origin)
+    def _reply(self, exchange: StreamExchange, reply: LocalReply) -> None:
+        """Send a local reply, which ends the exchange."""
+        pipeline, grpc, stream_id = exchange.pipeline, exchange.received.grpc, exchange.client_stream_id
+        reply = pipeline.on_local_reply(exchange, reply)
+        head, body = local_response(reply, grpc=grpc)
+        pipeline.on_response(exchange, head)
+        # A body that does not fit the window is neither sent nor declared: a wrong length would make the response
+        # malformed (RFC 9113, section 8.1.1). A reply to HEAD declares the body that it omits.
+        fits = exchange.method != b"HEAD" and len(body) <= self._endpoint.room(stream_id)
+        if body and (fits or exchange.method == b"HEAD"):
+            head.headers = head.headers.plus(headers_of([(b"content-length", b"%d" % len(body))]))
+        exchange.status = reply.status
+        exchange.grpc_status = grpc_status_of(reply.status) if grpc else b""
+        pipeline.on_end(exchange, self.now)
         self._release_server(exchange, ErrorCodes.CANCEL)
         self._remove(exchange)
-        client, stream_id = self._client, exchange.client_stream_id
-        is_head = exchange.head.method == b"HEAD"
-        room = client.room(stream_id)
-        fields, body = local_reply(
-            status, error, grpc=exchange.head.grpc, room=room, head=is_head, retry_after_s=self._retry_after_s
-        )
-        self._retry_after_s = 0
-        client.send_fields(stream_id, FieldList(fields), end=not body)
-        if body:
-            client.send_data(stream_id, body, end=True)
+        self._endpoint.send_fields(stream_id, response_fields(head), end=not (body and fits))
+        if body and fits:
+            self._endpoint.send_data(stream_id, body, end=True)
         self._let_end(stream_id)
 
     def _let_end(self, stream_id: int) -> None:
         """After a response, drop what the client still sends of the request, and for a while ask it for nothing: some
         clients lose a response that comes together with a reset (RFC 9113, section 8.1)."""
-        if not self._client.core.is_open(stream_id):
+        if not self._endpoint.core.is_open(stream_id):
             return
         self._answered_early.append(stream_id)
         if len(self._answered_early) > ANSWERED_EARLY_MAX:  # else they would use up the streams that the client has
-            self._client.reset(self._answered_early.pop(0), ErrorCodes.NO_ERROR)
+            self._endpoint.reset(self._answered_early.pop(0), ErrorCodes.NO_ERROR)
         self._manager.loop.call_later(self._options.linger_s, self._stop_upload, stream_id)
 
     def _stop_upload(self, stream_id: int) -> None:
         if stream_id in self._answered_early:
             self._answered_early.remove(stream_id)
-        self._client.reset(stream_id, ErrorCodes.NO_ERROR)
-        self._client.flush()
+        self._endpoint.reset(stream_id, ErrorCodes.NO_ERROR)
+        self._endpoint.flush()
 
-    def _refuse(self, exchange: Exchange) -> None:
+    def _refuse(self, exchange: StreamExchange) -> None:
         """Refuse a request that was not processed: the client may send it again on another connection."""
-        self._count(exchange, 0, "cut")
+        self._record_cut(exchange)
         self._release_server(exchange, ErrorCodes.CANCEL)
-        self._client.reset(exchange.client_stream_id, ErrorCodes.REFUSED_STREAM)
+        self._endpoint.reset(exchange.client_stream_id, ErrorCodes.REFUSED_STREAM)
         self._remove(exchange)
 
-    def _release_server(self, exchange: Exchange, code: ErrorCodes | int | None) -> None:
+    def _release_server(self, exchange: StreamExchange, code: ErrorCodes | int | None) -> None:
         server = exchange.server
         if server is not None:
             self._unflushed.add(server)
             server.release(exchange, code)
 
-    def _remove(self, exchange: Exchange) -> None:
+    def _remove(self, exchange: StreamExchange) -> None:
         if exchange.over:
             return
         exchange.over = True
@@ -618,38 +697,26 @@ class Http2DownstreamConnection(ExchangeOwner):
         if exchange.to_server:
             # Bytes that are never sent on would otherwise be missing from the connection's window for ever.
             for part in exchange.to_server:
-                self._client.acknowledge(exchange.client_stream_id, part.flow)
+                self._endpoint.acknowledge(exchange.client_stream_id, part.flow)
             exchange.to_server = []
         if exchange.to_client:
             exchange.to_client = []
         self._manager.memory.held -= exchange.counted_bytes
         exchange.counted_bytes = 0
+        exchange.pipeline.on_close(exchange)
         self._exchange_ended(exchange)
 
-    def _count(self, exchange: Exchange, status: int, origin: str) -> None:
-        seconds = self.now - exchange.started
-        head = exchange.head
-        stats = self._stats
-        if isinstance(stats, HttpCounters):  # as a known class it is called directly
-            stats.request(head.method_name, status, seconds, origin)
-        else:
-            stats.request(head.method_name, status, seconds, origin)
-        if head.grpc:
-            stats.grpc(head.target, exchange.grpc_status if status else b"", origin)
-        observe = self._manager.on_request_ended
-        if observe is not None:
-            request, trace = (head.method, head.target, head.fields), exchange.trace
-            if trace is not None and head.grpc:
-                trace.grpc, trace.grpc_status = True, exchange.grpc_status if status else b""
-            answer = (status, origin, exchange.response_bytes)
-            observe(self._remote_party(exchange), "h2", request, answer, seconds, trace)
+    def _record_cut(self, exchange: StreamExchange, origin: str = CUT) -> None:
+        """Record that an exchange ends without a complete response."""
+        exchange.status, exchange.grpc_status, exchange.origin = 0, b"", origin
+        exchange.pipeline.on_end(exchange, self.now)
 
     def _settle(self) -> None:
         """End a drained connection, or wait for the next request."""
         if not self._draining:
             self.deadline = self._idle_deadline()
         elif self._client_knows:
-            self._client.close_gracefully()
+            self._endpoint.close_gracefully()
             self._finish()
         else:
             self._await_client()
@@ -665,12 +732,13 @@ class Http2DownstreamConnection(ExchangeOwner):
         self._done = True
         self.deadline = NEVER
         for exchange in list(self._exchanges.values()):
-            self._count(exchange, 0, "cut")
+            self._record_cut(exchange)
             self._release_server(exchange, ErrorCodes.CANCEL)
             self._remove(exchange)
         unflushed, self._unflushed = self._unflushed, set()
         for server in unflushed:
             server.flush()
         self._manager.connections.discard(self)
-        if self._on_done is not None:
-            self._on_done()
+        on_close, self.client.on_close = self.client.on_close, None
+        if on_close is not None:
+            on_close()

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from proxy.http.h1.head import Field
 from proxy.http.h2.fields import FieldList
+from proxy.message.headers import Field
 
 
 class Event:

@@ -10,8 +10,8 @@ from typing import Any, Final
 from h2.errors import ErrorCodes
 from hpack.struct import NeverIndexedHeaderTuple
 
-from proxy.http.h1.head import Field
 from proxy.http.h2.errors import StreamError
+from proxy.message.headers import Field
 
 _NAME_OCTETS: Final = bytes(octet for octet in range(0x21, 0x7F) if not 0x41 <= octet <= 0x5A)
 """Visible ASCII without capitals (section 8.2.1)."""

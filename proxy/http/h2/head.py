@@ -1,25 +1,24 @@
-"""Heads of HTTP/2 messages: what is decided on, what is sent on, and local replies.
+"""Heads of HTTP/2 messages: conversion between field lists and the heads that filters see.
 
 Sources: RFC 9113, section 8; gRPC over HTTP/2 for the status mapping.
 """
 
 from __future__ import annotations
 
-import json
 import re
 from typing import Any, Final
 
-from proxy.authz import Request
-from proxy.authz.jwt_locations import HeadEdit
 from proxy.http.errors import BadRequest
-from proxy.http.h1.head import FORWARDED_CERT, IDEMPOTENT, METHOD_NAMES, NOT_BY_UNDERSCORE, Field
 from proxy.http.h2.fields import FieldList
-from proxy.http.replies import challenge
+from proxy.message.head import CLIENT_CERT, NOT_WITH_UNDERSCORES, RequestHead, RequestView, ResponseHead
+from proxy.message.headers import NO_HEADERS, Field, Headers, headers_of
+from proxy.message.local_reply import LocalReply
 
 _GRPC: Final = b"application/grpc"
 _GRPC_STATUS: Final = {400: 13, 401: 16, 403: 7, 429: 8, 502: 14, 503: 14, 504: 4, 500: 13}
 """HTTP status of a local reply -> gRPC status: INTERNAL, UNAUTHENTICATED, PERMISSION_DENIED, RESOURCE_EXHAUSTED,
 UNAVAILABLE, DEADLINE_EXCEEDED."""
+_GRPC_CONTENT: Final = headers_of([(b"content-type", _GRPC)])
 _TARGET: Final = re.compile(rb"/[\x21\x22\x24-\x7e]*")
 _DROP: Final = frozenset((b"keep-alive", b"proxy-connection", b"http2-settings", b"upgrade", b"connection"))
 _PLAIN: Final = 0
@@ -45,116 +44,60 @@ _KINDS_MAX: Final = 4096
 _KIND_BYTES_MAX: Final = 64
 
 
-class RequestHead:
-    """The head of a request, checked and sorted. Equal requests of a connection share one: it must not be changed."""
-
-    __slots__ = (
-        "_method_name", "_request", "_sent", "_sent_edit", "_sent_identity", "_sent_target", "authority", "fields",
-        "grpc", "is_shared", "method", "scheme", "target",
-    )  # fmt: skip
+class Http2Request(RequestHead):
+    """A request's head. Equal requests of a connection share one, so it must not be modified."""
 
     def __init__(self) -> None:
-        self.method = self.target = self.authority = b""
-        self.scheme = b"http"
-        self.fields: list[Field] = []
-        """All but the pseudo-header fields and ``host``."""
-        self.grpc = False
+        super().__init__(b"", b"", NO_HEADERS)
         self.is_shared = False
-        """Whether equal requests use this object again."""
-        self._method_name = ""
-        self._request: Request | None = None
+        """Whether equal requests use this object again, as gRPC calls do."""
         self._sent: FieldList | None = None
-        self._sent_target = self._sent_identity = b""
-        self._sent_edit: HeadEdit | None = None
+        """The last result of :meth:`field_list`; what it was made of follows."""
+        self._sent_headers = NO_HEADERS
+        self._sent_target = self._sent_scheme = b""
 
-    @property
-    def idempotent(self) -> bool:
-        """Whether repeating the request has the same effect as sending it once (RFC 9110, section 9.2.2)."""
-        return self.method in IDEMPOTENT
-
-    @property
-    def method_name(self) -> str:
-        """The method as text."""
-        if not self._method_name:
-            self._method_name = METHOD_NAMES.get(self.method) or self.method.decode("latin-1")
-        return self._method_name
-
-    def all_fields(self) -> list[Field]:
-        """Return the fields as in HTTP/1.1, with the authority as ``host``."""
-        return [(b"host", self.authority), *self.fields] if self.authority else self.fields
-
-    def request(self) -> Request:
-        """Return the request as permissions see it."""
-        if self._request is None:
-            self._request = Request(self.method_name, self.target.decode("latin-1"), self.all_fields())
-            self._request.is_shared = self.is_shared
-        return self._request
-
-    def sent(self, target: bytes, identity: bytes, edit: HeadEdit | None = None) -> FieldList:
-        """Return the field list to send on, with this target and, as ``x-forwarded-client-cert``, this identity.
-
-        ``edit``: what else is changed.
-        """
-        known = self._sent
-        if (
-            known is not None
-            and target == self._sent_target
-            and identity == self._sent_identity
-            and edit is self._sent_edit
-        ):
+    def field_list(self, edited: RequestView, scheme: bytes) -> FieldList:
+        """Return the field list to forward, after the filters have ``edited`` the request."""
+        target, headers, known = edited.target, edited.headers, self._sent
+        unchanged = headers is self._sent_headers and target == self._sent_target and scheme == self._sent_scheme
+        if known is not None and unchanged:
             return known
-        if edit is None:
-            made = self.with_fields(target, self.fields)
-        else:
-            made = self.with_fields(edit.target(target), edit.fields(self.fields))
-        if identity:
-            made.fields.append((FORWARDED_CERT, identity))
+        made = request_fields(edited, scheme)
         if self.is_shared:
             made.is_shared = True
-            self._sent, self._sent_target, self._sent_identity, self._sent_edit = made, target, identity, edit
+            self._sent, self._sent_headers, self._sent_target, self._sent_scheme = made, headers, target, scheme
         return made
 
-    def with_fields(self, target: bytes, fields: list[Field]) -> FieldList:
-        """Return the field list of this request with another target and other fields."""
-        out: list[Any] = [(b":method", self.method), (b":scheme", self.scheme)]
-        if self.authority:
-            out.append((b":authority", self.authority))
-        out.append((b":path", target))
-        out += fields
-        return FieldList(out)
 
-
-def fields_to(host: bytes, secure: bool, sent: list[Field]) -> FieldList:
-    """Return the fields of a request with another authority, unless ``host`` is empty, and the scheme of TLS if that
-    is spoken."""
-    made: list[Any] = []
-    given: list[Any] = sent  # typed as tuples, the compiled loop would copy each of them
-    for field in given:
-        if field[0] == b":authority" and host:
-            made.append((b":authority", host))
-        elif field[0] == b":scheme" and secure:
-            made.append((b":scheme", b"https"))
+def request_fields(request: RequestView, scheme: bytes) -> FieldList:
+    """Return a request as a field list, with its ``Host`` as ``:authority``."""
+    out: list[Any] = [(b":method", request.method), (b":scheme", scheme), (b":path", request.target)]
+    fields: list[Any] = request.headers.fields()  # typed as tuples, the compiled loop would copy each of them
+    authority = b""
+    for field in fields:
+        name: bytes = field[0]
+        if name == b"host":
+            authority = field[1]
         else:
-            made.append(field)
-    return FieldList(made)
+            out.append(field)
+    if authority:
+        out.insert(2, (b":authority", authority))
+    return FieldList(out)
 
 
-def edited(head: RequestHead, target: bytes, fields: list[Field]) -> RequestHead:
-    """Return the head of the same request with another target and other fields."""
-    made = RequestHead()
-    made.method, made.target, made.authority = head.method, target, head.authority
-    made.scheme, made.grpc, made.is_shared = head.scheme, head.grpc, head.is_shared
-    made.fields = fields
-    return made
+def response_head(status: int, message: FieldList) -> ResponseHead:
+    """Return the head of a well-formed response, whose first field is ``:status``."""
+    return ResponseHead(status, Headers(message.fields[1:]))
 
 
-NO_REQUEST: Final = RequestHead()
-"""Stands for the head of a request that was refused before it was read."""
+def response_fields(head: ResponseHead) -> FieldList:
+    """Return a response's head as a field list."""
+    return FieldList([(b":status", b"%d" % head.status), *head.headers.fields()])
 
 
-def read_request(message: FieldList) -> RequestHead:
+def read_request(message: FieldList) -> Http2Request:
     """Sort the fields of a well-formed request (:mod:`proxy.http.h2.fields`). Raises :class:`BadRequest`."""
-    head = RequestHead()
+    head = Http2Request()
     received: list[Any] = message.fields  # typed as tuples, the compiled loop would copy each of them
     fields: list[Any] = []  # as received: never-indexed fields have a type of their own
     host = b""
@@ -183,8 +126,10 @@ def read_request(message: FieldList) -> RequestHead:
             host = value
         elif kind != _DROPPED:
             raise BadRequest(400, "an extended CONNECT is not served here")
-    head.fields = fields
     head.authority = head.authority or host
+    if head.authority:
+        fields.insert(0, (b"host", head.authority))
+    head.headers = Headers(fields)
     head.is_shared = message.is_shared
     if lengths > 1:
         raise BadRequest(400, "several Content-Length headers")
@@ -238,7 +183,7 @@ def _kind_of(name: bytes) -> int:
 def _forges(name: bytes) -> bool:
     """Whether a field could forge the caller's identity or, behind a gateway to CGI-like apps, a message's
     framing."""
-    return name == FORWARDED_CERT or (b"_" in name and name.replace(b"_", b"-") in NOT_BY_UNDERSCORE)
+    return name == CLIENT_CERT or (b"_" in name and name.replace(b"_", b"-") in NOT_WITH_UNDERSCORES)
 
 
 def grpc_status_of(status: int) -> bytes:
@@ -256,25 +201,10 @@ def _escaped(character: str) -> str:
     return "".join(f"%{byte:02X}" for byte in character.encode())
 
 
-def local_reply(
-    status: int, error: str, *, grpc: bool, room: int, head: bool, retry_after_s: int = 0
-) -> tuple[list[Field], bytes]:
-    """Return the fields and body of a local reply; a gRPC client gets a gRPC status and no body.
-
-    ``room``: bytes of body that can be sent. A body that does not fit is left out and not declared, since a wrong
-    length would make the response malformed (RFC 9113, section 8.1.1). A reply to HEAD declares the body that it
-    omits. With a redirecting status, ``error`` is the URL that it leads to.
-    """
-    later = [(b"retry-after", b"%d" % retry_after_s)] if retry_after_s else []
-    if grpc and status in _GRPC_STATUS:
-        return [(b":status", b"200"), (b"content-type", _GRPC), *later, *grpc_ending(status, error)], b""
-    body = json.dumps({"error": error}).encode() + b"\n"
-    fields = [(b":status", b"%d" % status), (b"content-type", b"application/json"), *later]
-    if 300 <= status < 400:
-        fields.append((b"location", error.encode("latin-1")))
-    if status == 401:
-        fields.append((b"www-authenticate", challenge(error)))
-    if not head and room < len(body):
-        return fields, b""
-    fields.append((b"content-length", b"%d" % len(body)))
-    return fields, b"" if head else body
+def local_response(reply: LocalReply, *, grpc: bool) -> tuple[ResponseHead, bytes]:
+    """Return the head, without a length, and the body of a local reply. A gRPC client gets a gRPC status instead."""
+    if grpc and reply.status in _GRPC_STATUS:
+        ending = headers_of(grpc_ending(reply.status, reply.message))
+        return ResponseHead(200, _GRPC_CONTENT.plus(reply.headers).plus(ending)), b""
+    headers, body = reply.content()
+    return ResponseHead(reply.status, headers), body

@@ -18,9 +18,9 @@ from h2.errors import ErrorCodes
 from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
 from hpack.table import HeaderTable
 
-from proxy.http.h1.head import Field
 from proxy.http.h2.errors import Http2Error, StreamError
 from proxy.http.h2.fields import FieldList, is_never_indexed, malformed, name_problem, never_indexed, value_problem
+from proxy.message.headers import Field
 
 TABLE_BYTES: Final = 4096
 """Size limit of both tables: the initial size of HTTP/2 (RFC 9113, section 6.5.2). We never offer more, and use no

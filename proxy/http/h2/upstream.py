@@ -12,6 +12,8 @@ from typing import Final
 from h2.errors import ErrorCodes
 
 from proxy.errors import ProxyError
+from proxy.http.client import Client
+from proxy.http.exchange import Exchange
 from proxy.http.h2.endpoint import SETTINGS_TIMEOUT_S, Http2Endpoint
 from proxy.http.h2.errors import StreamError
 from proxy.http.h2.events import (
@@ -25,11 +27,10 @@ from proxy.http.h2.events import (
     WindowUpdated,
 )
 from proxy.http.h2.fields import FieldList
-from proxy.http.h2.head import NO_REQUEST, RequestHead
-from proxy.http.manager import NEVER
 from proxy.http.options import HEAD_BYTES_MAX
+from proxy.http.pipeline import NO_FILTERS
+from proxy.http.timeouts import NEVER
 from proxy.net.channel import NO_PEER, Channel
-from proxy.telemetry.tracing import RequestTrace
 
 JOINED_BYTES: Final = 16 * 1024
 """Small pieces are joined up to this size: thousands of single bytes would otherwise be as many objects."""
@@ -44,32 +45,32 @@ class ExchangeOwner:
     now: float = 0.0
     """The time of the current batch of events, by ``time.monotonic`` as all event loops have it."""
 
-    def response_began(self, exchange: Exchange, event: ResponseReceived) -> None:
+    def response_began(self, exchange: StreamExchange, event: ResponseReceived) -> None:
         """Take the head of a response, or of an informational one before it."""
         raise NotImplementedError
 
-    def response_data(self, exchange: Exchange, data: bytes, flow: int, *, end: bool) -> None:
+    def response_data(self, exchange: StreamExchange, data: bytes, flow: int, *, end: bool) -> None:
         """Take a part of the response's body, which costs ``flow`` bytes of the upstream connection's window."""
         raise NotImplementedError
 
-    def response_trailers(self, exchange: Exchange, message: FieldList) -> None:
+    def response_trailers(self, exchange: StreamExchange, message: FieldList) -> None:
         """Take the trailers that end the response."""
         raise NotImplementedError
 
-    def server_writable(self, exchange: Exchange) -> None:
+    def server_writable(self, exchange: StreamExchange) -> None:
         """Send more of the request: the server takes more."""
         raise NotImplementedError
 
-    def server_reset(self, exchange: Exchange, code: ErrorCodes | int) -> None:
+    def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
         """Handle a reset by the server, whose connection has released the exchange."""
         raise NotImplementedError
 
-    def not_processed(self, exchange: Exchange, *, going_away: bool) -> None:
+    def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
         """Handle a request that the server did not process (RFC 9113, sections 6.8 and 8.7), be it because it is
         ``going_away``. The upstream connection has released the exchange."""
         raise NotImplementedError
 
-    def server_ended(self, exchange: Exchange, error: Exception | None) -> None:
+    def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
         """Handle the loss of the upstream connection, or a stream error, which ends this stream alone."""
         raise NotImplementedError
 
@@ -91,15 +92,16 @@ class Part:
         self.trailers = trailers
 
 
-class Exchange:
-    """One request and its response. ``to_server`` and ``to_client`` hold what could not be sent on yet."""
+class StreamExchange(Exchange):
+    """An exchange on HTTP/2 streams. ``to_server`` and ``to_client`` hold what could not be sent on yet."""
 
-    def __init__(self, owner: ExchangeOwner, client_stream_id: int, started: float) -> None:
+    def __init__(self, owner: ExchangeOwner, client: Client, client_stream_id: int) -> None:
+        super().__init__(client, "h2", owner.now)
+        self.pipeline = NO_FILTERS
         self.owner = owner
         self.client_stream_id = client_stream_id
         self.over = False
         """Whether the exchange has ended, one way or another."""
-        self.head: RequestHead = NO_REQUEST
         self.sent_fields: FieldList | None = None
         """The request's fields as they are sent on."""
         self.no_body = False
@@ -110,29 +112,17 @@ class Exchange:
         """Bytes in ``to_server`` and ``to_client``."""
         self.counted_bytes = 0
         """Bytes of the exchange that the memory budget counts."""
-        self.started = self.active_at = started
-        self.complete_at = NEVER
-        """When the request was complete."""
         self.deadline = NEVER
         self.server: Http2UpstreamConnection | None = None
         self.server_stream_id = 0
-        self.status = 0
-        """The response's status; 0 until it has begun."""
-        self.grpc_status = b""
-        self.response_bytes = 0
-        """Bytes received of the response's body."""
-        self.origin = "app"
-        """Who produced the response, as :class:`proxy.http.options.HttpStats` counts it."""
-        self.keep_trailers = True
-        """False when permissions decided on the headers: trailers come after the decision and are dropped."""
         self.request_ended = False
         """Whether all of the request was sent on."""
         self.replay: ReplayBuffer | None = None
         """What was sent of the request's body, while the request may have to be sent again."""
+        self.stale_connection = False
+        """Whether the last attempt was sent on an idle connection that the server had closed already."""
         self.not_processed_count = 0
         """How often a server did not process the request."""
-        self.trace: RequestTrace | None = None
-        """How the request's trace context is handled; None: passed on as it came."""
         self.to_server: list[Part] = []
         self.to_client: list[Part] = []
 
@@ -140,11 +130,6 @@ class Exchange:
     def response_received(self) -> bool:
         """Whether the server has sent all of its response, some of which waits for the client."""
         return len(self.to_client) > 0 and self.to_client[-1].end
-
-    @property
-    def request_received(self) -> bool:
-        """Whether the client has sent all of its request."""
-        return self.no_body or self.request_ended or (len(self.to_server) > 0 and self.to_server[-1].end)
 
     @property
     def can_be_resent(self) -> bool:
@@ -215,7 +200,7 @@ class ReplayBuffer:
 
 
 def pump(
-    exchange: Exchange,
+    exchange: StreamExchange,
     parts: list[Part],
     source: Http2Endpoint | None,
     source_id: int,
@@ -285,7 +270,7 @@ class Http2UpstreamConnection:
         list_bytes_max: int = HEAD_BYTES_MAX,
     ) -> None:
         """``on_settings`` is called once, when the server's SETTINGS are known."""
-        self.exchanges: dict[int, Exchange] = {}
+        self.exchanges: dict[int, StreamExchange] = {}
         """By stream id."""
         self.going_away = False
         """No more streams are opened; the connection ends with the last one."""
@@ -348,7 +333,7 @@ class Http2UpstreamConnection:
         """Whether a request can be sent now."""
         return not (self.endpoint.closed or self.going_away or self.full)
 
-    def open(self, exchange: Exchange, fields: FieldList, *, end: bool) -> bool:
+    def open(self, exchange: StreamExchange, fields: FieldList, *, end: bool) -> bool:
         """Open a stream with the request's fields; return False when no stream can be opened any more."""
         stream_id = self.endpoint.core.open()
         if not stream_id:  # the ids are used up
@@ -361,7 +346,7 @@ class Http2UpstreamConnection:
         self.release(exchange)
         return False
 
-    def release(self, exchange: Exchange, code: ErrorCodes | int | None = None) -> None:
+    def release(self, exchange: StreamExchange, code: ErrorCodes | int | None = None) -> None:
         """Release an exchange; with ``code`` its stream is reset."""
         stream_id = exchange.server_stream_id
         if exchange.server is not self:
@@ -401,7 +386,7 @@ class Http2UpstreamConnection:
         now = self._now = monotonic()
         owners: set[ExchangeOwner] = set()
         owner: ExchangeOwner | None = None
-        exchange: Exchange | None = None
+        exchange: StreamExchange | None = None
         for event in events:
             stream_id = event.stream_id
             if not stream_id:
@@ -425,7 +410,7 @@ class Http2UpstreamConnection:
             each.flush()
         self.flush()
 
-    def _stream_event(self, exchange: Exchange, event: Event) -> None:
+    def _stream_event(self, exchange: StreamExchange, event: Event) -> None:
         owner = exchange.owner
         if isinstance(event, DataReceived):
             owner.response_data(exchange, event.data, event.flow, end=event.end)

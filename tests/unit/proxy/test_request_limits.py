@@ -9,6 +9,7 @@ import h2.events
 
 from proxy.authz import Request
 from proxy.limits.rate_limiter import DEMANDS_MAX, KEYS_MAX, RequestLimiter
+from proxy.message.headers import headers_of
 from raftstate.model.plan import Match
 from raftstate.model.request_limits import RequestLimit, RequestLimits
 from tests.support.http_filter import App, rig
@@ -58,8 +59,8 @@ def test_who_is_refused_learns_the_limit_and_when_to_ask_again() -> None:
     assert one.refuse(Request("GET", "/a"), "web", 50.0) is None
     refused = one.refuse(Request("GET", "/a"), "web", 52.5)
     assert refused is not None
-    assert refused.wait_s == 8
-    assert refused.text == "0.1 requests a second for each instance to /a, by service-defaults 'api'"
+    assert refused.headers.first(b"retry-after") == b"8"
+    assert refused.message == "0.1 requests a second for each instance to /a, by service-defaults 'api'"
 
 
 def asking(one: RequestLimiter, count: int, caller: str = "web", client: str = "", **headers: str) -> int:
@@ -70,8 +71,6 @@ def asking(one: RequestLimiter, count: int, caller: str = "web", client: str = "
 def test_each_client_caller_or_value_has_a_limit_of_its_own() -> None:
     clients = limiter(RequestLimit(2, per="client"))
     assert (asking(clients, 5, client="192.0.2.1"), asking(clients, 5, client="192.0.2.2")) == (2, 2)
-    assert asking(clients, 5, x_forwarded_for="198.51.100.1, 192.0.2.1") == 0, "a gateway names its client last"
-    assert asking(clients, 5, x_forwarded_for="2001:db8::1") + asking(clients, 5, x_forwarded_for="2001:db8::2") == 2
     callers = limiter(RequestLimit(2, per="caller"))
     assert (asking(callers, 5), asking(callers, 5, "cart"), asking(callers, 5)) == (2, 2, 0)
     keys = limiter(RequestLimit(2, per="header", header="X-Key"))
@@ -99,9 +98,11 @@ def test_a_request_counts_for_each_limit_and_a_refused_one_for_none() -> None:
 def test_the_memory_for_clients_is_bounded_and_their_values_are_not_kept() -> None:
     one = limiter(RequestLimit(1, per="header", header="x-key"), shared=True)
     for number in range(KEYS_MAX + 10):
-        one.refuse(Request("GET", "/", [(b"x-key", b"secret%d" % number)]), "web", number / 1000)
+        one.refuse(Request("GET", "/", headers_of([(b"x-key", b"secret%d" % number)])), "web", number / 1000)
     (limit,) = one._shared
     assert len(limit.buckets) <= KEYS_MAX
+    newest = Request("GET", "/", headers_of([(b"x-key", b"secret%d" % (KEYS_MAX - 1))]))
+    assert one.refuse(newest, "web", (KEYS_MAX + 10) / 1000) is not None, "the oldest buckets are evicted"
     told = one.demands(20.0)
     assert len(told) == DEMANDS_MAX
     assert "secret" not in str(told)
@@ -109,9 +110,9 @@ def test_the_memory_for_clients_is_bounded_and_their_values_are_not_kept() -> No
 
 async def test_http1_requests_beyond_the_limit_get_a_429() -> None:
     async with rig(App()) as r:
-        r.http.limiter = limiter(RequestLimit(0.01, 2))
+        r.http.configure(limiter=limiter(RequestLimit(0.01, 2)))
         limited: list[tuple[str, str]] = []
-        r.http.on_limited = lambda source, limit: limited.append((source, limit))
+        r.http.configure(on_rejected=lambda one, reply: limited.append((one.client.identity.service, reply.message)))
         got = await r.exchange(GET % b"/a" * 3)
         assert re.findall(rb"HTTP/1.1 (\d+)", got) == [b"200", b"200", b"429"]
         assert b"\r\nretry-after: 100\r\n" in got
@@ -124,7 +125,7 @@ async def test_http1_requests_beyond_the_limit_get_a_429() -> None:
 
 async def test_http2_and_grpc_requests_beyond_the_limit() -> None:
     async with setting() as s:
-        s.side.limiter = limiter(RequestLimit(0.01, 1))
+        s.side.configure(limiter=limiter(RequestLimit(0.01, 1)))
         s.request()
         await s.step()
         assert len(s.apps[0].of(h2.events.RequestReceived)) == 1

@@ -16,6 +16,7 @@ from node.xds.permissions import permission_rules
 from node.xds.resources import resources
 from proxy.authz import compile_policy
 from proxy.authz.request import Request, normal_path
+from proxy.message.headers import headers_of
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
@@ -61,7 +62,7 @@ PARAMETERS = (
     "/a;b/;c/;",
 )
 REQUESTS = [
-    Request(method, target, [(b"x-role", value) for value in roles])
+    Request(method, target, headers_of([(b"x-role", value) for value in roles]))
     for method in ("GET", "POST", "DELETE")
     for target in (
         "/",
@@ -197,7 +198,9 @@ def test_an_expression_may_mean_a_comma_but_not_a_second_value(commas: int, admi
     ).policies
 
     def admit(*values: bytes) -> bool:
-        return admits(policies, Identity("web"), Request("GET", "/", [(b"user-agent", value) for value in values]))
+        return admits(
+            policies, Identity("web"), Request("GET", "/", headers_of([(b"user-agent", value) for value in values]))
+        )
 
     value = b"Mozilla" + b",x" * commas
     assert admit(value) is admitted

@@ -6,6 +6,7 @@ import pytest
 
 from proxy.authz import Request, compile_policy
 from proxy.authz.permission import check_permission
+from proxy.message.headers import headers_of
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.model.verbs import verbs_to_permissions
@@ -123,7 +124,7 @@ def test_regex_covers_the_whole_path() -> None:
 )
 def test_header_conditions(match: HeaderMatch, values: list[str], allowed: bool, denied: bool) -> None:
     """``allowed``: an allow with this condition permits; ``denied``: a deny with it forbids."""
-    request = Request("GET", "/", [(b"x-role", value.encode("latin-1")) for value in values])
+    request = Request("GET", "/", headers_of([(b"x-role", value.encode("latin-1")) for value in values]))
     opens = compile_policy([l7(allow(header=(match,)))], False)
     closes = compile_policy([l7(deny(header=(match,)), allow())], False)
     assert opens.decide_request(WEB, "db", "", request).allowed is allowed
@@ -132,7 +133,7 @@ def test_header_conditions(match: HeaderMatch, values: list[str], allowed: bool,
 
 def test_an_underscore_does_not_hide_a_header() -> None:
     rules = [l7(deny(header=(HeaderMatch(name="x-debug", present=True),)), allow())]
-    request = Request("GET", "/", [(b"x_debug", b"1")])
+    request = Request("GET", "/", headers_of([(b"x_debug", b"1")]))
     assert not compile_policy(rules, False).decide_request(WEB, "db", "", request).allowed
 
 

@@ -9,9 +9,9 @@ from contextlib import suppress
 
 import pytest
 
-import proxy.router.service as bounds
 from proxy.http.h2.frames import PREFACE
 from proxy.limits.fair_shares import FairShares, client_of
+from proxy.listeners import ingress_upstream, slow_clients
 from proxy.listeners.ingress import IngressListener
 from tests.support.apps import serving_http
 from tests.support.gateways import Gateway, Mirror, gateway, to_all
@@ -36,8 +36,8 @@ class Site(Mirror):
 @pytest.fixture
 async def edge(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Gateway]:
     """A plain listener whose times are short."""
-    monkeypatch.setattr(bounds, "PUBLIC_HEAD_S", 0.3)
-    monkeypatch.setattr(bounds, "PUBLIC_IDLE_S", 0.3)
+    monkeypatch.setattr(ingress_upstream, "HEAD_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(ingress_upstream, "IDLE_TIMEOUT_S", 0.3)
     with serving_http(Site) as port:
         async with Mesh() as mesh:
             site = await mesh.member("site", "site-1", port=port)
@@ -110,7 +110,7 @@ async def test_one_address_cannot_take_all_connections_or_requests(
     for _, writer in pairs:
         writer.close()
     await until(lambda: not edge.member.sidecar.upstreams.live_calls())
-    edge.member.sidecar.upstreams.by_name["web"].service.client_requests.total = 0
+    edge.member.sidecar.upstreams.by_name["web"]._settings.client_requests.total = 0
     for version in ("--http1.1", "--http2-prior-knowledge"):
         assert (await edge.curl("/", version))[0] == 429
 
@@ -129,7 +129,7 @@ BIG_ASKED = {
 
 @pytest.mark.parametrize("version", SLOW_BODY)
 async def test_a_body_that_trickles_in_ends(edge: Gateway, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "PUBLIC_PACE_S", 0.5)
+    monkeypatch.setattr(slow_clients, "PACE_S", 0.5)
     reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
     writer.write(SLOW_BODY[version])
     reading = asyncio.create_task(ended(reader))
@@ -143,7 +143,7 @@ async def test_a_body_that_trickles_in_ends(edge: Gateway, version: str, monkeyp
 
 @pytest.mark.parametrize("version", BIG_ASKED)
 async def test_an_answer_that_is_not_taken_ends(edge: Gateway, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "PUBLIC_PACE_S", 0.5)
+    monkeypatch.setattr(slow_clients, "PACE_S", 0.5)
     reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
     writer.write(BIG_ASKED[version])
     await until(lambda: refusals(edge, "slow-client") == 1)
@@ -158,12 +158,12 @@ async def test_while_memory_is_short_who_keeps_most_waiting_loses_it(
     pairs = [await asyncio.open_connection("127.0.0.1", edge.port) for _ in range(8)]
     for _, writer in pairs:
         writer.write(BIG_ASKED["HTTP/2"])
-    service = edge.member.sidecar.upstreams.by_name["web"].service
-    memory = service.pool.memory
+    service = edge.member.sidecar.upstreams.by_name["web"]
+    memory = service.cluster.memory
 
     def all_wait() -> bool:
         return len(service.connections) == len(pairs) and all(
-            one.served is not None and one.served.waits_since(time.monotonic()) for one in service.connections
+            one.served is not None and one.served.waiting_for_client(time.monotonic()) for one in service.connections
         )
 
     await until(all_wait)  # no more is buffered

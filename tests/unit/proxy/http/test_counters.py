@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proxy.http.options import GRPC_METHODS_MAX, HttpCounters
+from proxy.http.counters import GRPC_METHODS_MAX, HttpCounters
 from tests.unit.proxy.http2.support_inbound import setting
 
 

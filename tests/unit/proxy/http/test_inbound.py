@@ -51,12 +51,12 @@ async def test_the_identity_is_set_and_what_came_from_outside_is_stripped() -> N
         assert seen.headers == [
             ("Host", "db"),
             ("X-Keep", "2"),
-            ("via", "1.1 lictor"),
             (
                 "x-forwarded-client-cert",
                 f"By=spiffe://td.consul/ns/default/dc/dc1/svc/db;Hash={'ab' * 32};"
                 "URI=spiffe://td.consul/ns/default/dc/dc1/svc/web",
             ),
+            ("via", "1.1 lictor"),
         ]
 
 

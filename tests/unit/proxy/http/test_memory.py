@@ -8,15 +8,15 @@ from collections.abc import Callable
 
 import pytest
 
-from proxy.http.caller import Caller
-from proxy.http.h1.head import RequestHead
+from proxy.http.counters import HttpCounters
+from proxy.http.h1.head import Http1Request
 from proxy.http.h1.upstream import UpstreamConnection
-from proxy.http.options import HttpCounters, HttpOptions
+from proxy.http.options import HttpOptions
 from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import NO_PEER, Channel, Data
-from proxy.router.entry import InboundHttp
-from proxy.router.h1_app import InboundConnection
-from tests.support.http_filter import ALLOW_ALL, OWN_URI, WEB
+from proxy.router.h1_app import AppHttp1Connection
+from tests.support.http_filter import ALLOW_ALL, WEB
+from tests.support.inbound import Caller, InboundHttp
 from tests.support.sidecars import until
 
 HEAD = b"GET /x HTTP/1.1\r\nHost: db\r\nX-One: 1\r\n"
@@ -56,8 +56,8 @@ class Filter:
     """An inbound filter between wires; each request's connection to the app is in ``apps``."""
 
     def __init__(self, limit: int, **options: float) -> None:
-        self.side = InboundHttp(HttpOptions(service="db", uri=OWN_URI, **options))  # type: ignore[arg-type]
-        self.memory = self.side.memory = MemoryBudget(limit)
+        self.side = InboundHttp(HttpOptions(service="db", **options))  # type: ignore[arg-type]
+        self.memory = self.side.manager.memory = MemoryBudget(limit)
         self.stats = HttpCounters()
         self.apps: list[Wire] = []
         self.dialled = asyncio.Event()
@@ -69,7 +69,7 @@ class Filter:
         self.dialled.set()
         return wire
 
-    def connect(self) -> tuple[Wire, InboundConnection]:
+    def connect(self) -> tuple[Wire, AppHttp1Connection]:
         wire = Wire()
         connection = self.side.serve(
             wire,
@@ -165,7 +165,7 @@ async def test_more_headers_than_may_be_are_refused_before_the_head_is_whole() -
     await made.side.close()
 
 
-End = Callable[[Filter, Wire, InboundConnection], None]
+End = Callable[[Filter, Wire, AppHttp1Connection], None]
 REQUEST_ENDS: dict[str, tuple[bytes, End]] = {
     "whole": (HEAD, lambda f, w, c: c.write(b"\r\n")),
     "whole, and the next begun": (HEAD, lambda f, w, c: (c.write(b"\r\n" + HEAD), c.abort())[0]),
@@ -330,7 +330,7 @@ async def test_a_kept_connection_holds_nothing_between_responses() -> None:
     memory = MemoryBudget(1 << 20)
     upstream = UpstreamConnection(Nobody(), HttpOptions(linger_s=0.0), memory)
     upstream.channel = Wire()
-    upstream.begin(RequestHead(b"GET", b"/", http10=False, keep_alive=True), keep_client=True)
+    upstream.begin(Http1Request(b"GET", b"/", http10=False, keep_alive=True), keep_client=True)
     upstream.write(ANSWER)
     assert memory.held > 0
     upstream.close()

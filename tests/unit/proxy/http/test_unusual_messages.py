@@ -83,12 +83,12 @@ def test_the_host_of_an_absolute_target_counts() -> None:
     parser.feed(b"GET http://b.example:81/x HTTP/1.1\r\nHost: a\r\nX: y\r\n\r\n")
     parser.feed(b"GET http://c.example HTTP/1.0\r\n\r\n")
     heads = [message.head for message in parser.messages]
-    assert [head.fields[0] for head in heads if head is not None] == [
+    assert [head.headers.fields()[0] for head in heads if head is not None] == [
         (b"host", b"b.example:81"),
         (b"host", b"c.example"),
     ]
     assert heads[0] is not None
-    assert heads[0].wire(b"/x").startswith(b"GET /x HTTP/1.1\r\nHost: b.example:81\r\nX: y\r\n")
+    assert heads[0].wire(b"/x", heads[0].headers).startswith(b"GET /x HTTP/1.1\r\nhost: b.example:81\r\nX: y\r\n")
 
 
 async def test_a_forwarded_request_says_via_and_a_response_says_when() -> None:

@@ -16,12 +16,12 @@ from hyperframe.frame import GoAwayFrame
 from hypothesis import strategies as st
 
 from proxy.authz import Decision, Request
-from proxy.http.caller import Caller
-from proxy.http.options import HttpCounters, HttpOptions
+from proxy.http.counters import HttpCounters
+from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel, Data
-from proxy.router.entry2 import InboundHttp2
-from proxy.router.h2_app import InboundHttp2Connection
+from proxy.router.h2_app import AppHttp2Connection
 from raftstate.model.identity import Identity
+from tests.support.inbound import Caller, InboundHttp2
 from tests.support.promises import PATIENCE_S
 
 ALLOWED = Decision(True, None, "test")
@@ -90,7 +90,7 @@ class Setting:
         **options: Any,
     ) -> None:
         """``streams_max``: of each connection to the app, as its settings tell; it takes ``connections_max``."""
-        self.side = InboundHttp2(HttpOptions(service="db", sweep_s=0.01, **options))
+        self.side = InboundHttp2(HttpOptions(service="db", sweep_s=0.01, **options), identifies_caller=True)
         self.client = End(client=True)
         self.apps: list[End] = []
         self.counters = HttpCounters()
@@ -109,8 +109,8 @@ class Setting:
         def on_done() -> None:
             self.done = True
 
-        self.connection: InboundHttp2Connection = self.side.serve(
-            self.client, Caller(WEB, dial, decide, self.counters, b"URI=x", on_done=on_done)
+        self.connection: AppHttp2Connection = self.side.serve(
+            self.client, Caller(WEB, dial, decide, self.counters, on_done=on_done)
         )
 
     async def step(self) -> None:

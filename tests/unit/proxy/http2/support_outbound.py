@@ -3,133 +3,170 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Hashable
+import random
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any
 
 import h2.connection
 import h2.events
 
-from proxy.errors import ConnectFailed, StreamRefused
-from proxy.http.h1.head import Field
-from proxy.http.h2.head import RequestHead
+from proxy.clusters.balancer import Balancer, Instance, RetryBudget
+from proxy.clusters.cluster import Cluster
+from proxy.clusters.h2_pool import Http2Pool
+from proxy.errors import ConnectFailed
+from proxy.filters.header_edits import HeaderEditsFilter
+from proxy.filters.path_rewrite import PathRewriteFilter
+from proxy.http.client import Client
+from proxy.http.counters import HttpCounters
+from proxy.http.exchange import Exchange
 from proxy.http.h2.upstream import Http2UpstreamConnection
-from proxy.http.options import HttpCounters, HttpOptions, OutboundOptions
+from proxy.http.manager import ConnectionManager
+from proxy.http.options import HttpOptions, OutboundOptions
+from proxy.http.pipeline import Filter, Pipeline
+from proxy.http.route import PrefixRewrite
+from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Channel
-from proxy.router.entry2 import OutboundHttp2
+from proxy.net.tasks import Tasks
+from proxy.router.h2 import RoutedHttp2Connection
+from proxy.router.route import Destination, PlanRoute
+from proxy.router.router import Router
+from proxy.telemetry.metrics import Metrics
+from proxy.telemetry.upstream import UpstreamTelemetry
+from raftstate.model.plan import HeaderChange, ResolverNode
+from raftstate.model.sidecar import Endpoint
 from tests.support.promises import PATIENCE_S
 from tests.unit.proxy.http2.support_inbound import End, Sink
 
 
 class Aim:
-    """As a route may say it."""
+    """Settings of a route, which also rewrites the path and adds a header in each direction."""
 
-    def __init__(self, **said: Any) -> None:
-        self.request_timeout_s = 0.0
-        self.idle_timeout_s = 0.0
-        self.attempts_max = 0
-        self.retry_statuses: frozenset[int] = frozenset()
-        self.retry_grpc: frozenset[bytes] = frozenset()
-        self.retry_resets = False
-        for name, value in said.items():
-            assert hasattr(self, name)
-            setattr(self, name, value)
-
-    def target(self, target: bytes) -> bytes:
-        return b"/to" + target
-
-    def request_fields(self, fields: list[Field]) -> list[Field]:
-        return [*fields, (b"x-asked", b"1")]
-
-    def response_fields(self, fields: list[Field]) -> list[Field]:
-        return [*fields, (b"x-answered", b"1")]
+    def __init__(self, **settings: Any) -> None:
+        self.settings = settings
 
 
-class Lease:
-    def __init__(self, fleet: Fleet, key: Hashable) -> None:
-        self.fleet, self.key = fleet, key
-        self.over = False
-        fleet.live.append(self)
+class _Route(Filter):
+    def __init__(self, route: PlanRoute) -> None:
+        self.route = route
 
-    def ready_connection(self) -> Http2UpstreamConnection | None:
-        return self.fleet.links.get(self.key)
-
-    async def connect(self) -> Http2UpstreamConnection:
-        await asyncio.sleep(0)
-        if self.key in self.fleet.down:
-            raise ConnectFailed("refused", f"{self.key} is down")
-        return self.fleet.links.setdefault(self.key, self.fleet.make(self.key))
-
-    def failed(self, reason: str) -> None:
-        self.fleet.failures.append((self.key, reason))
-
-    def silent(self, reason: str) -> None:
-        self.fleet.silences.append((self.key, reason))
-
-    def answered(self, status: int) -> None:
-        self.fleet.statuses.append((self.key, status))
-
-    def refusal(self, refused: StreamRefused) -> tuple[int, str] | None:
-        return (403, "denied") if refused.code == 1 else None
-
-    def done(self) -> None:
-        if not self.over:
-            self.over = True
-            self.fleet.live.remove(self)
+    def on_request(self, exchange: Exchange) -> None:
+        exchange.route = self.route
 
 
-class Fleet:
-    """Instances ``a``, ``b``, …, picked in this order."""
+class _Telemetry(UpstreamTelemetry):
+    def __init__(self) -> None:
+        super().__init__("db", Metrics(), None)
+        self.texts: list[str] = []
 
-    def __init__(self, keys: str, aim: Aim | None, far: type[End | Sink]) -> None:
-        self.keys, self.said, self.far = keys, aim, far
-        self.links: dict[Hashable, Http2UpstreamConnection] = {}
-        self.ends: dict[Hashable, Any] = {}
-        self.down: set[Hashable] = set()
-        self.live: list[Lease] = []
-        self.failures: list[tuple[Hashable, str]] = []
-        self.silences: list[tuple[Hashable, str]] = []
-        self.statuses: list[tuple[Hashable, int]] = []
-        self.refusals: list[str] = []
-        self.budget = 100
-        self.retries = 0
+    def not_forwarded(self, text: str) -> None:
+        self.texts.append(text)
 
-    def make(self, key: Hashable) -> Http2UpstreamConnection:
-        link = Http2UpstreamConnection(linger_s=0.01, on_end=lambda link, error: self.links.pop(key, None) and None)
-        end = self.ends[key] = End(client=False) if self.far is End else Sink()
+
+class CountedBudget(RetryBudget):
+    taken = 0
+
+    def take(self, now: float) -> bool:
+        self.taken += 1
+        return True
+
+
+class Fleet(Cluster):
+    """Instances ``a``, ``b``, …, picked in this order. It records what is reported about them."""
+
+    def __init__(self, names: str, far: type[End | Sink]) -> None:
+        super().__init__("db", Tasks("test"), MemoryBudget())
+        self.far = far
+        self.balancers = {name: Balancer(random.random) for name in names}
+        for name, balancer in self.balancers.items():
+            balancer.update([Endpoint("node", "127.0.0.1", 20000, "db", name)])
+        self.keys = {key for balancer in self.balancers.values() for key in balancer.instances}
+        self.links: dict[str, Http2UpstreamConnection] = {}
+        self.ends: dict[str, Any] = {}
+        self.down: set[str] = set()
+        self.failures: list[tuple[str, str]] = []
+        self.silences: list[tuple[str, str]] = []
+        self.statuses: list[tuple[str, int]] = []
+        self.telemetry = _Telemetry()
+        self.refusals = self.telemetry.texts
+        self.retried = 0
+        self.retries = CountedBudget()
+
+    @property
+    def live(self) -> list[str]:
+        """The instance of each attempt in flight."""
+        instances = [one for balancer in self.balancers.values() for one in balancer.instances.values()]
+        return [one.key.instance for one in instances for _ in range(one.active)]
+
+    def make(self, name: str) -> Http2UpstreamConnection:
+        link = Http2UpstreamConnection(linger_s=0.01, on_end=lambda link, error: self.links.pop(name, None) and None)
+        end = self.ends[name] = End(client=False) if self.far is End else Sink()
         link.attach(end)
         return link
 
-    def route(self, head: RequestHead, client: Channel) -> Aim | None:
-        return self.said
+    def report_unreachable(self, instance: Instance, reason: str) -> None:
+        self.failures.append((instance.key.instance, reason))
 
-    def unavailable(self) -> str:
-        return ""
+    def report_no_response(self, instance: Instance, reason: str) -> None:
+        self.silences.append((instance.key.instance, reason))
 
-    def pick(self, tried: set[Hashable], aim: object) -> Lease | None:
-        key = next((key for key in self.keys if key not in tried), None)
-        return None if key is None else Lease(self, key)
+    def report_response(self, instance: Instance, status: int) -> None:
+        self.statuses.append((instance.key.instance, status))
 
-    def refused(self, reason: str) -> None:
-        self.refusals.append(reason)
+    def count(self, name: str, reason: str = "") -> None:
+        self.retried += name == "lictor_retries_total"
 
-    def why_none(self, aim: object) -> str:
-        return "there is none"
 
-    def retried(self) -> None:
-        self.retries += 1
+class Links(Http2Pool):
+    """One link to each instance of a fleet."""
 
-    def may_retry(self) -> bool:
-        self.budget -= 1
-        return self.budget >= 0
+    def __init__(self, fleet: Fleet) -> None:
+        super().__init__(fleet)
+        self.fleet = fleet
+
+    def ready(self, instance: Instance) -> Http2UpstreamConnection | None:
+        return self.fleet.links.get(instance.key.instance)
+
+    async def connect(self, instance: Instance) -> Http2UpstreamConnection:
+        await asyncio.sleep(0)
+        name = instance.key.instance
+        if name in self.fleet.down:
+            raise ConnectFailed("refused", f"{name} is down")
+        return self.fleet.links.setdefault(name, self.fleet.make(name))
+
+
+class OutboundSide:
+    """The connection manager of an upstream, whose attributes it has, with a router to a fleet."""
+
+    def __init__(self, options: HttpOptions, fleet: Fleet, aim: Aim | None = None) -> None:
+        fleet.options = OutboundOptions(replace(options, streams_max=512, resets_max=1024))
+        self.router = Router(fleet, fleet.telemetry)
+        self.router.protocol, self.router.error, self.router.pools.http2 = "http2", "", Links(fleet)
+        self.counters = HttpCounters()
+        route = PlanRoute(Destination(tuple(fleet.balancers.values()), ResolverNode("db"), "db", "db", ""))
+        if aim is not None:
+            route.rewrites = (PrefixRewrite("/", "/to/"),)
+            route.add_header_changes(HeaderChange({"x-asked": "1"}), HeaderChange({"x-answered": "1"}))
+            for name, value in aim.settings.items():
+                assert hasattr(route, name)
+                setattr(route, name, value)
+        pipeline = Pipeline([_Route(route), PathRewriteFilter(), HeaderEditsFilter()])
+        self.manager = ConnectionManager(fleet.options.http, pipeline)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.router.limits if name in ("in_flight", "pending") else self.manager, name)
+
+    def serve(self, channel: Channel, on_done: Callable[[], None] | None = None) -> RoutedHttp2Connection:
+        return RoutedHttp2Connection(self.manager, Client(channel, self.counters, on_close=on_done), self.router)
 
 
 class Setting:
     def __init__(self, keys: str, aim: Aim | None, far: type[End | Sink], **options: Any) -> None:
-        self.fleet = Fleet(keys, aim, far)
-        self.counters = HttpCounters()
+        self.fleet = Fleet(keys, far)
         http = HttpOptions(service="db", sweep_s=0.01, **options)
-        self.side = OutboundHttp2(OutboundOptions(http=http), self.fleet, self.counters)
+        self.side = OutboundSide(http, self.fleet, aim)
+        self.counters = self.side.counters
         self.client: Any = End(client=True) if far is End else Sink()
         self.done = False
 

@@ -7,7 +7,7 @@ import pytest
 from proxy.http.errors import BadRequest
 from proxy.http.h2 import head
 from proxy.http.h2.fields import FieldList
-from proxy.http.h2.head import RequestHead, forwarded
+from proxy.http.h2.head import Http2Request, forwarded
 
 Fields = list[tuple[bytes, bytes]]
 ASK: Fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":authority", b"a"), (b":path", b"/a")]
@@ -18,7 +18,7 @@ NOT_PASSED_ON: Fields = [
 ]  # fmt: skip
 
 
-def read_request(fields: Fields) -> RequestHead:
+def read_request(fields: Fields) -> Http2Request:
     return head.read_request(FieldList(fields))
 
 
@@ -34,7 +34,7 @@ def own(size: int) -> Fields:
 @pytest.mark.parametrize("time", ["first", "second"])
 def test_what_is_not_passed_on(time: str) -> None:
     mine = own(3)
-    assert read_request([*ASK, *NOT_PASSED_ON, *mine]).fields == mine
+    assert read_request([*ASK, *NOT_PASSED_ON, *mine]).headers.fields()[1:] == mine
     assert read_request([*ASK[:2], ASK[3], (b"host", b"a"), *mine]).authority == b"a"
     answer = [(b":status", b"200"), (b"content-type", b"x"), *NOT_PASSED_ON, *mine]
     assert passed_on(answer, response=True) == [*answer[:2], *mine]
@@ -43,10 +43,10 @@ def test_what_is_not_passed_on(time: str) -> None:
 
 def test_names_beyond_all_that_are_remembered_are_taken_alike() -> None:
     many = own(2 * head._KINDS_MAX)
-    assert read_request([*ASK, *many]).fields == many
+    assert read_request([*ASK, *many]).headers.fields()[1:] == many
     assert len(head._KINDS) <= head._KINDS_MAX
     long = (b"x_" + b"l" * 100, b"v")
-    assert read_request([*ASK, long, *NOT_PASSED_ON]).fields == [long]
+    assert read_request([*ASK, long, *NOT_PASSED_ON]).headers.fields()[1:] == [long]
     assert long[0] not in head._KINDS
     with pytest.raises(BadRequest):
         read_request([*ASK, (b":protocol", b"websocket")])

@@ -16,12 +16,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.authz import Decision
-from proxy.http.caller import Caller
+from proxy.http.counters import HttpCounters
 from proxy.http.h2.frames import PREFACE
-from proxy.http.options import HttpCounters, HttpOptions
+from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel
-from proxy.router.entry2 import InboundHttp2
 from raftstate.model.intention import Permission
+from tests.support.inbound import Caller, InboundHttp2
 from tests.support.sidecars import until
 from tests.unit.proxy.http2.support_inbound import ALLOWED, DENIED, WEB, Sink, frames, setting
 
@@ -37,7 +37,7 @@ async def test_a_request_and_its_answer() -> None:
         (seen,) = app.of(h2.events.RequestReceived)
         assert dict(seen.headers)[":path"] == "/a?b"
         assert [field for field in seen.headers if field[0][0] in "xc"] == [
-            ("x_other", "1"), ("x-forwarded-client-cert", "URI=x")
+            ("x_other", "1"), ("x-forwarded-client-cert", "By=spiffe://td.consul/ns/default/dc/dc1/svc/db;URI=spiffe://td/ns/default/dc/dc1/svc/web")
         ]  # fmt: skip
         app.conn.send_headers(seen.stream_id, [(":status", "200")])
         app.conn.send_data(seen.stream_id, b"hello")

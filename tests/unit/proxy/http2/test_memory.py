@@ -51,7 +51,7 @@ async def test_what_is_held_is_counted_and_given_back() -> None:
 
 async def test_streams_beyond_the_budget_are_dropped_and_new_ones_refused_while_it_is_scarce() -> None:
     async with setting() as s:
-        memory = s.side.memory = MemoryBudget(300_000)
+        memory = s.side.manager.memory = MemoryBudget(300_000)
         ids = [upload(s) for _ in range(12)]
         await s.step()
         assert memory.held <= 300_000
@@ -64,7 +64,7 @@ async def test_streams_beyond_the_budget_are_dropped_and_new_ones_refused_while_
 
 async def test_a_stream_that_goes_over_the_budget_is_dropped_and_no_other() -> None:
     async with setting() as s:
-        memory = s.side.memory = MemoryBudget(200_000)
+        memory = s.side.manager.memory = MemoryBudget(200_000)
         first, second, third = (s.request("/up", end=False) for _ in range(3))
         await s.step()
         for stream_id in (first, second, third):

@@ -17,7 +17,7 @@ from proxy.errors import StreamRefused
 from proxy.http.h2.frames import PREFACE
 from proxy.http.h2.upstream import Http2UpstreamConnection
 from tests.unit.proxy.http2.support_inbound import Sink, frames
-from tests.unit.proxy.http2.support_outbound import Aim, Lease, setting
+from tests.unit.proxy.http2.support_outbound import Aim, Links, setting
 
 GRPC = (("content-type", "application/grpc"), ("te", "trailers"))
 
@@ -50,7 +50,7 @@ async def test_what_nobody_looked_at_goes_to_another_instance_with_all_that_was_
         assert dict(other.of(h2.events.TrailersReceived)[0].headers) == {"x-end": "1"}
         await s.answer("b")
         assert s.statuses() == ["200"]
-        assert s.fleet.budget == 100, "it cost nobody anything"
+        assert s.fleet.retries.taken == 0, "it cost nobody anything"
 
 
 async def test_a_goaway_that_leaves_a_request_out_is_no_loss_and_the_others_go_on() -> None:
@@ -108,7 +108,7 @@ async def test_a_route_may_ask_for_attempts_after_resets_statuses_and_grpc_statu
         await s.answer("b", "503")
         await s.answer("a", "503")  # all were tried, so the first once more; that was the last attempt
         assert s.statuses() == ["503"]
-        assert s.fleet.retries == 2
+        assert s.fleet.retried == 2
     async with setting(aim=Aim(retry_grpc=frozenset((b"14",)))) as s:
         await s.request(*GRPC)
         s.fleet.ends["a"].conn.send_headers(1, [(":status", "200"), ("grpc-status", "14")], end_stream=True)
@@ -224,13 +224,13 @@ async def test_a_response_that_does_not_begin_and_a_stream_that_is_silent_are_en
 
 async def test_the_time_of_a_request_passes_while_a_connection_is_made(monkeypatch: pytest.MonkeyPatch) -> None:
     made = asyncio.Event()
-    connect = Lease.connect
+    connect = Links.connect
 
-    async def slowly(lease: Lease) -> Http2UpstreamConnection:
+    async def slowly(links: Links, instance: object) -> Http2UpstreamConnection:
         await made.wait()
-        return await connect(lease)
+        return await connect(links, instance)
 
-    monkeypatch.setattr(Lease, "connect", slowly)
+    monkeypatch.setattr(Links, "connect", slowly)
     async with setting("a", aim=Aim(request_timeout_s=0.05)) as s:
         await s.request()
         async with asyncio.timeout(5):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from proxy.admission.callers import Callers, merged
 from proxy.authz import Decision, Request, compile_policy
-from proxy.http.options import HttpCounters
+from proxy.http.counters import HttpCounters
 from proxy.telemetry.metrics import PairStats
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HTTPMatch, Intention, Permission

@@ -10,7 +10,7 @@ from h2.connection import H2Connection
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proxy.http.options import HttpCounters
+from proxy.http.counters import HttpCounters
 from proxy.http.passive import PassingHttp
 
 ASK, TELL = "request", "answer"

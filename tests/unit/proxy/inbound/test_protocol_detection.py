@@ -11,10 +11,12 @@ import h2.events
 import h2.settings
 
 from proxy.admission.http import AppHttp
-from proxy.http.caller import Caller
+from proxy.http.counters import HttpCounters
 from proxy.http.h2.frames import PREFACE
-from proxy.http.options import HttpCounters, HttpOptions
+from proxy.http.options import HttpOptions
 from proxy.net.channel import READ_LIMIT_BYTES, Channel, Early
+from proxy.router.h2_app import AppHttp2Connection
+from tests.support.inbound import Caller, InboundSide
 from tests.support.sidecars import until
 from tests.unit.proxy.http2.support_inbound import ALLOWED, DENIED, WEB, End, Sink
 
@@ -26,7 +28,8 @@ async def test_which_http_it_is_the_first_bytes_tell() -> None:
         (b"P", b"OST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n", False),
         (b"GET / HTTP/1.1\r\n", b"Host: a\r\n\r\n", False),
     ):
-        entry = AppHttp(HttpOptions(service="db"))
+        side = InboundSide(HttpOptions(service="db"))
+        entry = AppHttp(side.manager)
         client, app = Sink(), Sink()
         ended: list[bool] = []
 
@@ -34,11 +37,12 @@ async def test_which_http_it_is_the_first_bytes_tell() -> None:
             return Sink()
 
         on_done = partial(ended.append, True)
-        entry.serve(client, app, Early(app), Caller(WEB, dial, lambda _: DENIED, HttpCounters(), on_done=on_done))
+        entry.serve(
+            side.client(client, Caller(WEB, dial, lambda _: DENIED, HttpCounters(), on_done=on_done)), app, Early(app)
+        )
         client.peer.write(first)
         client.peer.write(later)
-        assert bool(entry.http2.connections) is is_http2
-        assert bool(entry.http1.connections) is not is_http2
+        assert [isinstance(one, AppHttp2Connection) for one in side.connections] == [is_http2]
         assert client.out.startswith(b"HTTP/1.1 403 ") is not is_http2
         client.peer.abort()
         assert ended == [True]
@@ -51,12 +55,13 @@ async def test_what_the_app_says_before_the_client_has_said_anything_is_heard() 
     early = Early(app)
     app.peer = early
     app.push()
-    entry, client = AppHttp(HttpOptions(service="db")), End(client=True)
+    side = InboundSide(HttpOptions(service="db"))
+    entry, client = AppHttp(side.manager), End(client=True)
 
     async def dial(peer: Channel) -> Channel:
         raise AssertionError("there is a connection to the app already")
 
-    entry.serve(client, app, early, Caller(WEB, dial, lambda _: ALLOWED, HttpCounters()))
+    entry.serve(side.client(client, Caller(WEB, dial, lambda _: ALLOWED, HttpCounters())), app, early)
     client.push()
     app.push()
     assert app.of(h2.events.SettingsAcknowledged), "the filter has taken the app's settings"
@@ -68,14 +73,15 @@ async def test_an_app_that_was_lost_before_the_first_request_is_dialed_again() -
         lost, client = Sink(), Sink()
         early = Early(lost)
         lost.peer = early
-        entry = AppHttp(HttpOptions(service="db"))
+        side = InboundSide(HttpOptions(service="db"))
+        entry = AppHttp(side.manager)
         dialed: list[Sink] = []
 
         async def dial(peer: Channel, dialed: list[Sink] = dialed) -> Channel:
             dialed.append(Sink())
             return dialed[0]
 
-        entry.serve(client, lost, early, Caller(WEB, dial, lambda _: ALLOWED, HttpCounters()))
+        entry.serve(side.client(client, Caller(WEB, dial, lambda _: ALLOWED, HttpCounters())), lost, early)
         lost.peer.abort(ConnectionResetError())
         first = beginning
         if beginning == PREFACE:

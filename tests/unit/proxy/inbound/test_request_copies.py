@@ -5,8 +5,12 @@ from __future__ import annotations
 import asyncio
 import time
 
-from proxy.authz import Request
 from proxy.filters import mirror as request_copies
+from proxy.http.client import NO_CLIENT
+from proxy.http.exchange import Exchange
+from proxy.message.head import RequestHead
+from proxy.message.headers import headers_of
+from proxy.router.mirror import Mirrors
 from raftstate.model.request_tests import CopyCounts, Mirror, RequestTests, joined_copies
 from raftstate.model.sidecar import SidecarUpstream
 from tests.support.http_filter import App, Seen, simple
@@ -77,31 +81,27 @@ async def test_a_copy_goes_to_the_other_service_and_its_answer_is_compared() -> 
         assert api.sidecar.report().mirrored == ()
 
 
-def test_copies_end_by_the_sidecars_own_clock_whoever_else_is_down() -> None:
-    now = [1000.0]
-    copies = request_copies.RequestCopies("api", lambda: 0.0, lambda: now[0], lambda service, client: False)
-    copies.use((RequestTests("request-tests 'api'", 1060.0, mirrors=(Mirror("next", 100),)),))
-    head = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"
-    assert copies.begin(Request("GET", "/"), head) is not None
-    now[0] = 1060.0
-    assert copies.begin(Request("GET", "/"), head) is None
-
-
-def test_a_request_is_copied_once_to_each_service_that_a_mirror_names() -> None:
+def mirrored_to(mirrors: tuple[Mirror, ...], now: float) -> list[str]:
+    """Return the services that get a request at ``now``, from an entry that ends at 60."""
     reached: list[str] = []
-    copies = request_copies.RequestCopies(
-        "api", lambda: 0.0, lambda: 0.0, lambda service, client: bool(reached.append(service))
-    )
-    mirrors = (Mirror("next", 100), Mirror("next", 50), Mirror("other", 100))
-    copies.use((RequestTests("request-tests 'api'", 60.0, mirrors=mirrors),))
-    copy = copies.begin(Request("GET", "/"), b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
-    assert copy is not None
+    entries = (RequestTests("request-tests 'api'", 60.0, mirrors=mirrors),)
+    sender = Mirrors(lambda service, client, http2: bool(reached.append(service)))
+    mirror = request_copies.MirrorFilter("api", entries, sender, lambda: 0.0, lambda: now)
+    exchange = Exchange(NO_CLIENT, "http/1.1", 0.0)
+    exchange.receive(RequestHead(b"GET", b"/", headers_of([(b"host", b"x")])))
+    mirror.on_request(exchange)
+    exchange.status, exchange.request_complete = 200, True
+    mirror.on_end(exchange)
+    return reached
 
-    async def send() -> None:
-        copies.send(copy, 200, 0.1)
 
-    asyncio.run(send())
-    assert reached == ["next", "other"]
+async def test_mirroring_ends_by_the_sidecars_own_clock() -> None:
+    assert mirrored_to((Mirror("next", 100),), 59.0) == ["next"]
+    assert mirrored_to((Mirror("next", 100),), 60.0) == []
+
+
+async def test_a_request_is_mirrored_once_to_each_service() -> None:
+    assert mirrored_to((Mirror("next", 100), Mirror("next", 50), Mirror("other", 100)), 0.0) == ["next", "other"]
 
 
 def test_the_comparison_in_words() -> None:

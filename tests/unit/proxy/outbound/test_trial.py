@@ -50,8 +50,8 @@ async def test_the_cause_is_that_of_a_call() -> None:
 @pytest.mark.parametrize(
     ("answer", "reason"),
     [
-        (b"", "it closed the connection without an answer"),
-        (b"HTTP/1.1 200 OK\r\nContent-", "it closed the connection within its answer"),
+        (b"", "it closed the connection without a response"),
+        (b"HTTP/1.1 200 OK\r\nContent-", "it closed the connection during its response"),
         (b"HTTP/1.1 200 OK\r\n" + b"Transfer-Encoding: chunked\r\n" * 2 + b"\r\n0\r\n\r\n", "-Encoding twice"),
         (b"\x15\x03\x01\x00\x02\x02\x46", "it expects HTTPS"),
         (b"\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\xff\xff", "declare its protocol as http2 or grpc"),

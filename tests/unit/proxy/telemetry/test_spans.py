@@ -73,7 +73,6 @@ def test_a_span_without_a_parent_is_a_root() -> None:
 def test_what_is_not_known_is_not_said() -> None:
     of = trace(host=b"")
     of.peer = None
-    of.sent_to(("loopback", 80))
     made = span(INBOUND, of)
     assert made.values["server.address"] == "db"
     for key in ("server.port", "network.peer.address", "client.address", "error.type"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from proxy.message.headers import Headers, headers_of
 from proxy.telemetry.tracing import Tracer, read_traceparent, trace_id_of
 
 TRACE, PARENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
@@ -38,7 +39,7 @@ class Dice:
 )  # fmt: skip
 def test_what_is_no_trace_context_is_none(value: bytes) -> None:
     assert read_traceparent(value) is None
-    assert trace_id_of([(b"traceparent", value)]) == ""
+    assert trace_id_of(Headers([(b"traceparent", value)])) == ""
 
 
 @pytest.mark.parametrize("version", ["00", "01", "cc", "fe"])
@@ -55,9 +56,9 @@ def test_a_later_version_may_say_more() -> None:
 
 
 def test_which_trace_is_said_once_or_not_at_all() -> None:
-    assert trace_id_of([(b"host", b"x"), (b"traceparent", VALID)]) == TRACE
-    assert trace_id_of([(b"traceparent", VALID), (b"traceparent", VALID)]) == ""
-    assert trace_id_of([]) == ""
+    assert trace_id_of(headers_of([(b"host", b"x"), (b"traceparent", VALID)])) == TRACE
+    assert trace_id_of(headers_of([(b"traceparent", VALID), (b"traceparent", VALID)])) == ""
+    assert trace_id_of(headers_of([])) == ""
 
 
 # What a sidecar makes of it
@@ -74,27 +75,31 @@ LINES = [b"Host: db:80", b"TraceParent: " + VALID, b"tracestate: a=1", b"X: y", 
 
 
 def test_a_sampled_request_is_sent_on_as_our_spans_child() -> None:
-    trace = Tracer(random=Dice()).begin(FIELDS)
+    trace = Tracer(random=Dice()).begin(headers_of(FIELDS))
     assert trace is not None
     assert trace.recorded
     assert (trace.trace_id, trace.parent_id, trace.span_id) == (TRACE, PARENT, "0000000000000001")
     assert (trace.host, trace.state) == (b"db:80", b"a=1,b=2")
     ours = f"00-{TRACE}-0000000000000001-01".encode()
-    assert trace.fields(FIELDS) == [FIELDS[0], *FIELDS[2:], (b"traceparent", ours)]
-    assert trace.lines(FIELDS, LINES) == [LINES[0], *LINES[2:], b"traceparent: " + ours]
+    assert trace.propagate(headers_of(FIELDS)).fields() == [FIELDS[0], *FIELDS[2:], (b"traceparent", ours)]
+    assert trace.propagate(Headers(None, b"\r\n" + b"\r\n".join(LINES))).block().split(b"\r\n")[1:] == [
+        LINES[0],
+        *LINES[2:],
+        b"traceparent: " + ours,
+    ]
     assert FIELDS[1] == (b"traceparent", VALID), "heads that were seen before are kept: nobody changes their lists"
     assert LINES[1] == b"TraceParent: " + VALID
 
 
 @pytest.mark.parametrize(("came", "sent"), [("01", "01"), ("03", "03"), ("09", "01"), ("ff", "03")])
 def test_flags_are_kept_as_far_as_they_are_known(came: str, sent: str) -> None:
-    trace = Tracer(random=Dice()).begin([(b"traceparent", f"00-{TRACE}-{PARENT}-{came}".encode())])
+    trace = Tracer(random=Dice()).begin(headers_of([(b"traceparent", f"00-{TRACE}-{PARENT}-{came}".encode())]))
     assert trace is not None
     assert trace.traceparent() == f"00-{TRACE}-0000000000000001-{sent}".encode()
 
 
 def test_a_later_version_is_answered_in_the_version_that_we_know() -> None:
-    trace = Tracer(random=Dice()).begin([(b"traceparent", f"cc-{TRACE}-{PARENT}-01-more".encode())])
+    trace = Tracer(random=Dice()).begin(headers_of([(b"traceparent", f"cc-{TRACE}-{PARENT}-01-more".encode())]))
     assert trace is not None
     assert trace.traceparent() == f"00-{TRACE}-0000000000000001-01".encode()
 
@@ -102,11 +107,11 @@ def test_a_later_version_is_answered_in_the_version_that_we_know() -> None:
 @pytest.mark.parametrize("ratio", [0.0, 1.0])
 def test_a_request_that_is_not_sampled_is_sent_on_as_it_came(ratio: float) -> None:
     fields = [(b"traceparent", f"00-{TRACE}-{PARENT}-00".encode()), (b"tracestate", b"a=1")]
-    assert Tracer(ratio).begin(fields) is None
+    assert Tracer(ratio).begin(headers_of(fields)) is None
 
 
 def test_a_request_that_brings_nothing_is_sent_on_as_it_came() -> None:
-    assert Tracer().begin([(b"host", b"db"), (b"x", b"y")]) is None
+    assert Tracer().begin(headers_of([(b"host", b"db"), (b"x", b"y")])) is None
 
 
 @pytest.mark.parametrize(
@@ -117,43 +122,43 @@ def test_a_request_that_brings_nothing_is_sent_on_as_it_came() -> None:
 )  # fmt: skip
 def test_what_is_about_no_valid_parent_is_not_sent_on(brought: list[tuple[bytes, bytes]]) -> None:
     fields = [(b"host", b"db"), *brought, (b"tracestate", b"a=1")]
-    trace = Tracer().begin(fields)
+    trace = Tracer().begin(headers_of(fields))
     assert trace is not None
     assert (trace.trace_id, trace.recorded) == ("", False)
-    assert trace.fields(fields) == [(b"host", b"db")]
-    assert trace.lines(fields, [name + b": " + value for name, value in fields]) == [b"host: db"]
+    assert trace.propagate(headers_of(fields)).fields() == [(b"host", b"db")]
+    assert trace.propagate(Headers(fields)).fields() == [(b"host", b"db")]
 
 
 def test_a_tracestate_that_is_too_long_is_passed_on_and_not_exported() -> None:
     fields = [(b"traceparent", VALID), (b"tracestate", b"a=" + b"x" * 600)]
-    trace = Tracer().begin(fields)
+    trace = Tracer().begin(headers_of(fields))
     assert trace is not None
     assert trace.state == b""
-    assert fields[1] in trace.fields(fields)
+    assert fields[1] in trace.propagate(headers_of(fields)).fields()
 
 
 # Beginning traces
 
 
 def test_a_trace_may_begin_here() -> None:
-    trace = Tracer(1.0, Dice()).begin([(b"host", b"db"), (b"tracestate", b"a=1")])
+    trace = Tracer(1.0, Dice()).begin(headers_of([(b"host", b"db"), (b"tracestate", b"a=1")]))
     assert trace is not None
     assert trace.recorded
     assert (trace.trace_id, trace.parent_id) == (f"{1:032x}", "")
-    assert trace.fields([(b"tracestate", b"a=1")]) == [
+    assert trace.propagate(headers_of([(b"tracestate", b"a=1")])).fields() == [
         (b"traceparent", f"00-{1:032x}-{2:016x}-03".encode())  # our ids are random, and say so
     ]
 
 
 def test_an_invalid_context_begins_the_trace_anew() -> None:
-    trace = Tracer(1.0, Dice()).begin([(b"traceparent", VALID), (b"traceparent", VALID)])
+    trace = Tracer(1.0, Dice()).begin(headers_of([(b"traceparent", VALID), (b"traceparent", VALID)]))
     assert trace is not None
     assert trace.trace_id == f"{1:032x}"
 
 
 def test_that_a_request_is_not_recorded_is_said_to_those_who_get_it_next() -> None:
     half = Tracer(0.5, Dice(first=(1 << 55) - 1))
-    below, above = half.begin([]), Tracer(0.5, Dice(first=1 << 55)).begin([])
+    below, above = half.begin(headers_of([])), Tracer(0.5, Dice(first=1 << 55)).begin(headers_of([]))
     assert below is not None
     assert above is not None
     assert (below.recorded, above.recorded) == (False, True)
@@ -161,12 +166,12 @@ def test_that_a_request_is_not_recorded_is_said_to_those_who_get_it_next() -> No
 
 
 def test_ids_are_never_zero() -> None:
-    trace = Tracer(1.0, Dice(first=0)).begin([])
+    trace = Tracer(1.0, Dice(first=0)).begin(headers_of([]))
     assert trace is not None
     assert trace.trace_id == f"{1:032x}"
 
 
 def test_about_so_many_are_recorded() -> None:
     tracer = Tracer(0.1)
-    recorded = sum(trace.recorded for _ in range(20_000) if (trace := tracer.begin([])) is not None)
+    recorded = sum(trace.recorded for _ in range(20_000) if (trace := tracer.begin(headers_of([]))) is not None)
     assert 1_700 < recorded < 2_300  # seven standard deviations

@@ -166,12 +166,12 @@ def test_the_app_gets_claims_and_no_token_unless_it_is_to_be_forwarded() -> None
         (Request.of("GET", "/p?q=1", {"cookie": f"a=b; session={token}", "X_User": "root"}), b"/p?q=1"),
     ):
         edit = made.judge(asked, ASKED)
-        told = dict(edit.fields(list(asked.headers)))
+        told = dict(edit.headers(asked.headers).fields())
         assert told == {b"cookie": b"a=b", b"x-user": b"jo", b"x-claims": token.split(".")[1].encode()}
         assert edit.target(asked.target.encode()) == target
     kept = tokens(provider(locations=(TokenLocation(header=HeaderLocation("Authorization", "Bearer ", True)),)))
     edit = kept.judge(asked := request(token), ASKED)
-    assert edit.fields(list(asked.headers)) == list(asked.headers)
+    assert edit.headers(asked.headers).fields() == asked.headers.fields()
 
 
 def test_a_verified_token_is_kept_until_it_expires_and_keys_of_a_missing_provider_are_asked_for_once() -> None:
@@ -191,7 +191,7 @@ def test_a_verified_token_is_kept_until_it_expires_and_keys_of_a_missing_provide
     now[0] += 91
     assert "has expired" in refusal(made, request(token))[1]
     began = request(token)
-    began.under_way = True
+    began.in_flight = True
     made.judge(began, ASKED)
 
 
@@ -205,28 +205,25 @@ def test_only_so_many_verified_tokens_are_kept() -> None:
     assert held._kept_bytes == len(shown[2]) + len(shown[0])
 
 
-def test_equal_requests_share_a_judgement_while_their_token_is_in_force() -> None:
+def test_a_cached_token_is_checked_against_each_requirement_and_the_current_keys() -> None:
     now = [time.time()]
     made = Tokens(lambda: now[0])
     made.use([provider()])
-    first = request(SIGNER.token(iss=ISSUER, exp=int(now[0]) + 60))
-
-    def equal(target: str = "/") -> Request:
-        made = Request("GET", target, first.headers)
-        made.is_shared = True
-        return made
-
-    edit = made.judge(equal(), ASKED)
-    again = equal("/other")
-    assert made.judge(again, ASKED) is edit
+    token = SIGNER.token(iss=ISSUER, exp=int(now[0]) + 60)
+    made.judge(again := request(token), ASKED)
     assert again.claims["sub"] == "jo"
-    assert edit.fields(first.headers) is edit.fields(first.headers) == []
-    assert "has several tokens" in refusal(made, equal("/?access_token=x"))[1]
+    assert "has several tokens" in refusal(made, Request("GET", "/?access_token=x", again.headers))[1]
     stricter = (JwtRequirement((ProviderUse("okta", (VerifyClaim(("sub",), "al"),)),)),)
-    assert refusal(made, equal(), stricter)[0] == 403
+    assert refusal(made, request(token), stricter)[0] == 403
     made.use([provider(Signer())])
-    assert refusal(made, equal())[0] == 401
+    assert refusal(made, request(token))[0] == 401
     made.use([provider()])
-    made.judge(equal(), ASKED)
+    made.judge(request(token), ASKED)
     now[0] += 91
-    assert "has expired" in refusal(made, equal())[1]
+    assert "has expired" in refusal(made, request(token))[1]
+
+
+def test_allow_missing_does_not_admit_a_token_of_a_foreign_issuer() -> None:
+    made, optional = tokens(provider()), (JwtRequirement((ProviderUse("okta"),), allow_missing=True),)
+    made.judge(request(), optional)
+    assert refusal(made, request(SIGNER.token(iss="https://elsewhere")), optional)[0] == 401

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from proxy.channels.socket_channel import SocketChannel
 from proxy.mux.core import MuxStream
 from proxy.net.channel import Channel
-from proxy.net.socket_channel import SocketChannel
 
 
 def peername_of(channel: Channel) -> tuple[str, int] | None:

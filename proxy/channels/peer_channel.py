@@ -5,18 +5,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from proxy.channels.socket_channel import SocketChannel
 from proxy.errors import StreamClosed
 from proxy.mux import frames
 from proxy.mux.session import MuxSession
 from proxy.net.channel import Channel
 from proxy.net.mypyc_hints import mypyc_attr
-from proxy.net.socket_channel import SocketChannel
 from proxy.net.tls import TlsTransport
 
 if TYPE_CHECKING:
-    from proxy.clusters.balancer import Key
     from proxy.identity.contexts import PeerProof
     from proxy.identity.resumption import Place, SessionCache
+    from raftstate.model.sidecar import Key
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

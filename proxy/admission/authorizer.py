@@ -1,0 +1,110 @@
+"""Authorization of the connections and requests to one service, including audit mode."""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import Final
+
+from proxy.admission.callers import Callers
+from proxy.authz import Decision, Request
+from proxy.config.configuration import Configuration
+from proxy.logs.limited_log import LimitedLog
+from proxy.telemetry.metrics import Metrics
+from raftstate.model.identity import Identity
+from raftstate.model.intention import AUDIT, ENFORCE
+from raftstate.model.plan import HTTP_PROTOCOLS
+
+log = logging.getLogger("lictor.proxy.inbound")
+
+DECISIONS_MAX: Final = 10_000
+"""Cached decisions; instances come and go while a policy may hold for weeks."""
+_UNKNOWN: Final = Decision(False, None, "intentions are not known yet")
+_DEREGISTERED: Final = Decision(False, None, "the instance was deregistered")
+
+
+class Authorizer:
+    """Decides by the current intentions, and records the decisions that operators ask about."""
+
+    def __init__(self, config: Configuration, callers: Callers, metrics: Metrics) -> None:
+        self._config = config
+        self._callers = callers
+        self._metrics = metrics
+        self._decisions: dict[tuple[str, str], Decision] = {}
+        """By source service and instance, which is all that they depend on: certificates are renewed often."""
+        self._policy_version = -1
+        self._records_requests = False
+        self._any_request = False
+        self._log = LimitedLog(log)
+
+    @property
+    def audits(self) -> bool:
+        """Whether calls that the policy denies are let through."""
+        config = self._config
+        return config.mode == AUDIT and config.policy is not None and config.registered
+
+    def authorize(self, identity: Identity) -> Decision:
+        """Decide whether ``identity`` may connect; cached until the policy changes."""
+        config = self._config
+        if self._policy_version != config.policy_version:
+            self._decisions.clear()
+            self._policy_version = config.policy_version
+            self._follow_mode()
+        source = (identity.service, identity.instance)
+        decision = self._decisions.get(source)
+        if decision is None:
+            if config.policy is None or config.self is None:
+                return _UNKNOWN
+            if not config.registered:
+                return _DEREGISTERED
+            decision = config.policy.decide(identity, config.self.service, config.self.service_id)
+            if self.audits and decision.permissions and config.self.protocol not in HTTP_PROTOCOLS:
+                # Parsing its bytes as HTTP could break the connection.
+                reason = "its requests cannot be authorized: set the service's protocol to http"
+                decision = Decision(False, decision.intention, reason)
+            if len(self._decisions) >= DECISIONS_MAX:
+                self._decisions.clear()
+            self._decisions[source] = decision
+        return decision
+
+    def needs_http(self, decision: Decision) -> bool:
+        """Whether a connection is served as HTTP: the app speaks it, its requests are authorized one by one, or claim
+        headers must be removed from them."""
+        me = self._config.self
+        if decision.permissions or self._config.claim_headers:
+            return True
+        return me is not None and me.protocol in HTTP_PROTOCOLS
+
+    def authorize_request(self, identity: Identity, request: Request) -> Decision:
+        """Decide on one HTTP request."""
+        policy, me = self._config.policy, self._config.self
+        if policy is None or me is None:
+            return _UNKNOWN
+        self._any_request = True
+        decision = policy.decide_request(identity, me.service, me.service_id, request)
+        if self._records_requests:
+            audits = self.audits
+            if decision.allowed or audits:
+                self._callers.seen.note(identity.service, request, time.time())
+            if audits:
+                if not decision.allowed:
+                    self.audit(identity, decision, request)
+                # Without permissions, the request is forwarded as it came.
+                return Decision(True, decision.intention, decision.reason, edit=decision.edit)
+        if not decision.allowed:
+            self._callers.refused_request(identity.service, decision, request, time.time())
+        return decision
+
+    def audit(self, identity: Identity, decision: Decision, request: Request | None = None) -> None:
+        """Count and log a call that is let through although the policy denies it. ``request`` is None for TCP."""
+        me = self._config.self
+        text = self._callers.audited(identity.service, me.service if me else "", decision, request, time.time())
+        self._metrics.count("lictor_audited_total", direction="inbound", source=identity.service)
+        self._log.warning(f"audit {text}", f"audit mode: allowed a call that would be denied: {text}")
+
+    def _follow_mode(self) -> None:
+        self._records_requests = self._config.mode != ENFORCE
+        if not self._records_requests:
+            self._callers.noting_since = None
+        elif self._callers.noting_since is None:
+            self._callers.noting_since = time.time() if self._any_request else 0.0

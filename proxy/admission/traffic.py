@@ -1,0 +1,99 @@
+"""The counters and log lines of the calls that arrive from the mesh for one service."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Iterable, Mapping
+
+from proxy.admission.callers import Callers
+from proxy.config.configuration import Configuration
+from proxy.http.counters import HttpCounters
+from proxy.http.exchange import Exchange
+from proxy.http.passive import PassingHttp
+from proxy.logs.limited_log import LimitedLog
+from proxy.message.local_reply import LocalReply
+from proxy.telemetry.access_log import INBOUND, Entry, Observer
+from proxy.telemetry.metrics import Labels, Metrics, PairStats
+from raftstate.model.identity import Identity
+from raftstate.model.traffic import CallerCounts
+
+log = logging.getLogger("lictor.proxy.inbound")
+
+
+class InboundTraffic:
+    """Counts connections and requests by calling service."""
+
+    def __init__(self, config: Configuration, metrics: Metrics) -> None:
+        self.callers = Callers()
+        self.observer: Observer | None = None
+        """Called for each call that has ended."""
+        self.requests: dict[str, HttpCounters] = {}
+        """By calling service."""
+        self._config = config
+        self._metrics = metrics
+        self._bad_responses: dict[str, tuple[int, str]] = {}
+        """By calling service: how many of its requests had ended at the app's last bad response, and the failure."""
+        self._log = LimitedLog(log)
+
+    @property
+    def _service(self) -> str:
+        return self._config.self.service if self._config.self is not None else ""
+
+    def connections_of(self, identity: Identity) -> PairStats:
+        """Return the counters of a caller's connections."""
+        return self._metrics.pair("inbound", identity.service, self._service)
+
+    def requests_of(self, identity: Identity) -> HttpCounters:
+        """Return the counters of a caller's requests."""
+        return self.requests.setdefault(identity.service, HttpCounters())
+
+    def passive_counter(self, identity: Identity) -> PassingHttp:
+        """Return what counts the requests of a connection that is relayed untouched."""
+        return PassingHttp(self.requests, identity.service)
+
+    def rate_limited(self, exchange: Exchange, reply: LocalReply) -> None:
+        """Record which limit rejected a request."""
+        self.callers.limited_request(exchange.client.identity.service, self._service, reply.message, time.time())
+
+    def bad_response(self, source: str, failure: str) -> None:
+        """Record that the app sent no valid response to the request of ``source`` that was counted last."""
+        self._bad_responses[source] = self.requests[source].latency_count, failure
+
+    def last_bad_response(self, source: str) -> str:
+        """Return what was wrong with the response to the last request of ``source``; empty if nothing was."""
+        count, failure = self._bad_responses.get(source, (0, ""))
+        return failure if failure and self.requests[source].latency_count == count else ""
+
+    def connection_refused(self, cause: str, text: str) -> None:
+        """Count and log a connection that was not admitted."""
+        self._metrics.count("lictor_refused_total", direction="inbound", reason=cause)
+        self._log.warning(text, f"refused: {text}")
+
+    def connection_ended(self, identity: Identity, origin: str, received: int, started: float) -> None:
+        """Log a TCP connection that has ended, or was refused: then ``started`` is 0."""
+        me = self._config.self
+        if self.observer is None or me is None:
+            return
+        seconds = time.monotonic() - started if started else 0.0
+        parties = (identity.service, identity.instance, me.service, me.service_id)
+        self.observer(Entry(INBOUND, "tcp", *parties, "", "", 0, origin, received, seconds))
+
+    def http_counters(self) -> Iterable[tuple[Labels, HttpCounters]]:
+        """Yield all request counters with their labels."""
+        for source, counters in self.requests.items():
+            yield (("direction", "inbound"), ("source", source), ("destination", self._service)), counters
+
+    def report(self, abandoned: Mapping[str, int]) -> tuple[CallerCounts, ...]:
+        """Return the counts by calling service. ``abandoned``: requests in flight whose caller has given up."""
+        me = self._config.self
+        if me is None:
+            return ()
+        pairs = (
+            (source, stats)
+            for (direction, source, destination), stats in self._metrics.pairs.items()
+            if direction == "inbound" and source and destination == me.service
+        )
+        return self.callers.report(
+            me.service, me.protocol, pairs, self.requests, time.time(), me.service_id, abandoned
+        )

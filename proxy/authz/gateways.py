@@ -1,0 +1,21 @@
+"""Which callers are ingress gateways, whose statements about their clients can be trusted."""
+
+from __future__ import annotations
+
+from proxy.message.headers import Headers
+from raftstate.model.identity import Identity
+from raftstate.model.sidecar import CallerTrust
+
+
+class TrustedGateways:
+    """The gateways that the agent has named. An agent before 0.4.0 names none; every caller then counts as one."""
+
+    def __init__(self, trust: CallerTrust | None) -> None:
+        self._names = None if trust is None else frozenset([one.name.lower() for one in trust.gateways])
+
+    def client_address(self, caller: Identity, headers: Headers) -> str:
+        """Return the address of the client that a gateway made the request for; empty if no gateway did."""
+        if self._names is not None and caller.service.lower() not in self._names:
+            return ""
+        values = headers.values(b"x-forwarded-for")
+        return values[-1].rpartition(b",")[2].strip().decode("latin-1")[:64] if values else ""

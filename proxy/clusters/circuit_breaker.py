@@ -1,0 +1,69 @@
+"""Circuit breaking: the limits on a cluster's requests in flight, pending requests and connections. Pure."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from proxy.clusters.cluster import Cluster
+
+
+class QueuedRequest(Protocol):
+    """A request that waits for a connection slot."""
+
+    def admitted(self) -> None:
+        """Continue: a slot was taken for the request."""
+
+
+class CircuitBreaker:
+    """What the requests of all HTTP versions hold of one cluster's limits."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self.in_flight = 0
+        self.pending = 0
+        """Requests that wait for a slot, or for their connection to be established."""
+        self.slots_taken = 0
+        """Connections that each serve one request, as those of HTTP/1.1 do."""
+        self._queue: dict[QueuedRequest, None] = {}
+        self._admitting = False
+
+    @property
+    def may_wait(self) -> bool:
+        """Whether one more request may be pending."""
+        return self.pending < self._cluster.options.pending_max
+
+    def take_slot(self) -> bool:
+        """Take a connection slot if one is free."""
+        if self.slots_taken >= self._cluster.options.connections_max:
+            return False
+        self.slots_taken += 1
+        return True
+
+    def release_slot(self) -> None:
+        """Release a connection slot, which goes to the oldest queued request."""
+        self.slots_taken -= 1
+        if self._queue:
+            self.admit_queued()
+
+    def enqueue(self, request: QueuedRequest) -> None:
+        """Queue a request for a connection slot."""
+        self._queue[request] = None
+        self.pending += 1
+
+    def dequeue(self, request: QueuedRequest) -> None:
+        """Remove a request from the queue."""
+        del self._queue[request]
+        self.pending -= 1
+
+    def admit_queued(self) -> None:
+        """Give free connection slots to queued requests."""
+        if self._admitting:
+            return  # one that is admitted and ends at once must not admit the next: a thousand calls would nest
+        self._admitting = True
+        try:
+            while self._queue and self.take_slot():
+                request = next(iter(self._queue))
+                self.dequeue(request)
+                request.admitted()
+        finally:
+            self._admitting = False

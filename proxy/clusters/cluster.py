@@ -1,0 +1,101 @@
+"""What the router and the connection pools need of any cluster: connections to its instances, and their health."""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Collection, Iterator
+from time import monotonic
+from typing import Final
+
+from proxy.channels.peer_channel import ForeignChannel
+from proxy.clusters.balancer import Balancer, Instance, Key, RetryBudget
+from proxy.http.options import HttpOptions, OutboundOptions
+from proxy.logs.limited_log import LimitedLog
+from proxy.mux import frames
+from proxy.mux.flow import MemoryBudget
+from proxy.mux.session import MuxSession
+from proxy.net.mypyc_hints import mypyc_attr
+from proxy.net.tasks import Tasks
+from raftstate.model.traffic import LeftOut
+
+log = logging.getLogger("lictor.proxy.outbound")
+
+INSTANCE_FAULTS: Final = frozenset({frames.APP_DOWN, frames.TIMED_OUT})
+"""Refusals of a stream that count against the instance."""
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Cluster:
+    """The instances behind one router. A subclass fills the balancers and makes the connections."""
+
+    def __init__(self, name: str, tasks: Tasks, memory: MemoryBudget) -> None:
+        self.name = name
+        self.tasks = tasks
+        self.memory = memory
+        self.options = OutboundOptions(HttpOptions(service=name))
+        self.balancer = Balancer(random.random)
+        """The balancer for calls without a route."""
+        self.balancers: dict[str, Balancer] = {}
+        """All balancers, by target id."""
+        self.keys: Collection[Key] = frozenset()
+        """All instances that calls may go to."""
+        self.retries = RetryBudget()
+        self._ejection_reasons: dict[Key, str] = {}
+        self._log = LimitedLog(log)
+
+    # Connections
+
+    def ready_session(self, instance: Instance) -> MuxSession | None:
+        """Return a mux session to the instance that takes a stream now; None: use :meth:`connect`."""
+        return None
+
+    async def connect(self, instance: Instance, *, http2: bool = False) -> MuxSession | ForeignChannel:
+        """Return a mux session with the instance, or a connection to a peer that has no mux.
+
+        Raises :class:`~proxy.errors.ConnectFailed`.
+        """
+        raise NotImplementedError
+
+    # Outlier detection
+
+    def report_unreachable(self, instance: Instance, reason: str) -> None:
+        """Report that an instance could not be reached."""
+        if instance.owner.failed(instance, monotonic()):
+            self._ejected(instance, reason)
+
+    def report_no_response(self, instance: Instance, reason: str) -> None:
+        """Report that an instance accepted a request and did not respond."""
+        if instance.owner.silent(instance, monotonic()):
+            self._ejected(instance, reason)
+
+    def report_response(self, instance: Instance, status: int) -> None:
+        """Report a response with this status, or with a gRPC status that corresponds to it."""
+        if status < 500 and not (
+            instance.owner.options.judges_answers or instance.silences or instance.server_errors
+        ):
+            return
+        if instance.owner.answered(instance, status, monotonic()):
+            self._ejected(instance, f"responded with {status} too often in a row")
+
+    def _ejected(self, instance: Instance, reason: str) -> None:
+        self.count("lictor_ejections_total")
+        key = instance.key
+        self._ejection_reasons[key] = reason
+        self._log.warning(f"ejected {key}", f"upstream {self.name}: ejected {key.instance}: {reason}")
+
+    def ejections(self, now: float, epoch_s: float) -> Iterator[LeftOut]:
+        """Yield the ejected instances whose calls go to others. ``epoch_s`` is ``now`` in Unix time."""
+        reasons = self._ejection_reasons = {
+            key: why for key, why in self._ejection_reasons.items() if key in self.keys
+        }
+        if not reasons:
+            return
+        for balancer in self.balancers.values():
+            ejected = [one for one in balancer.instances.values() if one.ejected_until > now]
+            for one in ejected if len(ejected) < len(balancer.instances) else ():
+                until = epoch_s + one.ejected_until - now
+                yield LeftOut(one.key.service, one.key.instance, reasons.get(one.key, ""), round(until, 1))
+
+    def count(self, name: str, reason: str = "") -> None:
+        """Increment one of the cluster's counters."""

@@ -1,0 +1,60 @@
+"""The order of the filters, which is the same for every role and HTTP version."""
+
+from __future__ import annotations
+
+from proxy.filters import (
+    access_log,
+    acme_challenge,
+    claim_headers,
+    client_cert,
+    client_concurrency,
+    conceal_errors,
+    exposed_paths,
+    fault,
+    forwarded_headers,
+    header_edits,
+    intentions,
+    jwt,
+    mirror,
+    no_route,
+    path_rewrite,
+    rate_limit,
+    redirect,
+    route,
+    session_affinity,
+    tracing,
+)
+from proxy.filters.context import FilterContext, FilterFactory
+from proxy.http.pipeline import Pipeline
+
+FILTERS: list[FilterFactory] = [
+    # Observe, and remove what a client must not be able to forge.
+    tracing.build,
+    access_log.build,
+    conceal_errors.build,
+    forwarded_headers.build,
+    claim_headers.build,
+    # Decide.
+    acme_challenge.build,
+    client_concurrency.build,
+    exposed_paths.build,
+    intentions.build,
+    route.build,
+    jwt.build,
+    fault.build,
+    rate_limit.build,
+    redirect.build,
+    no_route.build,
+    # Edit what is forwarded.
+    session_affinity.build,
+    path_rewrite.build,
+    header_edits.build,
+    mirror.build,
+    client_cert.build,
+]
+
+
+def build_pipeline(context: FilterContext) -> Pipeline:
+    """Return the pipeline of the filters that have something to do at a listener."""
+    built = (build(context) for build in FILTERS)
+    return Pipeline(each for each in built if each is not None)

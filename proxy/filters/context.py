@@ -1,0 +1,76 @@
+"""What a listener's filters are built from."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from proxy.authz import Decision, Request, Tokens
+from proxy.http.exchange import Exchange
+from proxy.http.pipeline import Filter
+from proxy.limits.fair_shares import FairShares
+from proxy.limits.rate_limiter import RequestLimiter
+from proxy.message.local_reply import LocalReply
+from proxy.router.mirror import Mirrors
+from proxy.router.router import Router
+from proxy.telemetry.access_log import Observer
+from proxy.telemetry.tracing import Tracer
+from raftstate.model.identity import Identity
+from raftstate.model.request_tests import RequestTests
+from raftstate.model.sidecar import CallerTrust, SidecarSelf
+
+
+class RequestAuthorizer(Protocol):
+    """Decides on requests by the intentions that currently apply."""
+
+    def authorize_request(self, identity: Identity, request: Request) -> Decision:
+        """Decide on one request of ``identity``."""
+
+
+@dataclass(frozen=True)
+class IngressSettings:
+    """What only the listener of an ingress gateway has."""
+
+    client_requests: FairShares
+    """The requests in flight, by client."""
+    acme_challenges: Mapping[bytes, str] = field(default_factory=dict)
+    """The responses to pending HTTP-01 challenges, by path."""
+
+
+@dataclass(frozen=True)
+class FilterContext:
+    """The configuration of one listener's pipeline. A filter is built only if what it needs is set."""
+
+    service: str
+    """The destination, as local replies and the access log name it."""
+    me: SidecarSelf | None = None
+    ingress: IngressSettings | None = None
+    """Set if the clients are outside the mesh."""
+    authorizer: RequestAuthorizer | None = None
+    """Set if the clients are mesh services, whose requests need an intention."""
+    exposed: Callable[[str], bool] | None = None
+    """Set at a port without mTLS: whether a path is exposed there."""
+    router: Router | None = None
+    """Set if requests are routed to the mesh."""
+    has_routes: bool = False
+    routes_need_jwt: bool = False
+    tokens: Tokens | None = None
+    claim_headers: frozenset[bytes] = frozenset()
+    """Headers that carry verified JWT claims to the app."""
+    trust: CallerTrust | None = None
+    """Which callers are gateways; None if the agent is too old to tell."""
+    limiter: RequestLimiter | None = None
+    tests: tuple[RequestTests, ...] = ()
+    """Injected faults and mirrors."""
+    mirrors: Mirrors | None = None
+    identifies_caller: bool = False
+    """Whether the app is told the caller's identity. External services are not."""
+    tracer: Tracer | None = None
+    observer: Observer | None = None
+    on_rejected: Callable[[Exchange, LocalReply], None] | None = None
+    """Called when a rate limit or a route's JWT requirement rejects a request."""
+
+
+FilterFactory = Callable[[FilterContext], Filter | None]
+"""Returns the filter for a listener, or None if it has nothing to do there."""

@@ -1,0 +1,65 @@
+"""Enforces intentions on each request from the mesh, including the JWTs that they require.
+
+Where permissions apply, the path is forwarded in the normalized form that they matched, and trailers are dropped.
+"""
+
+from __future__ import annotations
+
+from proxy.authz import Decision, Request
+from proxy.filters.context import FilterContext, RequestAuthorizer
+from proxy.http.exchange import Exchange
+from proxy.http.pipeline import Filter
+from proxy.message.local_reply import BAD_REQUEST, INTENTION_DENIED, LocalReply
+
+
+class IntentionsFilter(Filter):
+    """Authorizes a request before any byte of it is forwarded, and again when the intentions change."""
+
+    def __init__(self, service: str, authorizer: RequestAuthorizer) -> None:
+        self._service = service
+        self._authorizer = authorizer
+
+    def on_request(self, exchange: Exchange) -> LocalReply | None:
+        request = exchange.request()
+        decision = self._authorizer.authorize_request(exchange.client.identity, request)
+        if not decision.allowed:
+            if decision.jwt_reply is not None:
+                return decision.jwt_reply
+            if decision.permissions and request.ambiguity:
+                return LocalReply(400, BAD_REQUEST, request.ambiguity)
+            return self._denial(exchange)
+        if decision.permissions:
+            exchange.keep_trailers = False
+        if decision.edit is not None:
+            exchange.headers = decision.edit.headers(exchange.headers)
+        exchange.target = exchange.authorized_target = _forwarded_target(exchange.target, request, decision)
+        exchange.verified = request
+        return None
+
+    def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
+        """Where permissions apply now, the target that the app got must be the one that they see."""
+        request, sent = exchange.verified, exchange.authorized_target
+        if request is None:
+            return None
+        request.in_flight = True
+        decision = self._authorizer.authorize_request(exchange.client.identity, request)
+        if not decision.allowed or (decision.permissions and _forwarded_target(sent, request, decision) != sent):
+            return self._denial(exchange)
+        exchange.keep_trailers = False
+        return None
+
+    def _denial(self, exchange: Exchange) -> LocalReply:
+        """Return the reply, which names both sides and nothing of the rule."""
+        message = f"destination {self._service!r} denies this request of source {exchange.client.identity.service!r}"
+        return LocalReply(403, INTENTION_DENIED, message)
+
+
+def _forwarded_target(target: bytes, request: Request, decision: Decision) -> bytes:
+    if decision.permissions:
+        target = request.forward_target.encode("latin-1")
+    return target if decision.edit is None else decision.edit.target(target)
+
+
+def build(context: FilterContext) -> Filter | None:
+    """Return the filter wherever requests arrive from the mesh."""
+    return IntentionsFilter(context.service, context.authorizer) if context.authorizer is not None else None

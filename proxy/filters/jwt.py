@@ -1,0 +1,42 @@
+"""Verifies the JWT that a gateway's route requires, and passes its claims to the app.
+
+The JWTs that intentions require are part of their decision (:mod:`proxy.filters.intentions`).
+"""
+
+from __future__ import annotations
+
+from proxy.authz.jwt import TokenRefused, Tokens
+from proxy.filters.context import FilterContext
+from proxy.http.exchange import Exchange
+from proxy.http.pipeline import Filter
+from proxy.message.local_reply import LocalReply
+
+
+class JwtFilter(Filter):
+    """Rejects requests without a valid token."""
+
+    def __init__(self, context: FilterContext, tokens: Tokens) -> None:
+        self._tokens = tokens
+        self._on_rejected = context.on_rejected
+
+    def on_request(self, exchange: Exchange) -> LocalReply | None:
+        route = exchange.route
+        if route is None or not route.jwt:
+            return None
+        request = exchange.verified = exchange.request()
+        try:
+            edit = self._tokens.judge(request, route.jwt)
+        except TokenRefused as error:
+            reply = error.reply()
+            if self._on_rejected is not None:
+                self._on_rejected(exchange, reply)
+            return reply
+        exchange.target, exchange.headers = edit.target(exchange.target), edit.headers(exchange.headers)
+        return None
+
+
+def build(context: FilterContext) -> Filter | None:
+    """Return the filter if a route requires a JWT."""
+    if not context.routes_need_jwt:
+        return None
+    return JwtFilter(context, context.tokens or Tokens(unable="JWTs are not verified here"))

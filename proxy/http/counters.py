@@ -1,0 +1,107 @@
+"""Counters of HTTP requests and gRPC calls."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftstate.model.traffic import LATENCY_BOUNDS_S
+
+_BOUNDS_S: Final[list[float]] = list(LATENCY_BOUNDS_S)
+_BUCKETS: Final = len(_BOUNDS_S)
+METHODS = frozenset({
+    "ACL", "BASELINE-CONTROL", "BIND", "CHECKIN", "CHECKOUT", "CONNECT", "COPY", "DELETE", "GET", "HEAD", "LABEL",
+    "LINK", "LOCK", "MERGE", "MKACTIVITY", "MKCALENDAR", "MKCOL", "MKREDIRECTREF", "MKWORKSPACE", "MOVE", "OPTIONS",
+    "ORDERPATCH", "PATCH", "POST", "PROPFIND", "PROPPATCH", "PURGE", "PUT", "QUERY", "REBIND", "REPORT", "SEARCH",
+    "TRACE", "UNBIND", "UNCHECKOUT", "UNLINK", "UNLOCK", "UPDATE", "UPDATEREDIRECTREF", "VERSION-CONTROL",
+})  # fmt: skip
+"""Methods counted by name (IANA's registry, and ``PURGE``). Callers choose methods, so all others count as
+``other``."""
+GRPC_METHODS_MAX = 256
+"""gRPC methods counted by name for each pair of services; callers choose them, so further ones count as ``other``."""
+GRPC_METHOD_BYTES_MAX = 256
+
+
+class HttpCounters:
+    """Counts of requests as plain integers, which the admin endpoint exports.
+
+    Most requests are counted as the one before was. Such a run is one number until somebody reads.
+    """
+
+    def __init__(self) -> None:
+        self._requests: dict[tuple[str, int, str], int] = {}
+        self._method = self._origin = ""
+        self._code = 0
+        self._run = 0
+        """Requests in a row with this method, code and origin that ``_requests`` has not yet."""
+        self._grpc_calls: dict[tuple[str, str, str], int] = {}
+        self._grpc_methods: set[bytes] = set()
+        self._grpc_target = self._grpc_status = b""
+        self._grpc_origin = ""
+        self._grpc_run = 0
+        """Likewise for gRPC calls."""
+        self.latency_buckets = [0] * (len(LATENCY_BOUNDS_S) + 1)
+        self.latency_sum_s = 0.0
+        self.latency_count = 0
+
+    @property
+    def requests(self) -> dict[tuple[str, int, str], int]:
+        """Counts by (method, code, origin)."""
+        self._add_run()
+        return self._requests
+
+    @property
+    def grpc_calls(self) -> dict[tuple[str, str, str], int]:
+        """Counts by (``/package.Service/Method``, gRPC status or ``none``, origin)."""
+        self._add_grpc_run()
+        return self._grpc_calls
+
+    def request(self, method: str, code: int, seconds: float, origin: str) -> None:
+        """Count a request that has ended. ``origin``: see :mod:`proxy.message.local_reply`; ``code`` is 0 if no
+        complete response was sent."""
+        if code != self._code or method != self._method or origin != self._origin:
+            self._add_run()
+            self._method, self._code, self._origin = method, code, origin
+        self._run += 1
+        bucket = 0
+        while bucket < _BUCKETS and seconds > _BOUNDS_S[bucket]:
+            bucket += 1
+        self.latency_buckets[bucket] += 1
+        self.latency_sum_s += seconds
+        self.latency_count += 1
+
+    def _add_run(self) -> None:
+        if self._run:
+            method = self._method
+            key = (method if not method or method in METHODS else "other", self._code, self._origin)
+            self._requests[key] = self._requests.get(key, 0) + self._run
+            self._run = 0
+
+    def grpc(self, target: bytes, status: bytes, origin: str) -> None:
+        """Count the same request as a call of the gRPC method ``target``; ``status`` is empty without one."""
+        if target != self._grpc_target or status != self._grpc_status or origin != self._grpc_origin:
+            self._add_grpc_run()
+            self._grpc_target, self._grpc_status, self._grpc_origin = target, status, origin
+        self._grpc_run += 1
+
+    def _add_grpc_run(self) -> None:
+        if not self._grpc_run:
+            return
+        target, status = self._grpc_target, self._grpc_status
+        methods = self._grpc_methods
+        if target not in methods:
+            if len(methods) >= GRPC_METHODS_MAX or len(target) > GRPC_METHOD_BYTES_MAX:
+                target = b"other"
+            else:
+                methods.add(target)
+        known = status.isdigit() and len(status) <= 2
+        key = (target.decode("latin-1"), status.decode() if known else "none", self._grpc_origin)
+        self._grpc_calls[key] = self._grpc_calls.get(key, 0) + self._grpc_run
+        self._grpc_run = 0
+
+    def latency_samples(self) -> list[tuple[str, int]]:
+        """Return the histogram in Prometheus' form: (upper bound, count up to it), the last bound ``+Inf``."""
+        samples, total = [], 0
+        for bound, count in zip((*map(str, LATENCY_BOUNDS_S), "+Inf"), self.latency_buckets, strict=True):
+            total += count
+            samples.append((bound, total))
+        return samples

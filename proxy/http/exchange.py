@@ -1,0 +1,115 @@
+"""An exchange: one request and its response, for every HTTP version."""
+
+from __future__ import annotations
+
+import asyncio
+
+from proxy.authz.request import Request
+from proxy.http.client import Client
+from proxy.http.route import RouteSettings
+from proxy.http.timeouts import Timeouts
+from proxy.message.head import NO_REQUEST, RequestHead, RequestView
+from proxy.message.headers import NO_HEADERS
+from proxy.message.local_reply import APP, LocalReply
+from proxy.telemetry.tracing import RequestTrace
+from raftstate.model.sidecar import Key
+
+
+class BodyCopy:
+    """A copy of a request's body, up to a limit."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self.pieces: list[bytes] | None = []
+        """None once the body has exceeded the limit."""
+        self._left = bytes_max
+
+    def add(self, data: bytes) -> None:
+        """Append the next piece."""
+        self._left -= len(data)
+        if self._left < 0:
+            self.pieces = None
+        elif self.pieces is not None:
+            self.pieces.append(data)
+
+
+class Exchange(RequestView):
+    """The state of a request that filters, router and codecs share.
+
+    :attr:`target` and :attr:`headers` start as received. Each filter sees the edits of the filters before it, and the
+    result is what gets forwarded.
+    """
+
+    def __init__(self, client: Client, version: str, started: float) -> None:
+        super().__init__(b"", b"", NO_HEADERS)
+        self.client = client
+        self.version = version
+        """``http/1.1`` or ``h2``."""
+        self.started = started
+        """When the head arrived, in monotonic seconds."""
+        self.received: RequestHead = NO_REQUEST
+        """The head before any edit."""
+        self.scheme = b"http"
+        self.upgrade = b""
+        """The protocols that the server is asked to switch to."""
+        self.client_address = ""
+        """The address of the ingress client that the request is made for; empty if there is none."""
+        self.keep_trailers = True
+        """False if a rule decided on the headers: trailers arrive after the decision, so they are dropped."""
+        self.request_complete = False
+        self.body_copy: BodyCopy | None = None
+        """Set by a filter that needs the request's body."""
+        self.route: RouteSettings | None = None
+        self.hash: int | None = None
+        """The key by which a hashing load balancer picks the instance."""
+        self.timeouts: Timeouts | None = None
+        """None if no time limit applies."""
+        self.trace: RequestTrace | None = None
+        self.instance = ""
+        """The instance of the last attempt."""
+        self.verified: Request | None = None
+        """The request as intentions or a route's JWT check saw it: with its token, and the token's claims."""
+        self.authorized_target = b""
+        """The target that intentions let through."""
+        self.counted_client: str | None = None
+        """The client against whose concurrency limit the request counts."""
+        self.paused: asyncio.Future[LocalReply | None] | None = None
+        """What a filter is waiting for."""
+        self.status = 0
+        """The response's status; 0 until it has started, and for a request that was cut."""
+        self.grpc_status = b""
+        self.origin = APP
+        self.local_reply: LocalReply | None = None
+        """The local reply, if there was one, with its full message."""
+        self.response_bytes = 0
+        self.seconds = 0.0
+        """How long the exchange took, once it has ended."""
+        self._notes: dict[object, object] | None = None
+
+    def receive(self, head: RequestHead) -> None:
+        """Start with the request's head."""
+        self.received = head
+        self.method = head.method
+        self.target = head.target
+        self.headers = head.headers
+        self.scheme = head.scheme
+        self.upgrade = head.upgrade
+
+    def request(self) -> Request:
+        """Return the request as policies see it: the verified one if there is one, else with the edits so far."""
+        return self.verified or Request(self.method_name, self.target.decode("latin-1"), self.headers)
+
+    def attempt_at(self, key: Key) -> None:
+        """Note that the request is sent to this instance."""
+        self.instance = key.instance
+        if self.trace is not None:
+            self.trace.sent_to(key)
+
+    def remember(self, owner: object, note: object) -> None:
+        """Keep a filter's own state until a later hook needs it."""
+        if self._notes is None:
+            self._notes = {}
+        self._notes[owner] = note
+
+    def recall(self, owner: object) -> object:
+        """Return what ``owner`` stored with :meth:`remember`, or None."""
+        return self._notes.get(owner) if self._notes is not None else None

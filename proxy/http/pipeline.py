@@ -1,0 +1,168 @@
+"""The filter pipeline, through which every request passes in every role and HTTP version.
+
+The codecs call the pipeline, which calls the filters. ``docs/architecture.md`` shows the life of a request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import Final
+
+from proxy.http.exchange import Exchange
+from proxy.message.head import ResponseHead
+from proxy.message.local_reply import FILTER_FAILED, LocalReply
+from proxy.net.mypyc_hints import mypyc_attr
+
+log = logging.getLogger("lictor.proxy.http")
+
+_FAILED: Final = LocalReply(500, FILTER_FAILED, "the proxy could not process the request")
+
+Resume = Callable[[Exchange, LocalReply | None], None]
+"""Continues a paused request: sends the local reply, or forwards the request if there is none."""
+
+
+class Pause:
+    """Holds a request until ``outcome`` is ready: a local reply, or None to continue with the next filter."""
+
+    def __init__(self, outcome: Awaitable[LocalReply | None]) -> None:
+        self.outcome = outcome
+        self.next_filter = 0
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Filter:
+    """One step of the pipeline. A filter overrides the hooks that it needs; the others are never called.
+
+    One object serves all requests. The later hooks also run for requests that never reached :meth:`on_request`.
+    """
+
+    def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
+        """Decide on or edit the request. Return None to continue."""
+        return None
+
+    def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
+        """Decide again on a request that is in flight. A reply ends it."""
+        return None
+
+    def on_local_reply(self, exchange: Exchange, reply: LocalReply) -> LocalReply:
+        """Return the local reply as the client is to get it."""
+        return reply
+
+    def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
+        """Edit the head of the final response, be it the server's or a local reply."""
+
+    def on_end(self, exchange: Exchange) -> None:
+        """Observe the outcome: the response is complete, was cut, or has switched protocols."""
+
+    def on_close(self, exchange: Exchange) -> None:
+        """Release what the request holds. Follows :meth:`on_end` at once, or when an upgraded connection ends."""
+
+
+class Pipeline:
+    """An ordered list of filters. Responses pass through them in reverse order.
+
+    It is built when the configuration changes, and a request keeps the pipeline with which it started.
+    """
+
+    def __init__(self, filters: Iterable[Filter] = ()) -> None:
+        self.filters = list(filters)
+        self._request = self._overriding("on_request")
+        self._policy_change = self._overriding("on_policy_change")
+        self._local_reply = self._overriding("on_local_reply")[::-1]
+        self._response = self._overriding("on_response")[::-1]
+        self._end = self._overriding("on_end")
+        self._close = self._overriding("on_close")
+        self.edits_responses = len(self._response) > 0
+        self.observes = len(self._end) > 0
+
+    def _overriding(self, hook: str) -> list[Filter]:
+        return [each for each in self.filters if getattr(type(each), hook) is not getattr(Filter, hook)]
+
+    def on_request(self, exchange: Exchange, first: int = 0) -> LocalReply | Pause | None:
+        """Run the request through the filters. None means forward it; pass a :class:`Pause` to :meth:`wait`."""
+        filters = self._request
+        try:
+            for at in range(first, len(filters)):
+                verdict = filters[at].on_request(exchange)
+                if verdict is not None:
+                    if isinstance(verdict, Pause):
+                        verdict.next_filter = at + 1
+                    return verdict
+        except Exception:  # fail closed, whatever went wrong
+            log.exception("a filter failed, so the request is rejected")
+            return _FAILED
+        return None
+
+    def wait(self, exchange: Exchange, pause: Pause, resume: Resume) -> None:
+        """Call ``resume`` once the remaining filters have run, unless the exchange ends first."""
+        paused = exchange.paused = asyncio.ensure_future(pause.outcome)
+        paused.add_done_callback(partial(self._continue, exchange, pause.next_filter, resume))
+
+    def _continue(
+        self, exchange: Exchange, next_filter: int, resume: Resume, done: asyncio.Future[LocalReply | None]
+    ) -> None:
+        if done.cancelled():
+            return
+        error = done.exception()
+        if exchange.paused is not done:
+            return
+        exchange.paused = None
+        if error is not None:
+            log.error("a filter failed, so the request is rejected", exc_info=error)
+            resume(exchange, _FAILED)
+            return
+        verdict = done.result() or self.on_request(exchange, next_filter)
+        if isinstance(verdict, Pause):
+            self.wait(exchange, verdict, resume)
+        else:
+            resume(exchange, verdict)
+
+    def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
+        """Return the reply that ends a request in flight; None if it may continue."""
+        try:
+            for each in self._policy_change:
+                reply = each.on_policy_change(exchange)
+                if reply is not None:
+                    return reply
+        except Exception:  # fail closed, whatever went wrong
+            log.exception("a filter failed, so a request in flight is ended")
+            return LocalReply(403, FILTER_FAILED, "the request could not be authorized again")
+        return None
+
+    def on_local_reply(self, exchange: Exchange, reply: LocalReply) -> LocalReply:
+        """Record a local reply as the exchange's outcome, and return it as the client is to get it."""
+        exchange.local_reply = reply
+        exchange.origin = reply.reason.origin
+        for each in self._local_reply:
+            reply = each.on_local_reply(exchange, reply)
+        return reply
+
+    def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
+        """Run the head of the final response through the filters."""
+        for each in self._response:
+            each.on_response(exchange, response)
+
+    def on_end(self, exchange: Exchange, now: float) -> None:
+        """Count the outcome that the exchange records, and report it to the filters."""
+        paused = exchange.paused
+        if paused is not None:
+            exchange.paused = None
+            paused.cancel()
+        exchange.seconds = now - exchange.started
+        counters = exchange.client.counters
+        counters.request(exchange.method_name, exchange.status, exchange.seconds, exchange.origin)
+        if exchange.received.grpc:
+            counters.grpc(exchange.received.target, exchange.grpc_status, exchange.origin)
+        for each in self._end:
+            each.on_end(exchange)
+
+    def on_close(self, exchange: Exchange) -> None:
+        """Let the filters release what the request holds."""
+        for each in self._close:
+            each.on_close(exchange)
+
+
+NO_FILTERS: Final = Pipeline()

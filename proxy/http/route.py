@@ -1,0 +1,57 @@
+"""What the matching route asks of filters and of the router."""
+
+from __future__ import annotations
+
+from proxy.message.headers import HeaderNames, Headers, headers_of
+from proxy.net.mypyc_hints import mypyc_attr
+from raftstate.model.jwt import JwtRequirement
+from raftstate.model.plan import HeaderChange, Redirect
+
+
+class HeaderEdit:
+    """A compiled :class:`~raftstate.model.plan.HeaderChange`."""
+
+    def __init__(self, change: HeaderChange) -> None:
+        removed = [name.encode() for name in (*change.remove, *change.set)]
+        added = [(name.encode(), value.encode()) for name, value in (*change.set.items(), *change.add.items())]
+        self._removed = HeaderNames(removed) if removed else None
+        self._added = headers_of(added) if added else None
+
+    def apply(self, headers: Headers) -> Headers:
+        """Return the edited headers."""
+        if self._removed is not None:
+            headers = headers.without(self._removed)
+        return headers if self._added is None else headers.plus(self._added)
+
+
+class PrefixRewrite:
+    """Replaces the matched prefix of a path; without ``prefix``, the whole path."""
+
+    def __init__(self, prefix: str, replacement: str) -> None:
+        self.prefix = prefix.encode()
+        self.replacement = replacement.encode()
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class RouteSettings:
+    """The settings of one route. A time of 0 means no limit of the route's own."""
+
+    def __init__(self, service: str = "", protocol: str = "") -> None:
+        self.service = service
+        """The destination; empty if the route has none, as when no rule of a gateway's listener matches."""
+        self.protocol = protocol
+        """What the destination speaks. Known at gateways only, whose routes reach services of several protocols."""
+        self.jwt: tuple[JwtRequirement, ...] = ()
+        self.redirect: Redirect | None = None
+        self.rewrites: tuple[PrefixRewrite, ...] = ()
+        self.request_edits: tuple[HeaderEdit, ...] = ()
+        self.response_edits: tuple[HeaderEdit, ...] = ()
+        self.request_timeout_s = 0.0
+        self.idle_timeout_s = 0.0
+        self.attempts_max = 0
+        """0: as the upstream's options specify."""
+        self.retry_statuses: frozenset[int] = frozenset()
+        self.retry_grpc: frozenset[bytes] = frozenset()
+        """gRPC statuses that are retried if no response came before them."""
+        self.retry_resets = False
+        """Whether a request whose connection was lost is retried whatever its method."""

@@ -1,0 +1,63 @@
+"""The time limits of one request, for every HTTP version. Pure: the time is passed in, in seconds."""
+
+from __future__ import annotations
+
+from typing import Final
+
+NEVER: Final = float("inf")
+NOT_EXPIRED: Final = 0
+REQUEST: Final = 1
+"""The whole response took too long, counted from the end of the request."""
+ATTEMPT: Final = 2
+"""The response to one attempt did not start in time."""
+IDLE: Final = 3
+"""Neither side sent anything for too long."""
+
+
+class Timeouts:
+    """The running timeouts of one request. A limit of 0 is none."""
+
+    def __init__(self, request_s: float, attempt_s: float, idle_s: float, now: float) -> None:
+        self._request_s = request_s
+        self._attempt_s = attempt_s
+        self.idle_s = idle_s
+        self.active_at = now
+        """When either side last sent something."""
+        self.finish_by = NEVER
+        self._respond_by = NEVER
+
+    def await_response(self, now: float, *, sent: bool) -> None:
+        """Start the limits that run once the request is complete. ``sent``: an attempt is in flight. Idempotent."""
+        if self._request_s and self.finish_by == NEVER:
+            self.finish_by = now + self._request_s
+        if sent and self._attempt_s and self._respond_by == NEVER:
+            self._respond_by = now + self._attempt_s
+
+    def end_attempt(self) -> None:
+        """Stop the attempt's limit: the attempt has failed."""
+        self._respond_by = NEVER
+
+    def response_started(self) -> None:
+        """Stop the attempt's limit for good."""
+        self._attempt_s, self._respond_by = 0.0, NEVER
+
+    def upgraded(self) -> None:
+        """Keep only the idle timeout: the connection has switched protocols."""
+        self.response_started()
+        self._request_s, self.finish_by = 0.0, NEVER
+
+    @property
+    def deadline(self) -> float:
+        """When the next limit expires."""
+        deadline = self.finish_by if self.finish_by < self._respond_by else self._respond_by
+        if self.idle_s and self.active_at + self.idle_s < deadline:
+            return self.active_at + self.idle_s
+        return deadline
+
+    def expired(self, now: float) -> int:
+        """Return which limit has expired: REQUEST, ATTEMPT, IDLE or NOT_EXPIRED."""
+        if self.finish_by <= now:
+            return REQUEST
+        if self._respond_by <= now:
+            return ATTEMPT
+        return IDLE if self.idle_s and self.active_at + self.idle_s <= now else NOT_EXPIRED

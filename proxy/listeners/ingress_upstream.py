@@ -1,0 +1,99 @@
+"""The routes of one ingress listener: an upstream whose clients are outside the mesh."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from proxy.clusters.balancer import Key
+from proxy.clusters.session_pool import SessionPool
+from proxy.config.configuration import Configuration
+from proxy.filters.context import FilterContext, IngressSettings
+from proxy.http.client import Client
+from proxy.http.exchange import Exchange
+from proxy.http.options import HEAD_BYTES_MAX, HttpOptions
+from proxy.limits.fair_shares import FairShares
+from proxy.listeners.upstream import Upstream
+from proxy.message.local_reply import LocalReply
+from proxy.net.channel import Channel
+from proxy.net.tasks import Tasks
+from proxy.net.trusted import TrustedProxies
+from proxy.router.ingress_client import IngressClient
+from proxy.router.mirror import Mirrors
+from proxy.telemetry.calls import CallTelemetry
+from proxy.telemetry.metrics import Metrics
+from raftstate.model.public_certificate import challenge_path
+from raftstate.model.sidecar import GatewayListener, SidecarUpstream
+
+REQUESTS_MAX = 10_000
+"""Requests in flight at one listener."""
+IDLE_TIMEOUT_S = 120.0
+"""How long a client may keep a connection without a request."""
+HEAD_TIMEOUT_S = 15.0
+"""How long it may take to send the head of a request."""
+STREAM_IDLE_TIMEOUT_S = 300.0
+"""How long both sides of a request may be silent, unless its route sets a limit."""
+
+
+class IngressUpstream(Upstream):
+    """Adds the stricter limits and the filters that untrusted clients need."""
+
+    def __init__(
+        self,
+        name: str,
+        config: Configuration,
+        sessions: SessionPool,
+        metrics: Metrics,
+        tasks: Tasks,
+        telemetry: CallTelemetry,
+        mirrors: Mirrors,
+    ) -> None:
+        super().__init__(name, config, sessions, metrics, tasks, telemetry)
+        self.trusted = TrustedProxies()
+        """The load balancers in front of the listener."""
+        self._listener = GatewayListener()
+        self._settings = IngressSettings(FairShares(REQUESTS_MAX))
+        self._mirrors = mirrors
+        self._tcp.logs_clients = True
+
+    def update(self, spec: SidecarUpstream | None) -> list[Key]:
+        listener = spec.listener if spec is not None else None
+        if listener is not None and listener is not self._listener:
+            if listener.trusted_proxies != self._listener.trusted_proxies:
+                self.trusted = TrustedProxies(listener.trusted_proxies)
+            challenges = {challenge_path(one.token): one.answer for one in listener.challenges}
+            self._listener, self._settings = listener, replace(self._settings, acme_challenges=challenges)
+        return super().update(spec)
+
+    def _http_options(self, options: HttpOptions) -> HttpOptions:
+        return replace(
+            options,
+            service=self.name,
+            head_bytes_max=self._listener.head_bytes_max or HEAD_BYTES_MAX,
+            head_timeout_s=HEAD_TIMEOUT_S,
+            idle_timeout_s=IDLE_TIMEOUT_S,
+            stream_idle_timeout_s=STREAM_IDLE_TIMEOUT_S,
+            streams_max=100,
+            idle_frames_max=1000,
+        )
+
+    def _filters(self) -> FilterContext:
+        config = self._config
+        return replace(
+            super()._filters(),
+            ingress=self._settings,
+            tokens=config.tokens,
+            claim_headers=config.claim_headers,
+            limiter=config.limiter,
+            tests=config.tests,
+            mirrors=self._mirrors,
+            on_rejected=self._rejected,
+        )
+
+    def _rejected(self, exchange: Exchange, reply: LocalReply) -> None:
+        self.router.telemetry.rejected_by_policy(exchange.route.service if exchange.route else "", reply)
+
+    def _accepts_http2(self) -> bool:
+        return True
+
+    def _client(self, channel: Channel) -> Client:
+        return IngressClient(channel, self.http_counters, self.trusted)

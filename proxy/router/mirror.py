@@ -1,0 +1,221 @@
+"""Sends mirrored requests, compares their responses with the original's, and discards them.
+
+A mirrored request enters its upstream as a client would, in the original's HTTP version, so routes, retries and
+limits apply to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from time import monotonic
+from typing import Final
+
+from proxy.http.h2.core import Http2Core
+from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
+from proxy.http.h2.events import DataReceived, Event, ResponseReceived, StreamReset, TrailersReceived
+from proxy.http.h2.head import request_fields
+from proxy.http.options import BYTES_ADDED, HEAD_BYTES_MAX
+from proxy.message.head import RequestView
+from proxy.message.headers import headers_of
+from proxy.net.channel import NO_PEER, Channel, Data
+from raftstate.model.request_tests import CopyCounts, RequestTests
+
+IN_FLIGHT_MAX: Final = 100
+"""Mirrored requests in flight; further requests are not mirrored."""
+TIMEOUT_S: Final = 30.0
+_LIST_BYTES_MAX: Final = HEAD_BYTES_MAX + 2 * BYTES_ADDED
+
+Connect = Callable[[str, Channel, bool], bool]
+"""Serves a channel as a client of a service, by HTTP/2 or HTTP/1.1; returns False if the service is unavailable."""
+
+
+class MirroredRequest:
+    """The head of a request that is to be mirrored to ``services``."""
+
+    def __init__(self, services: tuple[str, ...], head: RequestView, version: str) -> None:
+        self.services = services
+        self.head = head
+        self.http2 = version == "h2"
+
+
+class Mirrors:
+    """The mirrored requests of one service, and the counts of their outcomes."""
+
+    def __init__(self, connect: Connect) -> None:
+        self._connect = connect
+        self._counts: dict[str, CopyCounts] = {}
+        self.in_flight: set[_MirrorClient] = set()
+
+    def use(self, entries: Iterable[RequestTests]) -> None:
+        """Count for the services that ``entries`` mirror to, and forget the others."""
+        services = [mirror.service for entry in entries for mirror in entry.mirrors]
+        self._counts = {service: self._counts.get(service, CopyCounts(service)) for service in services}
+
+    def counts(self) -> tuple[CopyCounts, ...]:
+        """Return the outcomes, by service."""
+        return tuple(self._counts.values())
+
+    def count(self, more: CopyCounts) -> None:
+        """Add an outcome, unless the service is no longer mirrored to."""
+        if (before := self._counts.get(more.service)) is not None:
+            self._counts[more.service] = before + more
+
+    def send(
+        self, request: MirroredRequest, body: bytes | None, status: int, grpc_status: bytes, seconds: float
+    ) -> None:
+        """Mirror a request whose original got this status after ``seconds``. ``body`` is None if it was too long."""
+        for service in request.services:
+            if body is None or len(self.in_flight) >= IN_FLIGHT_MAX:
+                self.count(CopyCounts(service, left_out=1))
+                continue
+            client = (_Http2Client if request.http2 else _Http1Client)(
+                self, service, _outcome(status, grpc_status), seconds
+            )
+            if self._connect(service, client, request.http2):
+                client.send(_with_length(request.head, body), body)
+            else:
+                client.abort()
+
+
+def _with_length(head: RequestView, body: bytes) -> RequestView:
+    if not body and head.method in (b"GET", b"HEAD"):
+        return head
+    return RequestView(
+        head.method, head.target, head.headers.plus(headers_of([(b"content-length", b"%d" % len(body))]))
+    )
+
+
+def _outcome(status: int, grpc_status: bytes) -> str:
+    return f"gRPC status {grpc_status.decode('latin-1')[:8]}" if grpc_status else str(status)
+
+
+class _MirrorClient:
+    """The client of one mirrored request, as the channel that its upstream serves."""
+
+    def __init__(self, mirrors: Mirrors, service: str, original: str, original_s: float) -> None:
+        self.peer: Channel = NO_PEER
+        self._mirrors, self._service = mirrors, service
+        self._original, self._original_s = original, original_s
+        self._status = 0
+        self._grpc_status = b""
+        self._started = monotonic()
+        self._timer = asyncio.get_running_loop().call_later(TIMEOUT_S, self._give_up)
+        mirrors.in_flight.add(self)
+
+    def send(self, head: RequestView, body: bytes) -> None:
+        """Send the request."""
+        raise NotImplementedError
+
+    def write(self, data: Data) -> None:
+        """Take a part of the response."""
+        raise NotImplementedError
+
+    def write_eof(self) -> None:
+        """Take the end of the connection."""
+        self._end(complete=True)
+        self.peer.write_eof()
+
+    def abort(self, error: Exception | None = None) -> None:
+        """Take the loss of the connection."""
+        self._end(complete=False)
+
+    def pause_reading(self) -> None:
+        """Do nothing: the request is small, and sent at once."""
+
+    def resume_reading(self) -> None:
+        """Do nothing, as above."""
+
+    def _give_up(self) -> None:
+        self._end(complete=False)
+        self.peer.abort()
+
+    def _end(self, *, complete: bool) -> None:
+        if self not in self._mirrors.in_flight:
+            return
+        self._mirrors.in_flight.discard(self)
+        self._timer.cancel()
+        if not complete or not self._status:
+            self._mirrors.count(CopyCounts(self._service, lost=1))
+            return
+        outcome = _outcome(self._status, self._grpc_status)
+        same = outcome == self._original
+        self._mirrors.count(
+            CopyCounts(
+                self._service,
+                same=int(same),
+                other=int(not same),
+                differed="" if same else f"{outcome} in place of {self._original}",
+                request_s=self._original_s,
+                copy_s=monotonic() - self._started,
+            )
+        )
+
+
+class _Http1Client(_MirrorClient):
+    """Reads the status of the response, which ends with the connection."""
+
+    def send(self, head: RequestView, body: bytes) -> None:
+        start = head.method + b" " + head.target + b" HTTP/1.1"
+        self.peer.write(start + head.headers.block() + b"\r\nconnection: close\r\n\r\n" + body)
+
+    def write(self, data: Data) -> None:
+        text = bytes(data[:4096])
+        while not self._status and text[:9] == b"HTTP/1.1 ":
+            status = int(text[9:12])
+            if status >= 200:
+                self._status = status
+            text = text.partition(b"\r\n\r\n")[2]
+
+
+class _Http2Client(_MirrorClient):
+    """Speaks HTTP/2 for one stream. It reads in a later turn of the loop, so that no codec is entered twice."""
+
+    def __init__(self, mirrors: Mirrors, service: str, original: str, original_s: float) -> None:
+        super().__init__(mirrors, service, original, original_s)
+        self._core = Http2Core(
+            client=True, streams_max=1, stream_window=STREAM_WINDOW_BYTES, list_bytes_max=_LIST_BYTES_MAX
+        )
+        self._stream_id = 0
+        self._body = b""
+
+    def send(self, head: RequestView, body: bytes) -> None:
+        self._stream_id, self._body = self._core.open(), body
+        self._core.send_fields(self._stream_id, request_fields(head, b"http"), end=not body)
+        self._flush()
+
+    def write(self, data: Data) -> None:
+        asyncio.get_running_loop().call_soon(self._receive, bytes(data))
+
+    def write_eof(self) -> None:
+        asyncio.get_running_loop().call_soon(self._give_up)
+
+    def _receive(self, data: bytes) -> None:
+        if self not in self._mirrors.in_flight:
+            return
+        for event in self._core.receive(data):
+            if self._is_last(event):
+                self._end(complete=not isinstance(event, StreamReset))
+                self.peer.abort()
+                return
+        self._flush()
+
+    def _is_last(self, event: Event) -> bool:
+        """Handle an event; return whether it ends the stream."""
+        if isinstance(event, ResponseReceived):
+            self._status, self._grpc_status = event.status, event.message.grpc_status
+            return event.end
+        if isinstance(event, DataReceived):
+            self._core.give_back(event.stream_id, event.flow)
+            return event.end
+        if isinstance(event, TrailersReceived):
+            self._grpc_status = event.message.grpc_status
+            return True
+        return isinstance(event, StreamReset)
+
+    def _flush(self) -> None:
+        while self._body and (room := self._core.room(self._stream_id)) > 0:
+            piece, self._body = self._body[:room], self._body[room:]
+            self._core.send_data(self._stream_id, piece, end=not self._body)
+        if self._core.has_output:
+            self.peer.write(self._core.to_send())

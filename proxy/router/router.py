@@ -1,0 +1,70 @@
+"""The router of one upstream: its routes, and the cluster with its pools and limits behind them."""
+
+from __future__ import annotations
+
+from time import monotonic
+
+from proxy.clusters.circuit_breaker import CircuitBreaker
+from proxy.clusters.cluster import Cluster
+from proxy.clusters.pools import Pools
+from proxy.http.route import RouteSettings
+from proxy.http.timeouts import Timeouts
+from proxy.message.local_reply import CIRCUIT_BREAKER, ENVOY_OVERLOADED, UPSTREAM_UNAVAILABLE, LocalReply
+from proxy.router.routes import Routing
+from proxy.telemetry.upstream import UpstreamTelemetry
+
+
+class Router:
+    """What all calls to one upstream share. :class:`~proxy.router.attempts.Attempts` handles a single request."""
+
+    def __init__(self, cluster: Cluster, telemetry: UpstreamTelemetry) -> None:
+        self.cluster = cluster
+        self.telemetry = telemetry
+        self.pools = Pools(cluster)
+        self.limits = CircuitBreaker(cluster)
+        self.protocol = "tcp"
+        """What the instances speak, unless a route specifies that."""
+        self.routing: Routing | None = None
+        """None without a plan: the cluster's balancer then takes all calls."""
+        self.error = "its instances are not known yet"
+        """Why the configuration cannot be used; empty if it can."""
+        self.blocked = ""
+        """Why no call may be made at all, such as the revocation of our own identity."""
+
+    def unavailable(self) -> str:
+        """Return why no call can be made now; empty if one can."""
+        if self.blocked or self.error:
+            return self.blocked or self.error
+        if self.routing is None and not self.cluster.keys:
+            return f"service {self.cluster.options.http.service} has no instance"
+        return ""
+
+    def admit(self) -> LocalReply | None:
+        """Return the reply to a request that cannot be attempted now, or None."""
+        problem = self.unavailable()
+        if problem:
+            return self.unavailable_reply(problem, reached=False)
+        if self.limits.in_flight >= self.cluster.options.requests_max:
+            return self.overflow(f"has {self.limits.in_flight} requests in flight already")
+        return None
+
+    def timeouts(self, route: RouteSettings | None) -> Timeouts | None:
+        """Return the timeouts of a new request; None if no limit applies."""
+        options = self.cluster.options
+        request_s, idle_s = options.http.response_timeout_s, options.http.stream_idle_timeout_s
+        if route is not None:
+            request_s, idle_s = route.request_timeout_s or request_s, route.idle_timeout_s or idle_s
+        if request_s or idle_s or options.try_timeout_s:
+            return Timeouts(request_s, options.try_timeout_s, idle_s, monotonic())
+        return None
+
+    def unavailable_reply(self, problem: str, *, reached: bool) -> LocalReply:
+        """Return the reply to a request that no instance took. ``reached``: one has seen it, and counted it."""
+        if not reached:
+            self.telemetry.not_forwarded(problem)
+        return LocalReply(503, UPSTREAM_UNAVAILABLE, f"{self.cluster.options.http.service!r}: {problem}")
+
+    def overflow(self, problem: str) -> LocalReply:
+        """Return the reply to a request that exceeds one of the cluster's limits."""
+        self.telemetry.not_forwarded(problem)
+        return LocalReply(503, CIRCUIT_BREAKER, f"{self.cluster.options.http.service!r}: {problem}", ENVOY_OVERLOADED)

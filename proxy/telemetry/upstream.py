@@ -1,0 +1,59 @@
+"""The counters and log lines of one upstream."""
+
+from __future__ import annotations
+
+import logging
+import time
+
+from proxy.logs.limited_log import LimitedLog
+from proxy.message.local_reply import LocalReply
+from proxy.telemetry.access_log import OUTBOUND, Entry, Observer, Outside
+from proxy.telemetry.metrics import Metrics, PairStats
+from proxy.telemetry.refusals import OwnRefusals
+from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
+
+log = logging.getLogger("lictor.proxy.outbound")
+
+
+class UpstreamTelemetry:
+    """Counts and logs the connections to one upstream, and the calls that reached no instance."""
+
+    def __init__(self, name: str, metrics: Metrics, observer: Observer | None) -> None:
+        self.observer = observer
+        self.stats: PairStats = metrics.pair("outbound", "", name)
+        self.refusals = OwnRefusals()
+        self._name, self._metrics = name, metrics
+        self._spec: SidecarUpstream | None = None
+        self._me: SidecarSelf | None = None
+        self._log = LimitedLog(log)
+
+    def update(self, spec: SidecarUpstream | None, me: SidecarSelf | None) -> None:
+        """Apply a new configuration."""
+        self._spec, self._me = spec, me
+        if spec is not None:
+            self.stats = self._metrics.pair("outbound", me.service if me else "", spec.service or self._name)
+
+    def connection_refused(self, cause: str, text: str) -> None:
+        """Count and log a client's connection that no instance accepted."""
+        self._metrics.count("lictor_refused_total", direction="outbound", reason=cause)
+        self._log.warning(f"{cause} {text}", f"upstream {self._name}: closed the app's connection: {text}")
+
+    def not_forwarded(self, text: str) -> None:
+        """Count a call that was sent to no instance, for the mesh's topology. ``text``: why."""
+        if self._me is not None and self._spec is not None and not self._spec.loopback_port:
+            self.refusals.add(self._me, self._spec, text, time.time())
+
+    def rejected_by_policy(self, destination: str, reply: LocalReply) -> None:
+        """Count an ingress request that a rate limit or JWT check rejected, for the mesh's topology."""
+        if self._me is not None and destination:
+            self.refusals.add_outside(self._me.service, destination, reply, time.time())
+
+    def connection_ended(self, instance: str, received: int, seconds: float, ingress: Outside | None) -> None:
+        """Log a TCP connection that has ended; ``instance`` is empty if none accepted it."""
+        if self.observer is None:
+            return
+        me, service = self._me, self._spec.service if self._spec else self._name
+        source = (me.service, me.service_id) if me else ("", "")
+        origin = "app" if instance else "cut"
+        call = (OUTBOUND, "tcp", *source, service, instance, "", "", 0, origin, received, seconds)
+        self.observer(Entry(*call, outside=ingress))
