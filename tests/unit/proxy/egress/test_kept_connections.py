@@ -1,0 +1,135 @@
+"""Requests on a kept-alive connection follow the endpoints of an external service, over both HTTP versions."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, suppress
+
+import h2.config
+import h2.connection
+import h2.events
+import pytest
+
+from proxy.clusters.external import addresses
+from proxy.net.tcp import Address
+from raftstate.model.outside import OutsideService, Place
+from tests.support.outside import Egress, egress, serving_tls
+from tests.support.sidecars import Mesh, allow, until
+
+
+class Server:
+    """An external server that records the ``Host`` of each request."""
+
+    def __init__(self, protocol: str) -> None:
+        self.hosts: list[str] = []
+        self.status = 200
+        self.port = 0
+        self.serve = self._http1 if protocol == "http" else self._http2
+
+    async def _http1(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with suppress(asyncio.IncompleteReadError):
+            while True:
+                lines = (await reader.readuntil(b"\r\n\r\n")).decode().lower().splitlines()
+                self.hosts += [line.removeprefix("host: ") for line in lines if line.startswith("host:")]
+                writer.write(b"HTTP/1.1 %d X\r\nContent-Length: 0\r\n\r\n" % self.status)
+
+    async def _http2(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        peer = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False, header_encoding="ascii"))
+        peer.initiate_connection()
+        while data := await reader.read(65536):
+            for event in peer.receive_data(data):
+                if isinstance(event, h2.events.RequestReceived):
+                    self.hosts.append(dict(event.headers)[":authority"])
+                    peer.send_headers(event.stream_id, [(":status", str(self.status))], end_stream=True)
+            writer.write(peer.data_to_send())
+
+
+class Stage:
+    """A gateway, two servers, and one connection of a caller that is relayed to the gateway as it is."""
+
+    def __init__(self, gateway: Egress, protocol: str) -> None:
+        self.gateway, self.protocol = gateway, protocol
+        self.one, self.two = Server(protocol), Server(protocol)
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+        self._h2 = h2.connection.H2Connection()
+        self._h2.initiate_connection()
+
+    async def endpoints(self, *places: Place) -> None:
+        service = OutsideService("api", self.protocol, places, intentions=(allow("web", "api"),))
+        await self.gateway.lead(service, route=self._streams is None)
+
+    async def request(self) -> None:
+        reader, writer = self._streams = self._streams or await self.gateway.caller.dial()
+        if self.protocol == "http":
+            writer.write(b"GET / HTTP/1.1\r\nHost: caller\r\n\r\n")
+            await reader.readuntil(b"\r\n\r\n")
+            return
+        headers = [(":method", "GET"), (":scheme", "http"), (":authority", "caller"), (":path", "/")]
+        self._h2.send_headers(self._h2.get_next_available_stream_id(), headers, end_stream=True)
+        while True:
+            writer.write(self._h2.data_to_send())
+            data = await reader.read(65536)
+            assert data
+            if any(isinstance(event, h2.events.StreamEnded) for event in self._h2.receive_data(data)):
+                return
+
+    def close(self) -> None:
+        if self._streams is not None:
+            self._streams[1].close()
+
+
+@pytest.fixture(params=["http", "http2"])
+async def stage(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Stage]:
+    async def loopback(_: str, port: int) -> tuple[list[Address], float]:
+        return [(socket.AF_INET, ("127.0.0.1", port))], 60.0
+
+    monkeypatch.setattr(addresses, "resolve_for", loopback)
+    monkeypatch.setattr(addresses, "LOCAL_NAMES", ("one.example", "two.example"))
+    async with AsyncExitStack() as stack:
+        mesh = await stack.enter_async_context(Mesh())
+        made = Stage(await stack.enter_async_context(egress(mesh)), request.param)
+        for server in (made.one, made.two):
+            server.port = await stack.enter_async_context(serving_tls(None, server.serve))
+        stack.callback(made.close)
+        yield made
+
+
+async def test_requests_leave_a_removed_endpoint_and_carry_the_host_of_the_new_one(stage: Stage) -> None:
+    one, two = Place("one.example", stage.one.port), Place("two.example", stage.two.port)
+    await stage.endpoints(one)
+    await stage.request()
+    await stage.endpoints(one, two)
+    await stage.request()
+    await stage.endpoints(two)
+    await stage.request()
+    assert stage.one.hosts == [f"one.example:{one.port}"] * 2
+    assert stage.two.hosts == [f"two.example:{two.port}"]
+
+
+async def test_requests_follow_a_dns_change(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    queries = []
+
+    async def moved(name: str, _: int) -> tuple[list[Address], float]:
+        queries.append(name)
+        return [(socket.AF_INET, ("127.0.0.1", stage.two.port))], 60.0
+
+    await stage.endpoints(Place("one.example", stage.one.port))
+    await stage.request()
+    monkeypatch.setattr(addresses, "resolve_for", moved)
+    stage.gateway.gateway.sidecar.roles.terminating.tick(asyncio.get_running_loop().time() + 60, sweep=False)
+    await until(lambda: bool(queries))
+    await stage.request()
+    assert (len(stage.one.hosts), len(stage.two.hosts)) == (1, 1)
+
+
+async def test_an_endpoint_that_only_returns_server_errors_is_ejected(stage: Stage) -> None:
+    one, two = Place("one.example", stage.one.port), Place("two.example", stage.two.port)
+    stage.one.status = 500
+    await stage.endpoints(one)
+    await stage.request()
+    await stage.endpoints(one, two)
+    for _ in range(7):
+        await stage.request()
+    assert (len(stage.one.hosts), len(stage.two.hosts)) == (5, 3)
