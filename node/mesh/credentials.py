@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from node.mesh.older import Entries
-from node.tls import fingerprints
 from raftstate.chain.key_material import certificate_fields
 from raftstate.chain.references import references_of_entry
 from raftstate.model.exposed_key import ExposedKey
@@ -24,7 +23,11 @@ def exposed_keys(exposed: Sequence[ExposedKey], entries: Entries) -> Iterator[Ad
                 f"replace the key wherever it is used; this warning ends with the next change to the {one.kind}",
             )
     public_keys = {key for one in exposed for key in one.public_keys}
-    for (kind, name), entry in sorted(entries.items()) if public_keys else ():
+    if not public_keys:
+        return
+    from node.tls import fingerprints  # it loads `cryptography`, which client agents otherwise do without
+
+    for (kind, name), entry in sorted(entries.items()):
         texts = "\n".join(text for _, text in certificate_fields(kind, entry))
         if public_keys.intersection(fingerprints.of_certificates(texts)):
             yield (
