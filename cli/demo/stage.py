@@ -23,7 +23,7 @@ from cli.cluster.layout import HOST, Plan
 from cli.cluster.processes import LICTOR
 from cli.errors import CliError
 from cli.output import Styled, note, say
-from cli.sidecar.ready_line import introduction
+from cli.ready_line import introduction
 
 COMMAND_TIMEOUT_S = 60.0
 POLL_S = 0.02

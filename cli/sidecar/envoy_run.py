@@ -20,7 +20,7 @@ from typing import Any, TextIO
 from cli.client import Api, quote
 from cli.errors import CliError, Refused
 from cli.output import say
-from cli.sidecar.ready_line import READY
+from cli.ready_line import READY
 from cli.sidecar.run import DEREGISTER_WAIT_S
 from node.installation import envoy_install_command
 from node.version import unsupported_envoy

@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Any
 from cli.client import Api, quote
 from cli.errors import CliError, Refused
 from cli.output import say
+from cli.ready_line import READY
 from cli.sidecar.config_stream import UpdateStream
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import ChosenSockets
-from cli.sidecar.ready_line import READY
 from cli.sidecar.sign_of_life import keep_passing
 from cli.sidecar.successor import Predecessor, predecessor, start_successor
 from cli.sidecar.takeover import CONFIGURED_WITHIN_S, unusable_files
