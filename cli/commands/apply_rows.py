@@ -194,23 +194,36 @@ def _entries(given: Any, is_stored: IsStored) -> Wanted:
         if not named.get("kind") or not named.get("name"):
             one = named.get("kind") or named.get("name") or ""
             raise _Wrong(f"the configuration entry {one!r} needs a Kind and a Name")
-        if str(named["kind"]).strip() == INTENTIONS:
-            _add_intentions(wanted, entry, only_jwt=bool(named.get("jwt")) and "sources" not in named)
-        else:
+        if str(named["kind"]).strip() != INTENTIONS:
             row = _checked_unless_stored(partial(_entry, entry), _literal_entry(entry), is_stored)
             wanted.kinds.add(row.kind)
             wanted.rows.append(row)
+        elif named.get("jwt") and "sources" not in named:  # the sources are given elsewhere, as in an export
+            row = _checked_unless_stored(partial(_entry_jwt, entry), _literal_entry_jwt(entry), is_stored)
+            wanted.kinds.add(INTENTION)
+            wanted.entry_jwts[row.name] = row.fields.get("JWT")
+        else:
+            _add_intentions(wanted, entry)
     return wanted
 
 
-def _add_intentions(wanted: Wanted, entry: Mapping[str, Any], *, only_jwt: bool) -> None:
-    """Add a ``service-intentions`` entry. ``only_jwt``: its sources are given elsewhere, as in an export."""
-    _, name, fields = stored_entry({**entry, "Sources": [{"Name": "*", "Action": "allow"}]} if only_jwt else entry)
+def _add_intentions(wanted: Wanted, entry: Mapping[str, Any]) -> None:
+    """Add a ``service-intentions`` entry with its sources."""
+    _, name, fields = stored_entry(entry)
     wanted.kinds.add(INTENTION)
     wanted.entry_jwts[name] = entry_jwt_of(name, fields.get("JWT")).fields.get("JWT")
-    if not only_jwt:
-        wanted.whole.add(name)
-        wanted.rows += _of_entry(name, fields)
+    wanted.whole.add(name)
+    wanted.rows += _of_entry(name, fields)
+
+
+def _entry_jwt(entry: Mapping[str, Any]) -> Row:
+    _, name, fields = stored_entry({**entry, "Sources": [{"Name": "*", "Action": "allow"}]})
+    return entry_jwt_of(name, fields.get("JWT"))
+
+
+def _literal_entry_jwt(entry: Mapping[str, Any]) -> Row | None:
+    is_as_exported = entry.keys() == {"Kind", "Name", "JWT"} and isinstance(entry["Name"], str)
+    return Row(INTENTIONS, entry["Name"], {"JWT": entry["JWT"]}) if is_as_exported else None
 
 
 def entry_jwt_of(service: str, jwt: Mapping[str, Any] | None) -> Row:

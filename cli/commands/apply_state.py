@@ -26,7 +26,7 @@ from cli.commands.apply_rows import (
     role_of,
 )
 from cli.errors import CliError, Refused
-from raftstate.chain import stored_kinds
+from raftstate.chain import INTENTIONS, stored_kinds
 
 
 def held_rows(api: Api, wanted: Wanted, *, prune: bool) -> list[Row]:
@@ -59,7 +59,7 @@ class StoredRows:
     def has(self, row: Row) -> bool:
         """Return whether the cluster has exactly this row."""
         if row.kind not in self._kinds:
-            reader = {INTENTION: intentions, POLICY: policies, ROLE: roles}.get(row.kind)
+            reader = {INTENTION: intentions, INTENTIONS: entry_jwts, POLICY: policies, ROLE: roles}.get(row.kind)
             try:
                 rows = list(reader(self._api) if reader else _entries_of_kind(self._api, row.kind))
             except CliError:
