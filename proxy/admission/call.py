@@ -47,14 +47,14 @@ class Call:
         self,
         service: AppService,
         live: LiveCalls,
-        outside: Channel,
+        downstream: Channel,
         identity: Identity,
         decision: Decision,
         certificate_sha256: str,
     ) -> None:
         self._service = service
         self._live = live
-        self.outside = outside
+        self.downstream = downstream
         """The mux stream or TLS connection."""
         self.identity = identity
         self.certificate_sha256 = certificate_sha256
@@ -78,11 +78,11 @@ class Call:
         self.http = service.authorizer.needs_http(self.decision)
         app = self._connecting = AppChannel(self.stats, service.apps, self)
         if self.http:
-            app.peer, self.outside.peer = Early(app), Early(self.outside)
+            app.peer, self.downstream.peer = Early(app), Early(self.downstream)
         else:
             # What comes before the app has accepted waits in its transport, and nothing comes from it.
             app.passing = service.traffic.passive_counter(self.identity)
-            join(app, self.outside)
+            join(app, self.downstream)
         self._live.connecting[self] = monotonic() + service.connect_timeout_s
         service.cluster.connect(app)
 
@@ -94,8 +94,8 @@ class Call:
             app.abort()
             return
         self.app = app
-        if isinstance(self.outside, MuxStream):
-            self.outside.accept()
+        if isinstance(self.downstream, MuxStream):
+            self.downstream.accept()
         if self.http:
             self._serve_http(app)
 
@@ -106,14 +106,14 @@ class Call:
     # HTTP
 
     def _serve_http(self, app: AppChannel) -> None:
-        service, early, app_early = self._service, self.outside.peer, app.peer
+        service, early, app_early = self._service, self.downstream.peer, app.peer
         assert isinstance(early, Early)
         assert isinstance(app_early, Early)
         counters = service.traffic.requests_of(self.identity)
-        client = AppClient(self.outside, counters, self.identity, self._connect_again, self.end)
+        client = AppClient(self.downstream, counters, self.identity, self._connect_again, self.end)
         client.certificate_sha256, client.on_bad_response = self.certificate_sha256, service.traffic.bad_response
         service.http.serve(client, app, app_early)
-        early.release(self.outside.peer)
+        early.release(self.downstream.peer)
 
     async def _connect_again(self, peer: Channel) -> Channel:
         async with asyncio.timeout(self._service.connect_timeout_s):
@@ -130,22 +130,22 @@ class Call:
         text = f"app does not take the connection: {reason}"
         self._service.traffic.connection_refused("app-down", text)
         self._service.traffic.callers.failed_connection(self.identity.service, reason)
-        if isinstance(self.outside, MuxStream):
-            self.outside.refuse(frames.APP_DOWN, text)
+        if isinstance(self.downstream, MuxStream):
+            self.downstream.refuse(frames.APP_DOWN, text)
         else:
-            self.outside.abort()
+            self.downstream.abort()
         self.end()
 
     def cut(self, code: int, reason: str) -> None:
         """End the call now, because it is no longer allowed."""
         if self.ended:
             return
-        outside = self.outside
-        peer = outside.peer
-        if isinstance(outside, MuxStream):
-            outside.reset(code, reason)
+        downstream = self.downstream
+        peer = downstream.peer
+        if isinstance(downstream, MuxStream):
+            downstream.reset(code, reason)
         else:
-            outside.abort()
+            downstream.abort()
         peer.abort(StreamClosed(reason))
         self.end()
 

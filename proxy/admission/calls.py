@@ -39,8 +39,8 @@ class InboundCalls:
         self.draining = False
         self.was_called = False
         """Whether a stream has ever arrived; until then an external service has no traffic to report."""
-        self.outside: dict[str, InboundCalls] = {}
-        """For a terminating gateway: by name in lower case, the calls to services outside of the mesh."""
+        self.external_services: dict[str, InboundCalls] = {}
+        """For a terminating gateway: the admission of each external service, by its name in lower case."""
         self._config = config
         self._mode = config.mode
         self._metrics = metrics
@@ -58,7 +58,7 @@ class InboundCalls:
         self.live.tick(now)
 
     def drain(self) -> None:
-        """Admit no more calls; HTTP connections end with the request that is under way."""
+        """Admit no more calls; HTTP connections end with the request in flight."""
         self.draining = True
         if (http := self.service.http_if_used) is not None:
             http.drain()
@@ -78,11 +78,14 @@ class InboundCalls:
         self.was_called = True
         identity, service = session.identity, self.service
         tried = tried_service(stream.service)
-        if self.outside and (found := self.outside.get((tried or stream.service).lower())) is not None:
+        if (
+            self.external_services
+            and (found := self.external_services.get((tried or stream.service).lower())) is not None
+        ):
             found.admit_stream(session, stream)
             return
         if tried:
-            service.tasks.spawn(self._answer_trial(stream, identity, tried))
+            service.tasks.spawn(self._answer_probe(stream, identity, tried))
             return
         if (refusal := self._refusal(identity, stream.service)) is not None:
             code, text = refusal
@@ -94,12 +97,12 @@ class InboundCalls:
         stream.owner = call
         call.start()
 
-    async def _answer_trial(self, stream: MuxStream, identity: Identity, tried: str) -> None:
-        """Answer what would become of a call; the app sees nothing of it.
+    async def _answer_probe(self, stream: MuxStream, identity: Identity, tried: str) -> None:
+        """Report whether a call would succeed, without the app seeing it.
 
         Nothing is counted or logged: the app of the caller has not called.
         """
-        service, refusal = self.service, self._judge(identity, tried)
+        service, refusal = self.service, self._check(identity, tried)
         if refusal is not None and not (refusal[2] is not None and service.authorizer.audits):
             stream.refuse(*refusal[:2])
             return
@@ -123,7 +126,7 @@ class InboundCalls:
 
     def _refusal(self, identity: Identity, service: str) -> tuple[int, str] | None:
         """Return code and text if a call is to be refused, and report that it is."""
-        found = self._judge(identity, service)
+        found = self._check(identity, service)
         if found is None:
             return None
         code, text, decision = found
@@ -139,7 +142,7 @@ class InboundCalls:
         self.service.traffic.connection_refused(cause, f"call from {caller}: {text}")
         return code, text
 
-    def _judge(self, identity: Identity, service: str) -> tuple[int, str, Decision | None] | None:
+    def _check(self, identity: Identity, service: str) -> tuple[int, str, Decision | None] | None:
         """Return code and text of a refusal, with the decision if it is the intentions'; None to admit the call."""
         config = self._config
         me = config.self
@@ -151,8 +154,8 @@ class InboundCalls:
             return frames.NOT_READY, f"{me.service_id} was deregistered", None
         if service and service.lower() != me.service.lower():
             return frames.WRONG_SERVICE, f"this is {me.service}, not {service}", None
-        if self.outside:
-            text = "is a gateway, and leads only to services outside that callers name; older releases name none"
+        if self.external_services:
+            text = "is a gateway and only forwards to the external service a caller names; older releases name none"
             return frames.WRONG_SERVICE, f"{me.service_id} {text}", None
         if unavailable := self.service.cluster.unavailable():
             return frames.APP_DOWN, unavailable, None
@@ -177,21 +180,21 @@ class InboundCalls:
     def recheck(self) -> None:
         """Authorize live calls again after a change of the policy, and cut those that are no longer allowed.
 
-        Once our instance is deregistered no call is, but those under way have :data:`LAST_CALLS_S` to end.
+        Once our instance is deregistered no call is, but those in flight have :data:`LAST_CALLS_S` to end.
         """
         if self._config.registered:
             if self._last_calls is not None:
                 self._last_calls.cancel()
                 self._last_calls = None
         elif self._last_calls is None:
-            self._last_calls = asyncio.get_running_loop().call_later(LAST_CALLS_S, self._judge_live_calls)
+            self._last_calls = asyncio.get_running_loop().call_later(LAST_CALLS_S, self._cut_denied_calls)
             return
-        self._judge_live_calls()
+        self._cut_denied_calls()
 
-    def _judge_live_calls(self) -> None:
+    def _cut_denied_calls(self) -> None:
         """Cut the live calls that are not allowed.
 
-        Of a call that is served as HTTP each request under way is authorized by itself; the allowed ones go on.
+        Of a call that is served as HTTP each request in flight is authorized by itself; the allowed ones go on.
         """
         sources: set[tuple[str, str]] = set()
         switched, self._mode = self._mode != self._config.mode, self._config.mode

@@ -86,12 +86,12 @@ class TerminatingGatewayRole(Role):
         cluster = ExternalCluster(spec.name, context.poller, context.tasks, lambda: self._mesh_addresses)
         service = self._services[spec.name] = _ExternalService(context, spec, cluster)
         service.calls.draining = self._inbound.draining
-        self._inbound.outside[spec.name.lower()] = service.calls
+        self._inbound.external_services[spec.name.lower()] = service.calls
         return service
 
     def _remove(self, name: str) -> None:
         service = self._services.pop(name)
-        self._inbound.outside.pop(name.lower(), None)
+        self._inbound.external_services.pop(name.lower(), None)
         service.calls.follow(service.config.set_registered(False))
         self._removed.append(service)
 
