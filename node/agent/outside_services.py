@@ -62,6 +62,10 @@ class OutsideServices:
             self._hosts = tuple(sorted(found - {""}))
         return self._hosts
 
+    def includes(self, service: str) -> bool:
+        """Whether the gateway forwards to this external service."""
+        return self._links.known and service in self._links.by_key(GatewayLink)
+
     def services(self, everyone: Entry | None, rules: RequestRules) -> tuple[OutsideService, ...] | None:
         """Return the services by name; None while something is not known. ``everyone``: the ``proxy-defaults``."""
         if not self._links.known:

@@ -50,6 +50,10 @@ class RequestRules:
         tests = [one for one in self.tests(service) if now < one.until] if self._tests.known else []
         return sorted({mirror.service for one in tests for mirror in one.mirrors})
 
+    def tested_services(self) -> list[str]:
+        """Return the services that have a ``request-tests`` entry."""
+        return [key.partition(SEPARATOR)[2] for key in self._tests.rows]
+
 
 def _named(entries: View, service: str) -> list[dict[str, Any]]:
     found = entries.rows.get(f"{entries.params['kind']}{SEPARATOR}{service}")

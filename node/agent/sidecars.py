@@ -376,13 +376,20 @@ class SidecarFeed:
 
     def _present_upstreams(self) -> list[UpstreamFeed]:
         if self._listeners is not None:
-            return list(self._listeners.feeds())
+            return [*self._listeners.feeds(), *self._mirror_targets()]
         if self._sources is None and any(one.destination_port for one in self._proxy.upstreams):
             self._sources = self._held.hold("intentions.match", self._match("source"))
-        port, service = self._proxy.local_service_port, self._proxy.destination_service_name
-        copied_to = self._rules.copied_to(service, time.time())
-        copies = [Upstream(one, upstream_name=f"copies for {one}") for one in copied_to]
-        return self._registered_upstreams.follow(self._proxy.upstreams, port) + self._copies.follow(copies, port)
+        port = self._proxy.local_service_port
+        return self._registered_upstreams.follow(self._proxy.upstreams, port) + self._mirror_targets()
+
+    def _mirror_targets(self) -> list[UpstreamFeed]:
+        """Return the upstreams that receive mirrored requests, including those to a gateway's external services."""
+        services = [self._proxy.destination_service_name]
+        if self._outside is not None:
+            services += filter(self._outside.includes, self._rules.tested_services())
+        targets = sorted({one for service in services for one in self._rules.copied_to(service, time.time())})
+        upstreams = [Upstream(one, upstream_name=f"copies for {one}") for one in targets]
+        return self._copies.follow(upstreams, self._proxy.local_service_port)
 
     @property
     def _entries_known(self) -> bool:

@@ -19,7 +19,6 @@ from raftstate.chain import INTENTIONS, KINDS
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.chain.kinds.ingress_gateway import INGRESS_GATEWAY
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS
-from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.rate_limits import rate_limits
 from raftstate.model.intention import WILDCARD, Intention
 from raftstate.model.plan import HTTP_PROTOCOLS
@@ -103,22 +102,20 @@ def faults(entries: Entries, judged: Iterable[str]) -> set[str]:
 
 
 def _untestable(entries: Entries, name: str, entry: Mapping[str, Any]) -> set[str]:
-    """Return why requests can't be tested as a ``request-tests`` entry says."""
+    """Return why a ``request-tests`` entry cannot be applied."""
     kind, copied_to = REQUEST_TESTS.name, list(REQUEST_TESTS.references(entry))
-    if _listens(entries, name) is not None:
-        return {f"{kind} {name!r}: {name!r} is a gateway: write one for the service behind it"}
     if name in copied_to:
         return {f"{kind} {name!r}: Mirrors: {name!r} gets these requests already: name another service"}
-    links = (
-        TERMINATING_GATEWAY.references(one) for (of, _), one in entries.items() if of == TERMINATING_GATEWAY.name
-    )
-    if copied_to and any(name in services for services in links):
-        return {f"{kind} {name!r}: Mirrors: {name!r} is outside of the mesh, where only Faults can be made"}
+    is_gateway = _listens(entries, name) is not None
+    parts = (*(entry.get("Faults") or ()), *(entry.get("Mirrors") or ()))
+    if is_gateway and any(part.get("Callers") for part in parts):
+        return {f"{kind} {name!r}: Callers: the clients of a gateway are not services: use Match instead"}
+    mirrored = () if is_gateway else (name,)  # a gateway has its listeners' protocols
     return {
-        f"{kind} {name!r}: Mirrors need services of the protocol 'http', and {one!r} is none: "
-        "write its service-defaults with Protocol http first"
-        for one in ((name, *copied_to) if copied_to else ())
-        if _protocol(entries, one) != "http"
+        f"{kind} {name!r}: Mirrors need HTTP services, and {one!r} is not one: "
+        "write its service-defaults with Protocol http, http2 or grpc first"
+        for one in ((*mirrored, *copied_to) if copied_to else ())
+        if _protocol(entries, one) not in HTTP_PROTOCOLS
     }
 
 

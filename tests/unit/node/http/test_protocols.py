@@ -15,15 +15,16 @@ HTTP = {"Kind": "service-defaults", "Protocol": "http"}
     ("others", "refused"),
     [
         ([HTTP | {"Name": "api"}, HTTP | {"Name": "next"}], ""),
-        ([HTTP | {"Name": "api"}], "'next' is none: write its service-defaults with Protocol http first"),
-        ([{"Kind": "api-gateway", "Name": "api"}], "'api' is a gateway: write one for the service behind it"),
+        ([HTTP | {"Name": "api"}], "'next' is not one: write its service-defaults with Protocol http, http2 or grpc"),
+        ([HTTP | {"Name": name, "Protocol": "grpc"} for name in ("api", "next")], ""),
+        ([{"Kind": "api-gateway", "Name": "api"}, HTTP | {"Name": "next"}], ""),
         (
             [
                 HTTP | {"Name": "api"},
                 HTTP | {"Name": "next"},
                 {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": "api"}]},
             ],
-            "Mirrors: 'api' is outside of the mesh, where only Faults can be made",
+            "",
         ),
     ],
 )
@@ -43,3 +44,9 @@ def test_a_gateway_for_connections_alone_limits_no_requests() -> None:
         ("api-gateway", [], False),
     ):
         assert bool(faults(limits | {(kind, "edge"): {"Listeners": listeners}}, ())) is refused
+
+
+def test_a_fault_at_a_gateway_cannot_name_callers() -> None:
+    tests = {"Kind": "request-tests", "Name": "edge", "Faults": [{"Status": 503, "Callers": ["web"]}]}
+    entries = {("request-tests", "edge"): tests, ("api-gateway", "edge"): {"Kind": "api-gateway", "Name": "edge"}}
+    assert "the clients of a gateway are not services" in str(faults(entries, ()))
