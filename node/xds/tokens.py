@@ -18,6 +18,8 @@ FILTER = "envoy.filters.http.jwt_authn"
 FAILURE = ("failure", "message")
 """Where the filter's metadata says why a token is not verified."""
 PRESENT = {"present_match": True}
+MISSING = {"string_match": {"exact": "Jwt is missing"}}
+"""The failure that it records for a request without a JWT, if it has only one provider."""
 UNKNOWN_KEY = "Jwks doesn't have key"
 """Begins what it says of a token that is signed by a key which is not known."""
 KEPT = 1000
@@ -88,7 +90,8 @@ def has_token(asked: JwtRequirement) -> Rule:
     verified = [_is([_header(use.name), "alg"], PRESENT) for use in asked.providers]
     found = [all_of([one, *_as_claimed(use)]) for one, use in zip(verified, asked.providers, strict=True)]
     if asked.allow_missing:
-        found.append(all_of([negated(one) for one in (_is(FAILURE, PRESENT), *verified)]))
+        invalid = all_of([_is(FAILURE, PRESENT), negated(_is(FAILURE, MISSING))])
+        found.append(all_of([negated(one) for one in (invalid, *verified)]))
     return any_of(found)
 
 
