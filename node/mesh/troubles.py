@@ -45,6 +45,8 @@ REPORTED_S = 15.0
 SOON_S = 7 * 86400.0
 """How long before its end the certificate of a service outside is named."""
 NAMED_MAX = 3
+OLDER_REVOKED = "our own identity is revoked"
+"""How sidecars before 0.4.0 report the reason ``revoked``."""
 
 
 class Trouble(Wire, frozen=True):
@@ -286,8 +288,8 @@ class _Blame:
             why = text.rpartition("no instance: ")[2].rstrip(".")
             key = ("unavailable", why)  # what keeps a service from calling one service may keep it from all
             text, service = f"calls from {source} reach no instance of {destination}: {why}", destination
-            if why.startswith("our own identity is revoked"):
-                text, service = f"{source} can call nobody: its {why.removeprefix('our own ')}", source
+            if reason["Reason"] == "revoked" or why.startswith(OLDER_REVOKED):
+                text, service = f"{source} can call nobody: its identity is revoked: {why.partition(': ')[2]}", source
             trouble = Trouble("unclear", STOPPED, text, look, service)
         self.known.setdefault(key, trouble)
         return key

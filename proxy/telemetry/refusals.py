@@ -20,11 +20,14 @@ class OwnRefusals:
 
     def __init__(self) -> None:
         self._counts: dict[tuple[str, str], CallerCounts] = {}
+        self.source_revoked = False
+        """Whether this sidecar's own identity is revoked, so that it refuses every call."""
 
     def add(self, me: SidecarSelf, upstream: SidecarUpstream, text: str, now: float) -> None:
         """Count a call. ``text``: why it was refused; ``now``: seconds since the epoch."""
         if destination := destination_of(upstream, text):
-            self._add(me.service, destination, upstream.protocol, _reason(me.service, upstream, text), now)
+            reason = _reason(me.service, upstream, text, "revoked" if self.source_revoked else "unavailable")
+            self._add(me.service, destination, upstream.protocol, reason, now)
 
     def add_outside(self, gateway: str, destination: str, reply: LocalReply, now: float) -> None:
         """Count a request from outside that a gateway refused because of a limit or its token."""
@@ -68,8 +71,8 @@ def destination_of(upstream: SidecarUpstream, text: str) -> str:
     return said.pop() if len(said) == 1 else ""
 
 
-def _reason(source: str, upstream: SidecarUpstream, text: str) -> Refusal:
+def _reason(source: str, upstream: SidecarUpstream, text: str, code: str) -> Refusal:
     if upstream.denied and text == upstream.error:
         said = f"The upstream {upstream.name} leads by its port to {upstream.denied}, which no intention lets"
         return Refusal("denied", "", f"{said} {source} call.")
-    return Refusal("unavailable", "", f"The sidecar of {source} sent the call to no instance: {text[:TEXT_MAX]}.")
+    return Refusal(code, "", f"The sidecar of {source} sent the call to no instance: {text[:TEXT_MAX]}.")

@@ -23,7 +23,7 @@ class Refusal(Wire, frozen=True):
 
     reason: str = ""
     """``denied``: by an intention or the default policy; ``limited``: there were too many; ``unavailable``: the
-    caller's sidecar sent them to no instance."""
+    caller's sidecar sent them to no instance; ``revoked``: it did so because its own identity is revoked."""
     intention_id: str = ""
     """Empty when the default policy refused."""
     text: str = ""

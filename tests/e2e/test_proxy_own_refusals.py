@@ -8,6 +8,7 @@ import contextlib
 import msgspec
 import pytest
 
+from raftstate.model.certificates import Revocation
 from raftstate.model.sidecar import Endpoint
 from raftstate.model.traffic import CallerCounts
 from tests.e2e.test_proxy_audit import get
@@ -63,6 +64,15 @@ async def test_no_instance_and_none_that_can_be_reached(mesh: Mesh, protocol: st
     (found,) = refused(client)
     assert found.refusals == 2
     assert str(closed.port) in found.refused_by.text
+
+
+@with_mesh
+async def test_a_revoked_identity_has_its_own_reason(mesh: Mesh) -> None:
+    client = await caller(mesh)
+    await client.route("backend", protocol="http")
+    await client.revoke(Revocation("service", "web"))
+    await ask(client, "http")
+    assert refused(client)[0].refused_by.reason == "revoked"
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http"])

@@ -133,6 +133,8 @@ def test_a_revoked_identity_is_the_trouble_of_the_caller() -> None:
     (one,) = found([pair | {"RefusedBy": pair["RefusedBy"] | {"Text": text}} for pair in pairs])
     assert (one.service, one.level) == ("web", STOPPED)
     assert one.text.startswith("web can call nobody: its identity is revoked: service web is revoked")
+    coded = {"Reason": "revoked", "IntentionID": "", "Text": "no instance: in other words: service web is revoked."}
+    assert found([pair | {"RefusedBy": coded} for pair in pairs]) == [one]
 
 
 def test_errors_are_over_when_calls_have_succeeded_for_a_while() -> None:
