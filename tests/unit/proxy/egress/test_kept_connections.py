@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 
@@ -15,6 +16,8 @@ import pytest
 from proxy.clusters.external import addresses
 from proxy.net.tcp import Address
 from raftstate.model.outside import OutsideService, Place
+from raftstate.model.request_tests import Mirror, RequestTests
+from raftstate.model.sidecar import SidecarUpstream
 from tests.support.outside import Egress, egress, serving_tls
 from tests.support.sidecars import Mesh, allow, until
 
@@ -56,8 +59,8 @@ class Stage:
         self._h2 = h2.connection.H2Connection()
         self._h2.initiate_connection()
 
-    async def endpoints(self, *places: Place) -> None:
-        service = OutsideService("api", self.protocol, places, intentions=(allow("web", "api"),))
+    async def endpoints(self, *places: Place, tests: tuple[RequestTests, ...] = ()) -> None:
+        service = OutsideService("api", self.protocol, places, intentions=(allow("web", "api"),), tests=tests)
         await self.gateway.lead(service, route=self._streams is None)
 
     async def request(self) -> None:
@@ -133,3 +136,16 @@ async def test_an_endpoint_that_only_returns_server_errors_is_ejected(stage: Sta
     for _ in range(7):
         await stage.request()
     assert (len(stage.one.hosts), len(stage.two.hosts)) == (5, 3)
+
+
+async def test_requests_to_an_external_service_are_mirrored(stage: Stage) -> None:
+    gateway = stage.gateway.gateway
+    target = await gateway.mesh.member("next", "next-1", port=stage.two.port)
+    await target.allow("egress")
+    upstream = SidecarUpstream("copies for next", "next", "", 0, stage.protocol, (target.endpoint,), copies=True)
+    await gateway.push(upstreams=(upstream,))
+    tests = (RequestTests("request-tests 'api'", time.time() + 60, mirrors=(Mirror("next", 100),)),)
+    await stage.endpoints(Place("one.example", stage.one.port), tests=tests)
+    await stage.request()
+    await until(lambda: [counts.same for counts in gateway.sidecar.report().mirrored] == [1])
+    assert (len(stage.one.hosts), len(stage.two.hosts)) == (1, 1)
