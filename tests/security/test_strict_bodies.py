@@ -53,7 +53,7 @@ INTENTION = {
     "Meta": {"k": "v"},
 }
 CONFIG_ENTRIES: list[dict[str, Any]] = [
-    {"Kind": "service-defaults", "Name": "b", "Protocol": "http", "MaxAppHttp1Connections": 5, "Meta": {"k": "v"}},
+    {"Kind": "service-defaults", "Name": "b", "Protocol": "http", "MaxInboundConnections": 5, "Meta": {"k": "v"}},
     {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},
     {
         "Kind": "service-resolver", "Name": "web", "DefaultSubset": "v1", "ConnectTimeout": "5s",

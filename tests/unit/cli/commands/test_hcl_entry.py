@@ -63,7 +63,7 @@ DEFAULTS = """
 Kind = "service-defaults"
 Name = "web"
 Protocol = "grpc"
-MaxAppHttp1Connections = 100
+MaxInboundConnections = 100
 UpstreamConfig {
   Defaults { PassiveHealthCheck { Interval = "10s", MaxFailures = 3 } }
   Overrides = [{ Name = "db", Protocol = "tcp" }]

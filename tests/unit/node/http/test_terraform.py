@@ -32,7 +32,7 @@ ENTRIES: dict[str, dict[str, Any]] = {
                 {"Name": "db", "Protocol": "tcp", "Limits": LIMITS, "PassiveHealthCheck": PASSIVE, "MeshGateway": {}}
             ]
         },
-        "BalanceAppHttp1Connections": "exact_balance",
+        "BalanceInboundConnections": "exact_balance",
         "Destination": {"Addresses": ["api.example.com"], "Port": 443},
     },
     "service-resolver": {

@@ -89,7 +89,7 @@ def test_what_is_not_said_is_not_bound() -> None:
 
 
 def test_the_apps_own_limits_are_those_of_its_cluster_and_route() -> None:
-    defaults = {"MaxAppHttp1Connections": 2, "LocalConnectTimeoutMs": 1500, "LocalRequestTimeoutMs": 2500}
+    defaults = {"MaxInboundConnections": 2, "LocalConnectTimeoutMs": 1500, "LocalRequestTimeoutMs": 2500}
     found = made(own=own_config({}, defaults, None), protocol="http")
     app = found[types.CLUSTER][types.LOCAL_APP]
     assert app["circuit_breakers"]["thresholds"][0]["max_connections"] == 2
@@ -178,7 +178,7 @@ def test_the_public_listener_agrees_on_what_the_app_speaks(protocol: str, offere
 def test_threads_and_handshakes_as_the_entries_say() -> None:
     everyone = {"Config": {"handshake_timeout_ms": 2500}}
     defaults = {
-        "BalanceAppHttp1Connections": "exact_balance",
+        "BalanceInboundConnections": "exact_balance",
         "UpstreamConfig": {"Defaults": {"BalanceOutboundConnections": "exact_balance"}},
     }
     listeners = made(web(upstream_config({}, "web", defaults)), own=own_config({}, defaults, everyone))[

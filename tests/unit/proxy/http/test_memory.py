@@ -104,7 +104,7 @@ async def test_thousands_of_slow_heads_take_no_more_than_the_budget() -> None:
             assert made.memory.held <= limit
     refused = [wire for wire, _ in clients if wire.status]
     assert {wire.status for wire in refused} == {503}
-    assert b"holds too many requests" in refused[0].got
+    assert b"buffering too many incomplete requests" in refused[0].got
     assert 0 < len(clients) - len(refused) <= limit // 32000
     assert made.memory.overruns == len(refused) == made.stats.requests["", 503, "overloaded"]
     for wire, connection in clients:

@@ -40,7 +40,7 @@ def served(kind: str, entry: dict[str, Any]) -> None:
         (DEFAULTS, {"expose": {"checks": True}}, "Expose"),
         (DEFAULTS, {"expose": {"paths": [{"port": 1}]}}, "Expose.Paths[0].port"),
         (DEFAULTS, {"EnvoyExtensions": [{"Name": "builtin/lua"}]}, "EnvoyExtensions"),
-        (DEFAULTS, {"BalanceAppHttp1Connections": "fair"}, "BalanceAppHttp1Connections"),
+        (DEFAULTS, {"BalanceInboundConnections": "fair"}, "BalanceInboundConnections"),
         (DEFAULTS, {"ExternalSNI": "x.example"}, "ExternalSNI"),
         (DEFAULTS, {"Meta": {LAMBDA: "true"}}, f"Meta['{LAMBDA}']"),
         (EGRESS, {"CredentialInjection": {"UDSPath": "/run/keys.sock"}}, "CredentialInjection"),
@@ -138,7 +138,7 @@ NOTHING = {"MeshGateway": {}, "TransparentProxy": {}, "Expose": {"Checks": False
         (
             DEFAULTS,
             {
-                "BalanceAppHttp1Connections": "exact_balance",
+                "BalanceInboundConnections": "exact_balance",
                 "UpstreamConfig": {
                     "Defaults": {"MeshGateway": {"Mode": "local"}, "BalanceOutboundConnections": "exact_balance"},
                     "Overrides": [{"Name": "dashboard", "MeshGateway": {"Mode": "remote"}}],
