@@ -12,7 +12,9 @@ loop. ``lictor-2-workers`` has two workers a side; ``lictor-logged`` and ``licto
 The pair ``haproxy-plain`` has no TLS: it shows what relaying twice costs at least. The pair ``consul`` is Consul's
 built-in proxy; ``CONSUL_PROGRAM`` names the program.
 
-Needs nginx, haproxy, wrk, h2load and curl on the PATH, and the ``envoy`` extra. Client, both proxies and
+The requests are those of :mod:`benchmarks.traffic`.
+
+Needs nginx, haproxy, wrk and curl on the PATH, and the ``envoy`` extra. Client, both proxies and
 server share the machine's cores, so rates say little by themselves; compare within a run, and look at CPU seconds.
 With ``--apart`` the proxies have half of the cores to themselves, so that rates show what they can carry. Rounds are
 interleaved; medians are shown.
@@ -27,13 +29,14 @@ import argparse
 import contextlib
 import os
 import platform
-import re
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import tempfile
 import time
+import urllib.request
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
@@ -49,14 +52,11 @@ from benchmarks import data_plane_consul as consul_proxies
 from benchmarks import data_plane_envoy as envoys
 from benchmarks import data_plane_haproxy as haproxies
 from benchmarks import data_plane_lictor as sidecars
-from benchmarks import data_plane_report
+from benchmarks import data_plane_report, traffic, traffic_http2
 from benchmarks.cpu_time import cpu_s
 from cli.compiled import is_compiled
 from tests.support.certs import TestCA
 
-CONNECTIONS = 32
-HTTP2_CONNECTIONS, HTTP2_STREAMS = 4, 32
-"""Of h2load: concurrent streams on each connection."""
 TCP, HTTP, HTTP2 = "tcp", "http", "http2"
 """What a pair speaks."""
 BULK_MB = 1024
@@ -77,6 +77,18 @@ def wait_for(port: int) -> None:
     raise SystemExit(f"nothing listens on port {port}")
 
 
+def wait_for_response(url: str) -> None:
+    """Wait until a request succeeds: proxies listen before they have their routes."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    deadline = time.monotonic() + 90
+    while time.monotonic() < deadline:
+        with contextlib.suppress(OSError), urllib.request.urlopen(url, timeout=10, context=context):
+            return
+        time.sleep(0.1)
+    raise SystemExit(f"no successful response from {url}")
+
+
 class Target:
     """Something between wrk and nginx: the port to load, the processes whose CPU counts."""
 
@@ -95,9 +107,12 @@ class Target:
         self.port = port
         self.processes = processes
 
-    def cpu_s(self) -> float:
+    def pids(self) -> list[int]:
         tops = [psutil.Process(process.pid) for process in self.processes]
-        return cpu_s(each.pid for top in tops for each in (top, *top.children(recursive=True)))
+        return [each.pid for top in tops for each in (top, *top.children(recursive=True))]
+
+    def cpu_s(self) -> float:
+        return cpu_s(self.pids())
 
     def rss_kib(self) -> list[int]:
         found = []
@@ -178,8 +193,8 @@ http {{
     access_log off; keepalive_requests 100000000; sendfile on; client_body_temp_path {directory}/t1;
     proxy_temp_path {directory}/t2; fastcgi_temp_path {directory}/t3; uwsgi_temp_path {directory}/t4;
     scgi_temp_path {directory}/t5;
-    server {{ listen 127.0.0.1:{port} backlog=4096; root {directory}; location = / {{ return 200 "ok\\n"; }} }}
-    server {{ listen 127.0.0.1:{http2_port} http2; location = / {{ return 200 "ok\\n"; }} }}
+    server {{ listen 127.0.0.1:{port} backlog=4096; root {directory}; {traffic.NGINX_LOCATIONS} }}
+    server {{ listen 127.0.0.1:{http2_port} http2; {traffic.NGINX_LOCATIONS} }}
 }}
 """
     )
@@ -192,64 +207,28 @@ http {{
 # Loads
 
 
-def wrk(port: int, seconds: float, *headers: str, connections: int = CONNECTIONS) -> tuple[float, float]:
-    """Return requests per second and requests."""
-    command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds:g}s", "--latency"]
-    for header in headers:
-        command += ["-H", header]
-    output = subprocess.run(
-        [*command, f"http://127.0.0.1:{port}/"], capture_output=True, text=True, check=True
-    ).stdout
-    rate, total = re.search(r"Requests/sec:\s+([\d.]+)", output), re.search(r"(\d+) requests in", output)
-    if rate is None or total is None:
-        raise SystemExit(f"wrk said: {output}")
-    if errors := re.search(r"Socket errors:.*", output):
-        print("   ", errors[0], file=sys.stderr)
-    return float(rate[1]), float(total[1])
-
-
-def h2load(port: int, duration: str) -> tuple[float, float]:
-    """Return requests per second and requests. ``duration`` is h2load's option for it."""
-    command = ["h2load", "-t1", f"-c{HTTP2_CONNECTIONS}", f"-m{HTTP2_STREAMS}", duration, f"http://127.0.0.1:{port}/"]
-    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    rate, done = re.search(r"([\d.]+) req/s", output), re.search(r"(\d+) succeeded, (\d+) failed", output)
-    if rate is None or done is None or not int(done[1]):
-        raise SystemExit(f"h2load said: {output}")
-    if int(done[2]):
-        print(f"    {done[2]} requests failed", file=sys.stderr)
-    return float(rate[1]), float(done[1])
-
-
 def measure(target: Target, seconds: float, loads: set[str]) -> dict[str, float]:
     result = {}
+    url = f"http://127.0.0.1:{target.port}/"
     if "requests" in loads:
         http2 = target.protocol == HTTP2
         if http2:
             # HAProxy opens a TLS connection for each request of the first moment, which is not what is measured here.
-            h2load(target.port, "-n2000")
+            traffic_http2.load(url, 0.2)
         before = target.cpu_s()
-        rate, total = h2load(target.port, f"-D{seconds:g}") if http2 else wrk(target.port, seconds)
-        result["requests/s"] = rate
-        result["CPU-s per 10k requests"] = (target.cpu_s() - before) / total * 10_000
+        done = traffic_http2.load(url, seconds) if http2 else traffic.wrk(url, seconds)
+        result["requests/s"] = done.rate
+        result["CPU-s per 10k requests"] = (target.cpu_s() - before) / done.requests * 10_000
     if "connections" in loads:
         before = target.cpu_s()
-        rate, total = wrk(target.port, seconds, "Connection: close")
-        result["connections/s"] = rate
-        result["CPU-s per 10k connections"] = (target.cpu_s() - before) / total * 10_000
+        done = traffic.wrk(url, seconds, close=True)
+        result["connections/s"] = done.rate
+        result["CPU-s per 10k connections"] = (target.cpu_s() - before) / done.requests * 10_000
     if "latency" in loads:
-        result["p50 µs, one at a time"] = latency_us(target.port, seconds)
+        result["p50 µs, one at a time"] = traffic.wrk(url, seconds, connections=1).p50_us
     if "bulk" in loads:
         result |= measure_bulk(target)
     return result
-
-
-def latency_us(port: int, seconds: float) -> float:
-    command = ["wrk", "-t1", "-c1", f"-d{seconds:g}s", "--latency", f"http://127.0.0.1:{port}/"]
-    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    found = re.search(r"50%\s+([\d.]+)(us|ms)", output)
-    if found is None:
-        raise SystemExit(f"wrk said: {output}")
-    return float(found[1]) * (1000 if found[2] == "ms" else 1)
 
 
 def measure_bulk(target: Target) -> dict[str, float]:
@@ -377,8 +356,8 @@ def caption(options: argparse.Namespace) -> str:
     python = f"{platform.python_implementation()} {platform.python_version()}"
     cores = f"{os.cpu_count()} cores" + (", half of them for the proxies" if options.apart else "")
     return (
-        f"{datetime.now(UTC):%Y-%m-%d}: {options.rounds} rounds of {options.seconds:g} s, interleaved; medians, and "
-        f"the rounds' spread as a line. {cores}, {python}, {code}."
+        f"{datetime.now(UTC):%Y-%m-%d}: medians of {options.rounds} interleaved rounds of {options.seconds:g} s. "
+        f"{cores}, {python}, {code}."
     )
 
 

@@ -20,6 +20,7 @@ defaults
     timeout client 60s
     timeout server 60s
 """
+RULE = "http-request deny unless { ssl_c_s_dn(cn) web } { method GET POST } { path_beg / }"
 
 
 def start(
@@ -32,7 +33,7 @@ def start(
         leaf = ca.leaf(service, f"{service}-1")
         (directory / f"{service}.pem").write_text(leaf.cert_pem + leaf.private_key_pem)
     common = COMMON.format(mode="tcp" if protocol == "tcp" else "http\n    http-reuse always")
-    rule = "" if protocol == "tcp" else "http-request deny unless { ssl_c_s_dn(cn) web } METH_GET { path_beg / }"
+    rule = "" if protocol == "tcp" else RULE
     plain, secure = ("proto h2", "alpn h2") if protocol == "http2" else ("", "")
     verify = f"ca-file {directory}/ca.pem verify required {secure}"
     offers = f"ssl crt {directory}/backend.pem {verify}" if tls else ""

@@ -1,28 +1,24 @@
-"""Compare gateways: HTTPS for clients outside, mutual TLS to the service, in one run on one machine.
+"""Compare ingress gateways: TLS termination for clients, mTLS to the service, in one run on one machine.
 
     python -m benchmarks.gateway [--seconds 3] [--rounds 3] [--only nginx,haproxy,envoy,traefik,lictor]
 
-Each gateway has one process or thread. All show the same certificate, give clients tickets to resume by, and call an
-app of HTTP/1.1 behind a proxy that wants a certificate: a sidecar for Lictor, an Envoy for Envoy, a HAProxy for the
-others. The CPU is that of the gateway alone. Needs what :mod:`benchmarks.data_plane` needs, and Traefik, which
-``TRAEFIK_PROGRAM`` names.
+Each gateway has one process or thread, serves the same certificate and issues session tickets. The service speaks
+HTTP/1.1 behind a proxy that requires a client certificate: a sidecar for Lictor, an Envoy for Envoy, a HAProxy for
+the others. The CPU time is that of the gateway alone. Needs what :mod:`benchmarks.data_plane` needs, and Traefik,
+which ``TRAEFIK_PROGRAM`` names.
 """
 
 from __future__ import annotations
 
 import argparse
-import contextlib
 import json
 import os
-import re
-import ssl
 import subprocess
 import sys
 import tempfile
-import time
-import urllib.request
 from collections import defaultdict
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -30,18 +26,18 @@ import msgspec
 from benchmarks import data_plane_envoy as envoys
 from benchmarks import data_plane_haproxy as haproxies
 from benchmarks import data_plane_lictor as sidecars
-from benchmarks import data_plane_report
-from benchmarks.data_plane import HTTP, Target, caption, free_port, running, wait_for
+from benchmarks import data_plane_report, traffic, traffic_http2
+from benchmarks.data_plane import HTTP, Target, caption, free_port, running, wait_for_response
 from raftstate.model.intention import Intention
 from raftstate.model.sidecar import Endpoint, ListenerCertificate
 from tests.support.certs import TestCA
 from tests.support.gateways import certificate_for, https, listener_upstream, to_all
 
-SHOWN: ListenerCertificate = certificate_for("127.0.0.1")
-LOADS = {
-    "connections/s": ["wrk", "-t1", "-c32", "-H", "Connection: close"],
-    "HTTP/1.1 requests/s": ["wrk", "-t1", "-c32"],
-    "HTTP/2 requests/s": ["h2load", "-t1", "-c4", "-m32"],
+CERTIFICATE: ListenerCertificate = certificate_for("127.0.0.1")
+LOADS: dict[str, Callable[[str, float], traffic.Result]] = {
+    "connections/s": partial(traffic.wrk, close=True),
+    "HTTP/1.1 requests/s": traffic.wrk,
+    "HTTP/2 requests/s": traffic_http2.load,
 }
 
 
@@ -51,7 +47,7 @@ def lictor(directory: Path, ca: TestCA, app_port: int) -> Target:
     intention = Intention(source_name="edge", destination_name="backend", action="allow")
     endpoint = Endpoint("n", "127.0.0.1", public, "backend", "backend-1")
     routes = {("http-route", "all"): to_all("backend")}
-    listener = listener_upstream(port, routes, {"backend": endpoint}, https(SHOWN))
+    listener = listener_upstream(port, routes, {"backend": endpoint}, https(CERTIFICATE))
     specs = {
         "backend": (public, sidecars.first_update(ca, intention, HTTP, "backend", public, app_port, ())),
         "edge": (own, sidecars.first_update(ca, intention, HTTP, "edge", own, 0, (listener,))),
@@ -72,8 +68,8 @@ def envoy(directory: Path, ca: TestCA, app_port: int) -> Target:
     config = envoys.outbound(ca, port, public, HTTP)
     (chain,) = config["static_resources"]["listeners"][0]["filter_chains"]
     certificate = {
-        "certificate_chain": {"inline_string": SHOWN.certificate},
-        "private_key": {"inline_string": SHOWN.private_key},
+        "certificate_chain": {"inline_string": CERTIFICATE.certificate},
+        "private_key": {"inline_string": CERTIFICATE.private_key},
     }
     chain["transport_socket"] = {
         "name": "envoy.transport_sockets.tls",
@@ -90,7 +86,7 @@ def _called_haproxy(
 ) -> tuple[int, list[subprocess.Popen[bytes]]]:
     """Start a HAProxy that admits ``web`` to the app; return its port. The other one of the pair is not used."""
     public = free_port()
-    (directory / "shown.pem").write_text(SHOWN.certificate + SHOWN.private_key)
+    (directory / "certificate.pem").write_text(CERTIFICATE.certificate + CERTIFICATE.private_key)
     return public, haproxies.start(directory, ca, app_port, (public, free_port()), name, HTTP, tls=True)
 
 
@@ -102,7 +98,7 @@ def haproxy(directory: Path, ca: TestCA, app_port: int) -> Target:
         f"""{haproxies.COMMON.format(mode="http").replace(" no-tls-tickets", "")}
     http-reuse always
 listen gateway
-    bind 127.0.0.1:{port} ssl crt {directory}/shown.pem alpn h2,http/1.1
+    bind 127.0.0.1:{port} ssl crt {directory}/certificate.pem alpn h2,http/1.1
     option forwardfor
     server peer 127.0.0.1:{public} ssl crt {directory}/web.pem ca-file {directory}/ca.pem verify required
 """
@@ -128,7 +124,7 @@ http {{
     upstream peer {{ server 127.0.0.1:{public}; keepalive 128; keepalive_requests 100000000; }}
     server {{
         listen 127.0.0.1:{port} ssl http2 backlog=4096;
-        ssl_certificate {directory}/shown.pem; ssl_certificate_key {directory}/shown.pem;
+        ssl_certificate {directory}/certificate.pem; ssl_certificate_key {directory}/certificate.pem;
         ssl_protocols TLSv1.2 TLSv1.3;
         location / {{
             proxy_pass https://peer; proxy_http_version 1.1; proxy_set_header Connection "";
@@ -155,7 +151,7 @@ def traefik(directory: Path, ca: TestCA, app_port: int) -> Target:
         "global": {"checkNewVersion": False, "sendAnonymousUsage": False},
         "log": {"level": "ERROR"},
     }
-    shown, own = f"{directory}/shown.pem", f"{directory}/web.pem"
+    certificate, own = f"{directory}/certificate.pem", f"{directory}/web.pem"
     mesh = {
         "insecureSkipVerify": True,  # of names alone: the URI is verified, with its chain
         "peerCertURI": ca.leaf("backend").service_uri,
@@ -165,7 +161,7 @@ def traefik(directory: Path, ca: TestCA, app_port: int) -> Target:
     }
     to_app = {"serversTransport": "mesh", "servers": [{"url": f"https://127.0.0.1:{public}"}]}
     dynamic = {
-        "tls": {"stores": {"default": {"defaultCertificate": {"certFile": shown, "keyFile": shown}}}},
+        "tls": {"stores": {"default": {"defaultCertificate": {"certFile": certificate, "keyFile": certificate}}}},
         "http": {
             "routers": {"all": {"rule": "PathPrefix(`/`)", "service": "app", "tls": {}}},
             "services": {"app": {"loadBalancer": to_app}},
@@ -188,31 +184,11 @@ MAKERS: dict[str, Callable[[Path, TestCA, int], Target]] = {
 }
 
 
-def wait_for_answer(target: Target) -> None:
-    """Wait until the gateway leads to the app."""
-    trusting = ssl.create_default_context(cadata=SHOWN.certificate)
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError):
-            urllib.request.urlopen(f"https://127.0.0.1:{target.port}/", context=trusting, timeout=10).close()
-            return
-        time.sleep(0.1)
-    raise SystemExit(f"{target.name} does not lead to the app")
-
-
 def load(target: Target, what: str, seconds: float) -> tuple[float, float]:
-    """Return answers of status 200 per second, and the gateway's CPU of one in µs."""
-    command = [*LOADS[what], f"-d{seconds:g}s" if LOADS[what][0] == "wrk" else f"-D{seconds:g}"]
+    """Return requests per second, and the gateway's CPU time per request in µs."""
     before = target.cpu_s()
-    output = subprocess.run(
-        [*command, f"https://127.0.0.1:{target.port}/"], capture_output=True, text=True, check=True
-    ).stdout
-    cpu_s = target.cpu_s() - before
-    done = re.search(r"(\d+) requests in|status codes: (\d+) 2xx", output)
-    count = int(done[1] or done[2]) if done is not None else 0
-    if not count or "Non-2xx" in output:
-        raise SystemExit(f"{target.name}, {what}: {output}")
-    return count / seconds, cpu_s / count * 1e6
+    done = LOADS[what](f"https://127.0.0.1:{target.port}/", seconds)
+    return done.rate, (target.cpu_s() - before) / done.requests * 1e6
 
 
 def main() -> None:
@@ -228,8 +204,7 @@ def main() -> None:
         running(Path(name), options.only.split(","), makers=MAKERS) as targets,
     ):
         for target in targets:
-            wait_for(target.port)
-            wait_for_answer(target)
+            wait_for_response(f"https://127.0.0.1:{target.port}/")
         for _ in range(options.rounds):
             for target in targets:
                 for what in LOADS:

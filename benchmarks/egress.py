@@ -1,9 +1,9 @@
-"""Compare the way out of the mesh, by a sidecar and a terminating gateway, with a pair of Envoys.
+"""Compare egress through a sidecar and a terminating gateway with a pair of Envoys.
 
-    python -m benchmarks.way_out [--seconds 3] [--rounds 3] [--only envoy-http,lictor-http,envoy,lictor]
+    python -m benchmarks.egress [--seconds 3] [--rounds 3] [--only envoy-http,lictor-http,envoy,lictor]
 
-Both lead plain calls by mutual TLS to the gateway, which decides by an intention and speaks TLS to an nginx outside.
-With ``-http`` it decides each request, by method and path. The CPU is that of both proxies. Needs what
+Both send plaintext calls over mTLS to the gateway, which checks an intention and originates TLS to an external nginx.
+With ``-http`` it authorizes each request by method and path. The CPU time is that of both proxies. Needs what
 :mod:`benchmarks.data_plane` needs.
 """
 
@@ -23,21 +23,21 @@ import msgspec
 
 from benchmarks import data_plane_envoy as envoys
 from benchmarks import data_plane_lictor as sidecars
-from benchmarks import data_plane_report
-from benchmarks.data_plane import HTTP, TCP, Target, caption, free_port, measure, running, wait_for
+from benchmarks import data_plane_report, traffic
+from benchmarks.data_plane import HTTP, TCP, Target, caption, free_port, measure, running, wait_for, wait_for_response
 from raftstate.model.intention import HTTPMatch, Intention, Permission
 from raftstate.model.outside import OutsideService, OutsideTls, Place
 from raftstate.model.sidecar import Endpoint, SidecarUpstream
 from tests.support.certs import TestCA
 from tests.support.gateways import certificate_for
 
-SHOWN = certificate_for("127.0.0.1")
+CERTIFICATE = certificate_for("127.0.0.1")
 
 
-def outside(directory: Path) -> tuple[int, subprocess.Popen[bytes]]:
-    """Start the server outside; return its port."""
+def external_service(directory: Path) -> tuple[int, subprocess.Popen[bytes]]:
+    """Start the external service; return its port."""
     port, path = free_port(), directory / f"outside-{time.monotonic_ns()}.conf"
-    (directory / "outside.pem").write_text(SHOWN.certificate + SHOWN.private_key)
+    (directory / "outside.pem").write_text(CERTIFICATE.certificate + CERTIFICATE.private_key)
     path.write_text(
         f"""
 worker_processes 1; daemon off; pid {path}.pid; error_log /dev/null;
@@ -49,7 +49,7 @@ http {{
     server {{
         listen 127.0.0.1:{port} ssl backlog=4096; ssl_protocols TLSv1.3;
         ssl_certificate {directory}/outside.pem; ssl_certificate_key {directory}/outside.pem;
-        location / {{ return 200 "ok\\n"; }}
+        {traffic.NGINX_LOCATIONS}
     }}
 }}
 """
@@ -59,27 +59,11 @@ http {{
     return port, process
 
 
-def wait_for_answer(port: int) -> None:
-    """Return once the way out is open to the server: proxies listen before they know where calls go."""
-    wait_for(port)
-    command = [
-        "curl",
-        "-sSf",
-        "--retry",
-        "60",
-        "--retry-all-errors",
-        "--retry-delay",
-        "1",
-        f"http://127.0.0.1:{port}/",
-    ]
-    subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=True)
-
-
 def lictor(directory: Path, ca: TestCA, _: int, *, protocol: str) -> Target:
     """Return a sidecar and a terminating gateway."""
-    port, server = outside(directory)
+    port, server = external_service(directory)
     public, own, upstream = free_port(), free_port(), free_port()
-    (directory / "outside-ca.pem").write_text(SHOWN.certificate)
+    (directory / "outside-ca.pem").write_text(CERTIFICATE.certificate)
     intention = Intention(source_name="web", destination_name="backend", action="allow")
     if protocol == HTTP:
         allowed = Permission("allow", HTTPMatch(path_prefix="/", methods=("GET",)))
@@ -102,7 +86,7 @@ def lictor(directory: Path, ca: TestCA, _: int, *, protocol: str) -> Target:
     }
     processes = []
     for name, one in specs.items():
-        path = directory / f"way-out-{protocol}-{name}.json"
+        path = directory / f"egress-{protocol}-{name}.json"
         path.write_bytes(msgspec.json.encode(one))
         command = [sys.executable, "-m", "benchmarks.data_plane_lictor", str(path)]
         processes.append(subprocess.Popen(command, cwd=sidecars.ROOT))
@@ -111,7 +95,7 @@ def lictor(directory: Path, ca: TestCA, _: int, *, protocol: str) -> Target:
 
 def envoy(directory: Path, ca: TestCA, _: int, *, protocol: str) -> Target:
     """Return a pair of Envoys, of which the called one speaks TLS to the server."""
-    port, server = outside(directory)
+    port, server = external_service(directory)
     public, upstream = free_port(), free_port()
     config = envoys.inbound(ca, public, port, protocol)
     context = {
@@ -119,7 +103,7 @@ def envoy(directory: Path, ca: TestCA, _: int, *, protocol: str) -> Target:
         "common_tls_context": {
             "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
             "validation_context": {
-                "trusted_ca": {"inline_string": SHOWN.certificate},
+                "trusted_ca": {"inline_string": CERTIFICATE.certificate},
                 "match_typed_subject_alt_names": [{"san_type": "IP_ADDRESS", "matcher": {"exact": "127.0.0.1"}}],
             },
         },
@@ -127,8 +111,8 @@ def envoy(directory: Path, ca: TestCA, _: int, *, protocol: str) -> Target:
     (cluster,) = config["static_resources"]["clusters"]
     cluster["transport_socket"] = {"name": "envoy.transport_sockets.tls", "typed_config": context}
     processes = [
-        envoys.start(directory, f"way-out-{protocol}-gateway", config),
-        envoys.start(directory, f"way-out-{protocol}-caller", envoys.outbound(ca, upstream, public, protocol)),
+        envoys.start(directory, f"egress-{protocol}-gateway", config),
+        envoys.start(directory, f"egress-{protocol}-caller", envoys.outbound(ca, upstream, public, protocol)),
     ]
     return Target(_name("envoy", protocol), upstream, processes, protocol, beside=[server])
 
@@ -158,7 +142,7 @@ def main() -> None:
         running(Path(name), options.only.split(","), makers=MAKERS) as targets,
     ):
         for target in targets:
-            wait_for_answer(target.port)
+            wait_for_response(f"http://127.0.0.1:{target.port}/")
         for _ in range(options.rounds):
             for target in targets:
                 for what, value in measure(target, options.seconds, {"requests", "connections"}).items():

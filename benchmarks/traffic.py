@@ -1,0 +1,150 @@
+"""The HTTP traffic of the data plane's benchmarks, and the clients that send it.
+
+No two requests of a mix are alike: each has its own path, cookie, request id and ``traceparent``. Responses have a
+body of 1 KB and a header that varies.
+
+    typical   GET requests with eight headers
+    heavy     20 headers and a cookie of 1 KB; 40 % are POST requests with up to 4 KB, a quarter of them chunked;
+              30 % of the responses are chunked
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import random
+import re
+import subprocess
+import sys
+import tempfile
+import uuid
+from pathlib import Path
+from typing import NamedTuple
+
+MIXES = ("typical", "heavy")
+REQUESTS = 8192
+"""Distinct requests in a mix. The clients send them in a cycle."""
+CONNECTIONS = 32
+
+_BODY = json.dumps({"items": [{"id": number, "name": f"product {number:04}"} for number in range(28)]}).ljust(1024)
+NGINX_LOCATIONS = f"""
+    default_type application/json; add_header X-Request-Id $request_id; add_header Cache-Control "private, max-age=0";
+    location /api/ {{ return 200 '{_BODY}'; }}
+    location /stream/ {{ ssi on; ssi_types *; return 200 '{_BODY}'; }}
+    location = / {{ return 200 "ok\\n"; }}
+"""
+"""Serves the traffic in a ``server`` block. With SSI on, nginx does not know the length and sends chunks."""
+
+_BROWSER = "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/131.0.0.0 Safari/537.36"
+_MORE_HEADERS = (
+    ("Accept-Language", "en-US,en;q=0.9"),
+    ("Cache-Control", "no-cache"),
+    ("Connection", "keep-alive"),
+    ("Origin", "https://shop.example"),
+    ("Sec-Ch-Ua", '"Chromium";v="131", "Not_A Brand";v="24"'),
+    ("Sec-Ch-Ua-Mobile", "?0"),
+    ("Sec-Ch-Ua-Platform", '"Linux"'),
+    ("Sec-Fetch-Dest", "empty"),
+    ("Sec-Fetch-Mode", "cors"),
+    ("Sec-Fetch-Site", "same-origin"),
+)
+_WRK_SCRIPT = """
+local requests, sent = {}, 0
+function init(arguments)
+    local file = io.open(arguments[1], "rb")
+    for size in file:lines() do requests[#requests + 1] = file:read(tonumber(size)) end
+end
+function request()
+    sent = sent + 1
+    return requests[sent % #requests + 1]
+end
+"""
+
+
+class Request(NamedTuple):
+    """One request, independent of the HTTP version."""
+
+    method: str
+    path: str
+    headers: tuple[tuple[str, str], ...]
+    body: bytes = b""
+    chunked: bool = False
+
+    def http1(self, *, close: bool = False) -> bytes:
+        """Return the request as HTTP/1.1."""
+        headers, body = dict(self.headers), self.body
+        if close:
+            headers["Connection"] = "close"
+        if self.chunked:
+            headers["Transfer-Encoding"] = "chunked"
+            body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
+        elif body:
+            headers["Content-Length"] = str(len(body))
+        lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        return f"{self.method} {self.path} HTTP/1.1\r\n{lines}\r\n".encode() + body
+
+
+class Result(NamedTuple):
+    """What a client achieved."""
+
+    rate: float
+    """Requests per second."""
+    requests: int
+    p50_us: float = 0.0
+
+
+@functools.cache
+def requests(mix: str) -> list[Request]:
+    """Return the requests of a mix; the same in every run."""
+    chance = random.Random(mix)
+    return [{"typical": _typical, "heavy": _heavy}[mix](chance) for _ in range(REQUESTS)]
+
+
+def _typical(chance: random.Random, folder: str = "api", cookie_bytes: int = 16) -> Request:
+    headers = (
+        ("Host", "127.0.0.1"),
+        ("User-Agent", _BROWSER),
+        ("Accept", "application/json, text/plain, */*"),
+        ("Accept-Encoding", "gzip, deflate, br"),
+        ("Referer", "https://shop.example/cart"),
+        ("Cookie", f"session={chance.randbytes(cookie_bytes).hex()}; theme=dark"),
+        ("X-Request-Id", str(uuid.UUID(bytes=chance.randbytes(16)))),
+        ("traceparent", f"00-{chance.randbytes(16).hex()}-{chance.randbytes(8).hex()}-00"),
+    )
+    return Request("GET", f"/{folder}/v1/orders/{chance.randrange(10**8)}?page={chance.randrange(50)}", headers)
+
+
+def _heavy(chance: random.Random) -> Request:
+    request = _typical(chance, "stream" if chance.random() < 0.3 else "api", 512)
+    headers = (*request.headers, *_MORE_HEADERS, ("Authorization", f"Bearer {chance.randbytes(64).hex()}"))
+    if chance.random() >= 0.4:
+        return request._replace(headers=(*headers, ("If-None-Match", f'"{chance.randbytes(8).hex()}"')))
+    body = chance.randbytes(chance.randrange(50, 2048)).hex().encode()
+    headers = (*headers, ("Content-Type", "application/json"))
+    return Request("POST", request.path, headers, body, chance.random() < 0.25)
+
+
+@functools.cache
+def _wrk_files(mix: str, *, close: bool) -> tempfile.TemporaryDirectory[str]:
+    """Write wrk's script and its requests, each after a line with its size."""
+    directory = tempfile.TemporaryDirectory()
+    wires = [request.http1(close=close) for request in requests(mix)]
+    Path(directory.name, "script.lua").write_text(_WRK_SCRIPT)
+    Path(directory.name, "requests").write_bytes(b"".join(b"%d\n%b" % (len(wire), wire) for wire in wires))
+    return directory
+
+
+def wrk(
+    url: str, seconds: float, mix: str = "typical", *, close: bool = False, connections: int = CONNECTIONS
+) -> Result:
+    """Send a mix over HTTP/1.1. With ``close`` each request has a new connection. Exits unless all get a 2xx."""
+    files = _wrk_files(mix, close=close).name
+    command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds:g}s", "--latency", "--timeout", "10s"]
+    command += ["-s", f"{files}/script.lua", url, "--", f"{files}/requests"]
+    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    found = re.search(r"50%\s+([\d.]+)(us|ms|s)\b.*?(\d+) requests in.*Requests/sec:\s+([\d.]+)", output, re.DOTALL)
+    if found is None or not int(found[3]) or "Non-2xx" in output:
+        raise SystemExit(f"wrk failed at {url}:\n{output}")
+    if errors := re.search(r"Socket errors:.*", output):
+        print("   ", errors[0], file=sys.stderr)
+    return Result(float(found[4]), int(found[3]), float(found[1]) * {"us": 1, "ms": 1e3, "s": 1e6}[found[2]])
