@@ -306,6 +306,7 @@ class UpdateStream:
             PID_HEADER: str(os.getpid()),
             ANSWERS_HEADER: "1",
             CHANGES_HEADER: "1",
+            ROUTES_HEADER: "1",
             GATEWAYS_HEADER: "1",
             **({} if self._configured else {STARTING_HEADER: "1"}),
             **replaces,

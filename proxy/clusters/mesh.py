@@ -11,13 +11,14 @@ from proxy.channels.socket_channel import dial_by
 from proxy.clusters.balancer import Balancer, BalancerOptions, Instance, Key
 from proxy.clusters.cluster import Cluster
 from proxy.clusters.session_pool import SessionPool
-from proxy.clusters.settings import UpstreamSettings, http_options, resolver_of
+from proxy.clusters.settings import UpstreamSettings, http_options, resolvers_by_target
 from proxy.errors import ConnectFailed
 from proxy.mux.session import MuxSession
 from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.address import LOOPBACK, host_port
-from raftstate.model.plan import HTTP_PROTOCOLS, target_id
+from raftstate.model.keyed_changes import changed_items
+from raftstate.model.plan import HTTP_PROTOCOLS, Plan, ResolverNode, target_id
 from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpstream, key_of
 
 OWN_APP = BalancerOptions(enforced_share=0.0, server_errors_to_eject=0)
@@ -35,6 +36,10 @@ class MeshCluster(Cluster):
         self._metrics = metrics
         self._spec: SidecarUpstream | None = None
         self._source = ""
+        self._endpoints: dict[str, tuple[Endpoint, ...]] = {}
+        self._resolvers: dict[str, ResolverNode] = {}
+        self._settings_of: object = None
+        """What the options of all balancers follow from, besides their resolvers."""
 
     def update(self, spec: SidecarUpstream | None, me: SidecarSelf | None) -> set[Key]:
         """Apply a new configuration; return the instances that no longer exist.
@@ -47,25 +52,43 @@ class MeshCluster(Cluster):
         if spec is not None:
             self.settings = UpstreamSettings(spec.config, me, http=spec.protocol in HTTP_PROTOCOLS)
             self.options = http_options(spec.service or self.name, spec.config)
-        own_port = spec.loopback_port if spec is not None else 0
-        plan = spec.plan if spec is not None and not own_port else None
-        now = monotonic()
-        old, self.balancers = self.balancers, {}
+        endpoints = _targets(spec, me)
+        changed = changed_items(self._endpoints, endpoints)
+        self._endpoints = endpoints
+        self._configure_balancers(list(changed), me)
         gone = {key_of(endpoint) for endpoint in (spec.deregistered if spec is not None else ())}
-        known = not (spec is not None and spec.error) and not (before is not None and before.loopback_port)
-        for id, endpoints in _targets(spec, me).items():
-            balancer = old.pop(id, None) or Balancer(random.random)
-            balancer.options = OWN_APP if own_port else self.settings.balancer_of(resolver_of(plan, id))
-            left = {instance.key for instance in balancer.update(endpoints, now)}
-            old_plan = before.plan if before is not None else None
-            if known and (old_plan is None or plan is None or old_plan.targets.get(id) == plan.targets[id]):
-                gone |= left
-            self.balancers[id] = balancer
-        if spec is None or before is None or not spec.service:
-            gone.update(key for balancer in old.values() for key in balancer.instances)
-        self.balancer = next(iter(self.balancers.values()), None) or Balancer(random.random)
+        for id, now in changed.items():
+            gone.update(self._update_target(id, now, before))
+        self.balancer = self.balancers[next(iter(endpoints))] if endpoints else Balancer(random.random)
         self.keys = frozenset().union(*[balancer.instances for balancer in self.balancers.values()])
         return {key for key in gone if key not in self.keys}
+
+    def _configure_balancers(self, changed: list[str], me: SidecarSelf | None) -> None:
+        """Give new targets a balancer, and new options to those whose resolver or settings have changed."""
+        spec = self._spec
+        own_app = spec is not None and spec.loopback_port != 0
+        settings_of = (spec.config, spec.protocol, own_app, me) if spec is not None else None
+        resolvers = resolvers_by_target(_plan_of(spec))
+        changed += changed_items(self._resolvers, resolvers) if settings_of == self._settings_of else self._endpoints
+        self._resolvers, self._settings_of = resolvers, settings_of
+        for id in changed:
+            if id in self._endpoints:
+                balancer = self.balancers[id] = self.balancers.get(id) or Balancer(random.random)
+                balancer.options = OWN_APP if own_app else self.settings.balancer_of(resolvers.get(id))
+
+    def _update_target(
+        self, id: str, endpoints: tuple[Endpoint, ...] | None, before: SidecarUpstream | None
+    ) -> list[Key]:
+        """Give a target its endpoints, or remove it; return its instances that no longer exist."""
+        spec = self._spec
+        if endpoints is None:
+            removed = self.balancers.pop(id)
+            return list(removed.instances) if spec is None or not spec.service else []
+        left = [instance.key for instance in self.balancers[id].update(endpoints, monotonic())]
+        if spec is None or spec.error or (before is not None and before.loopback_port):
+            return []
+        old_plan, plan = before.plan if before is not None else None, _plan_of(spec)
+        return left if old_plan is None or plan is None or old_plan.targets.get(id) == plan.targets[id] else []
 
     def ready_session(self, instance: Instance) -> MuxSession | None:
         return self.sessions.ready(instance.key)
@@ -87,6 +110,10 @@ class MeshCluster(Cluster):
         destination = self._spec.service if self._spec is not None else ""
         extra = {"reason": reason} if reason else {}
         self._metrics.count(name, 1, upstream=self.name, source=self._source, destination=destination, **extra)
+
+
+def _plan_of(spec: SidecarUpstream | None) -> Plan | None:
+    return spec.plan if spec is not None and not spec.loopback_port else None
 
 
 def _targets(spec: SidecarUpstream | None, me: SidecarSelf | None) -> dict[str, tuple[Endpoint, ...]]:

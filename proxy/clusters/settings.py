@@ -118,11 +118,11 @@ def _no_numbers(part: Mapping[str, object], names: AbstractSet[str], at: str) ->
     ]
 
 
-def resolver_of(plan: Plan | None, target: str) -> ResolverNode | None:
-    """Return the resolver that names a target, else one that fails over to it."""
+def resolvers_by_target(plan: Plan | None) -> dict[str, ResolverNode]:
+    """Return for each target the resolver that names it, else one that fails over to it."""
     nodes = [node for node in plan.nodes.values() if isinstance(node, ResolverNode)] if plan is not None else []
-    own = next((node for node in nodes if node.target == target), None)
-    return own or next((node for node in nodes if target in node.failover), None)
+    failing_over = {target: node for node in reversed(nodes) for target in node.failover}
+    return failing_over | {node.target: node for node in nodes}
 
 
 def _judging(options: BalancerOptions, passive: Mapping[str, object], *, http: bool) -> BalancerOptions:

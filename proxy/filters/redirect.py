@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from proxy.filters.context import FilterContext
-from proxy.filters.path_rewrite import rewritten
 from proxy.http.errors import BadRequest
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
+from proxy.http.rewrite import rewritten
 from proxy.message.headers import headers_of
 from proxy.message.local_reply import REDIRECT, LocalReply
 from raftstate.model.plan import Redirect

@@ -96,12 +96,14 @@ class Upstream:
 
     def _update_routes(self, spec: SidecarUpstream | None) -> None:
         router = self.router
-        router.routing = None
+        routing, router.routing = router.routing, None
         router.error = spec.error if spec is not None else "its instances are not known yet"
         router.protocol = spec.protocol if spec is not None else "tcp"
         if spec is not None and spec.plan is not None and not spec.loopback_port:
             try:
-                router.routing = Routing(spec.plan, self.cluster.balancers, random.random)
+                if routing is not None:
+                    routing.update(spec.plan, self.cluster.balancers)
+                router.routing = routing or Routing(spec.plan, self.cluster.balancers, random.random)
             except ValueError as error:
                 router.error = router.error or str(error)
 

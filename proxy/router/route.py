@@ -81,24 +81,42 @@ class Destination:
         return f"{self.named} has no {'healthy ' if any_there else ''}instance"
 
 
+class HeaderEdits:
+    """Compiles each header change of a plan once, however many routes have it."""
+
+    def __init__(self) -> None:
+        self._compiled: dict[int, tuple[HeaderChange, HeaderEdit]] = {}
+
+    def of(self, change: HeaderChange) -> HeaderEdit:
+        """Return a change, compiled."""
+        if id(change) not in self._compiled:
+            self._compiled[id(change)] = change, HeaderEdit(change)
+        return self._compiled[id(change)][1]
+
+
 class PlanRoute(RouteSettings):
     """Everything that a plan specifies for a request, except the instance."""
 
-    def __init__(self, destination: Destination) -> None:
+    def __init__(self, destination: Destination, edits: HeaderEdits) -> None:
         super().__init__("" if is_listener(destination.service) else destination.service, destination.protocol)
         self.destination = destination
         self.request_timeout_s = destination.request_timeout_s
+        self._edits = edits
+        self._rule_timeout_s = 0.0
 
     def add_rule(self, rule: Route) -> None:
-        """Apply a router's rule. Call in the order in which a request meets rules and splits."""
+        """Apply a rule. Call in the order in which a request meets rules and splits: the timeouts and the number of
+        retries are those of the first rule that sets them."""
         if rule.jwt is not None:
             self.jwt = (*self.jwt, rule.jwt)
         if rule.prefix_rewrite:
             self.rewrites = (*self.rewrites, PrefixRewrite(rule.match.path_prefix, rule.prefix_rewrite))
         self.redirect = rule.redirect or self.redirect
-        self.request_timeout_s = rule.request_timeout_s or self.request_timeout_s
-        self.idle_timeout_s = rule.idle_timeout_s or self.idle_timeout_s
-        self.attempts_max = rule.num_retries + 1 if rule.num_retries else self.attempts_max
+        self._rule_timeout_s = self._rule_timeout_s or rule.request_timeout_s
+        self.request_timeout_s = self._rule_timeout_s or self.destination.request_timeout_s
+        self.idle_timeout_s = self.idle_timeout_s or rule.idle_timeout_s
+        if rule.num_retries and not self.attempts_max:
+            self.attempts_max = rule.num_retries + 1
         self.retry_statuses |= frozenset(rule.retry_on_status_codes)
         for condition in rule.retry_on:
             self.retry_statuses |= _STATUSES.get(condition, frozenset())
@@ -110,6 +128,6 @@ class PlanRoute(RouteSettings):
     def add_header_changes(self, request: HeaderChange, response: HeaderChange) -> None:
         """Apply the header changes of a rule or a split. Responses meet them in reverse order."""
         if request:
-            self.request_edits = (*self.request_edits, HeaderEdit(request))
+            self.request_edits = (*self.request_edits, self._edits.of(request))
         if response:
-            self.response_edits = (HeaderEdit(response), *self.response_edits)
+            self.response_edits = (self._edits.of(response), *self.response_edits)

@@ -7,31 +7,41 @@ matches with the same path, are tried in turn. A route that changes is indexed a
 from __future__ import annotations
 
 from bisect import insort
-from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from operator import attrgetter
+from collections.abc import Callable, Mapping, Sequence
+from operator import attrgetter, neg
+from typing import Final
 
 from proxy.matching.conditions import Conditions, DecodedRequest
+from proxy.router.plan_nodes import Weights
 from raftstate.model.keyed_changes import changed_items
-from raftstate.model.plan import GatewayRoute, GatewayRule, Match, precedence
+from raftstate.model.plan import Backend, GatewayRoute, GatewayRule, Match, precedence
 
-ANY_HOST = "*"
-COPIES_MAX = 4
+ANY_HOST: Final = "*"
+COPIES_MAX: Final = 4
 """A route with at most this many hosts, or matches, is entered under each host. Others get a table that their hosts
 share, so memory follows hosts plus matches."""
-_EXACT, _REGEX, _PREFIX = range(3)
-_rank = attrgetter("rank")
+_EXACT: Final = "="
+_REGEX: Final = "~"
+_PREFIX: Final = "^"
+_rank: Final = attrgetter("rank")
 
 
 class IndexedMatch:
     """One match of a rule."""
 
-    __slots__ = ("_conditions", "match", "rank", "route", "rule")
-
-    def __init__(self, route: str, position: int, rule: GatewayRule, match: Match) -> None:
-        self.route, self.rule, self.match = route, rule, match
-        self.rank = (precedence(match), route, position)
+    def __init__(self, route: str, position: int, rule: GatewayRule, match: Match, weights: Weights) -> None:
+        """``weights``: those of the rule's backends."""
+        self.route = route
+        self.rule = rule
+        self.match = match
+        self.rank: tuple[int | str, ...] = (*precedence(match), route, position)
+        self._backends = rule.backends
+        self._weights = weights
         self._conditions: Conditions | None = None
+
+    def backend(self, random: Callable[[], float]) -> Backend | None:
+        """Return the service for the next request; None if the rule has none."""
+        return self._backends[self._weights.pick(random)] if self._backends else None
 
     @property
     def conditions(self) -> Conditions:
@@ -41,25 +51,26 @@ class IndexedMatch:
         return self._conditions
 
     @property
-    def bucket(self) -> tuple[int, str]:
-        """Where a table keeps it. The prefix ``/`` matches every target, ``*`` included."""
+    def bucket(self) -> str:
+        """Where a table keeps it: a mark for the kind of match, and its path. The prefix ``/`` matches every target,
+        ``*`` included."""
         if self.match.path_exact:
-            return _EXACT, self.match.path_exact
+            return _EXACT + self.match.path_exact
         prefix = self.match.path_prefix
-        return (_PREFIX, "" if prefix == "/" else prefix) if prefix else (_REGEX, "")
+        return _REGEX if not prefix else _PREFIX if prefix == "/" else _PREFIX + prefix
 
 
 class _Lengths:
     """The distinct lengths of a table's keys, the longest first."""
 
     def __init__(self) -> None:
-        self._counts = Counter[int]()
+        self._counts: dict[int, int] = {}
         self.descending: list[int] = []
 
     def add(self, length: int) -> None:
-        self._counts[length] += 1
+        self._counts[length] = self._counts.get(length, 0) + 1
         if self._counts[length] == 1:
-            insort(self.descending, length, key=int.__neg__)
+            insort(self.descending, length, key=neg)
 
     def remove(self, length: int) -> None:
         self._counts[length] -= 1
@@ -72,14 +83,14 @@ class _PathTable:
     """Matches by their paths; each bucket is sorted by rank."""
 
     def __init__(self) -> None:
-        self.buckets: dict[tuple[int, str], list[IndexedMatch]] = {}
+        self.buckets: dict[str, list[IndexedMatch]] = {}
         self._prefixes = _Lengths()
 
     def add(self, matches: Sequence[IndexedMatch]) -> None:
         for one in matches:
             key = one.bucket
             if key not in self.buckets and key[0] == _PREFIX:
-                self._prefixes.add(len(key[1]))
+                self._prefixes.add(len(key) - 1)
             insort(self.buckets.setdefault(key, []), one, key=_rank)
 
     def remove(self, route: str, matches: Sequence[IndexedMatch]) -> None:
@@ -88,26 +99,29 @@ class _PathTable:
             if not self.buckets[key]:
                 del self.buckets[key]
                 if key[0] == _PREFIX:
-                    self._prefixes.remove(len(key[1]))
+                    self._prefixes.remove(len(key) - 1)
 
     def find(self, request: DecodedRequest) -> IndexedMatch | None:
-        path, buckets = request.path, self.buckets
-        for key in ((_EXACT, path), (_REGEX, "")):
-            for one in buckets.get(key, ()):
-                if one.conditions.hold(request):
-                    return one
+        path = request.path
+        found = self._first(_EXACT + path, request) or self._first(_REGEX, request)
+        if found is not None:
+            return found
         for length in self._prefixes.descending:
-            if length <= len(path):
-                for one in buckets.get((_PREFIX, path[:length]), ()):
-                    if one.conditions.hold(request):
-                        return one
+            if length <= len(path) and (found := self._first(_PREFIX + path[:length], request)) is not None:
+                return found
+        return None
+
+    def _first(self, key: str, request: DecodedRequest) -> IndexedMatch | None:
+        bucket = self.buckets.get(key)
+        if bucket is not None:
+            for one in bucket:
+                if one.conditions.always or one.conditions.hold(request):
+                    return one
         return None
 
 
 class _Host:
     """The routes of one hostname or wildcard."""
-
-    __slots__ = ("own", "shared")
 
     def __init__(self) -> None:
         self.own: _PathTable | None = None
@@ -154,36 +168,34 @@ class RouteIndex:
 
     def find(self, request: DecodedRequest) -> IndexedMatch | None:
         """Return the most specific match of a request; None if there is no route for it."""
-        hosts = self._hosts
-        if len(hosts) > 1 or ANY_HOST not in hosts:
-            name = host_of(request)
-            if (host := hosts.get(name)) is not None and "*" not in name and (found := host.find(request)):
-                return found
-            if self._wildcards.descending and (found := self._by_wildcard(name, request)):
-                return found
-        return hosts[ANY_HOST].find(request) if ANY_HOST in hosts else None
-
-    def _by_wildcard(self, name: str, request: DecodedRequest) -> IndexedMatch | None:
-        for wildcard in self._wildcards_of(name):
-            if (host := self._hosts.get(wildcard)) is not None and (found := host.find(request)):
-                return found
-        return None
-
-    def _wildcards_of(self, name: str) -> Iterator[str]:
-        """Yield the wildcards that could match a host, the longest first; ``*`` stands for at least one character."""
+        if len(self._hosts) == 1 and ANY_HOST in self._hosts:
+            return self._at(ANY_HOST, request)
+        name = host_of(request)
+        if "*" not in name and (found := self._at(name, request)) is not None:
+            return found
         for length in self._wildcards.descending:
-            if length <= len(name):
-                yield f"*{name[1 - length :]}"
-                yield f"{name[: length - 1]}*"
+            if length <= len(name):  # ``*`` stands for at least one character
+                found = self._at("*" + name[1 - length :], request) or self._at(name[: length - 1] + "*", request)
+                if found is not None:
+                    return found
+        return self._at(ANY_HOST, request)
+
+    def _at(self, hostname: str, request: DecodedRequest) -> IndexedMatch | None:
+        host = self._hosts.get(hostname)
+        return host.find(request) if host is not None else None
 
     def _add(self, name: str, route: GatewayRoute) -> None:
-        pairs = [(rule, match) for rule in route.rules for match in rule.matches]
-        matches = self._matches[name] = [IndexedMatch(name, number, *pair) for number, pair in enumerate(pairs)]
+        matches: list[IndexedMatch] = []
+        for rule in route.rules:
+            weights = Weights([one.weight for one in rule.backends])
+            for match in rule.matches:
+                matches.append(IndexedMatch(name, len(matches), rule, match, weights))
+        self._matches[name] = matches
         if any(rule.listener_jwt or rule.action.jwt is not None for rule in route.rules):
             self._with_jwt.add(name)
         if not matches:
             return
-        shared = None
+        shared: _PathTable | None = None
         if len(matches) > COPIES_MAX and len(route.hosts) > COPIES_MAX:
             shared = _PathTable()
             shared.add(matches)
@@ -221,8 +233,8 @@ class RouteIndex:
 
 def host_of(request: DecodedRequest) -> str:
     """Return a request's host in lower case, without its port and without a trailing dot (RFC 3986, 3.2.2)."""
-    host = request.headers.first(b"host") or b""
-    return host.partition(b":")[0].rstrip(b".").lower().decode("latin-1")
+    value = request.headers.first(b"host") or b""
+    return value.partition(b":")[0].rstrip(b".").lower().decode("latin-1")
 
 
 def _is_wildcard(host: str) -> bool:

@@ -1,4 +1,7 @@
-"""Routing: from a service's plan to the instances that a connection or request may go to. Pure.
+"""Routing: from a plan to the route of a connection or request. Pure.
+
+At a gateway a request first meets a rule of the listener's routes, which picks a service. From there on it is routed
+as any call to that service is: by its router, its splitter and its resolver.
 
 Sources: Consul's service-router, service-splitter and service-resolver; where they are silent, what Envoy does with
 Consul's configuration of it.
@@ -6,36 +9,24 @@ Consul's configuration of it.
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Callable, Mapping, Sequence
-from itertools import accumulate
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from msgspec.structs import replace
 
 from proxy.clusters.balancer import Balancer
-from proxy.matching.conditions import Conditions, DecodedRequest
+from proxy.http.errors import BadRequest
+from proxy.http.rewrite import rewritten
+from proxy.matching.conditions import DecodedRequest
 from proxy.message.head import RequestView
-from proxy.router.route import Destination, PlanRoute
-from raftstate.model.plan import (
-    Plan,
-    ResolverNode,
-    Route,
-    RouterNode,
-    Split,
-    SplitterNode,
-)
+from proxy.router.plan_nodes import PlanNodes, Rules, Share
+from proxy.router.route import HeaderEdits, PlanRoute
+from proxy.router.route_index import IndexedMatch, RouteIndex
+from raftstate.model.plan import Backend, Plan, Route, RouterNode
 
-
-class _Shares:
-    """Routes with their shares of the calls."""
-
-    def __init__(self, ways: Sequence[tuple[float, PlanRoute]]) -> None:
-        self._ways = tuple(way for _, way in ways)
-        self._bounds = tuple(accumulate(weight for weight, _ in ways))
-
-    def take(self, random: Callable[[], float]) -> PlanRoute:
-        if len(self._ways) == 1:
-            return self._ways[0]
-        at = bisect_right(self._bounds, random() * self._bounds[-1])
-        return self._ways[min(at, len(self._ways) - 1)]
+ROUTES_KEPT: Final = 16_384
+"""Combinations of match, backend, router rule and split are compiled when a request takes them. There may be far more
+of them than the plan has parts, so only this many are kept."""
 
 
 class Routing:
@@ -43,79 +34,114 @@ class Routing:
 
     def __init__(self, plan: Plan, balancers: Mapping[str, Balancer], random: Callable[[], float]) -> None:
         """Raises :class:`ValueError` when the plan refers to a missing node or target."""
-        self._plan, self._balancers, self._random = plan, balancers, random
-        self._destinations: dict[str, Destination] = {}
         self.asks_tokens = False
-        """Whether a route asks for tokens."""
-        start = plan.nodes.get(plan.start)
-        if isinstance(start, RouterNode):
-            if not start.routes:
-                raise ValueError("a router has no route")
-            self._routes = [(Conditions(route.match), self._shares(route.next_node, route)) for route in start.routes]
-            self.asks_tokens = any(route.jwt is not None for route in start.routes)
-            self._last = self._routes[-1][1]
-        else:
-            self._routes = []
-            self._last = self._shares(plan.start, None)
+        """Whether a route has a JWT requirement."""
+        self._plan = plan
+        self._random = random
+        self._index = RouteIndex()
+        self._nodes = PlanNodes(plan, balancers)
+        self._edits = HeaderEdits()
+        self._routes: dict[object, PlanRoute] = {}
+        self._only: PlanRoute | None = None
+        """The route of every request, if neither the request nor chance makes a difference."""
+        self._start()
+
+    def update(self, plan: Plan, balancers: Mapping[str, Balancer]) -> None:
+        """Take the current plan. A target that stays must keep its balancer. Raises as the constructor does."""
+        if plan != self._plan:
+            self._plan, self._nodes = plan, PlanNodes(plan, balancers, self._nodes)
+            self._edits, self._routes, self._only = HeaderEdits(), {}, None
+            self._start()
 
     def connection(self) -> PlanRoute:
         """Return the route of a connection: the last one, which requires nothing of a request."""
-        return self._last.take(self._random)
+        return self._through(self._plan.start, None, None, None)
 
     def request(self, asked: RequestView) -> PlanRoute:
         """Return the route of a request."""
-        if self._routes:
-            conditions, shares = self._routes[0]
-            if conditions.always:
-                return shares.take(self._random)
-            request = DecodedRequest(asked)
-            for conditions, shares in self._routes:
-                if conditions.hold(request):
-                    return shares.take(self._random)
-        return self._last.take(self._random)
+        if self._only is not None:
+            return self._only
+        match = self._index.find(DecodedRequest(asked)) if self._plan.http_routes else None
+        backend = match.backend(self._random) if match is not None else None
+        return self._through(self._entrance(backend), asked, match, backend)
 
-    def _shares(self, name: str, route: Route | None) -> _Shares:
-        node = self._plan.nodes.get(name)
-        if isinstance(node, SplitterNode):
-            return _Shares(
-                [(one.weight, _route(self._destination(one.next_node), route, one)) for one in node.splits]
-            )
-        return _Shares([(1.0, _route(self._destination(name), route, None))])
+    def _start(self) -> None:
+        """Index the routes of a gateway, and check what follows the start node."""
+        plan = self._plan
+        self._index.update(plan.http_routes)
+        rules = self._nodes.rules(plan.start)
+        routes = rules.node.routes if rules is not None else ()
+        for name in [route.next_node for route in routes] or [plan.start]:
+            self._nodes.shares(name)
+        self.asks_tokens = self._index.requires_jwt or any(route.jwt is not None for route in routes)
+        self._only = self._only_route()
 
-    def _destination(self, name: str) -> Destination:
-        found = self._destinations.get(name)
-        if found is None:
-            node = self._plan.nodes.get(name)
-            if not isinstance(node, ResolverNode):
-                raise ValueError(f"the plan has no resolver {name!r}")
-            targets = (node.target, *node.failover)
-            if missing := [target for target in targets if target not in self._balancers]:
-                raise ValueError(f"the plan has no target {missing[0]!r}")
-            named = ", ".join(self._plan.targets[target].named for target in targets if target in self._plan.targets)
-            balancers = tuple(self._balancers[target] for target in targets)
-            first = self._plan.targets.get(node.target)
-            service, protocol = (first.service, first.protocol) if first is not None else ("", "")
-            found = self._destinations[name] = Destination(balancers, node, named, service, protocol)
-        return found
+    def _only_route(self) -> PlanRoute | None:
+        match = self._index.only
+        if self._plan.http_routes and (match is None or len(match.rule.backends) > 1):
+            return None
+        backend = match.backend(self._random) if match is not None else None
+        name = self._entrance(backend)
+        rules = self._nodes.rules(name)
+        if rules is not None and not rules.unconditional:
+            return None
+        rule = rules.node.routes[0] if rules is not None else None
+        shares = self._nodes.shares(rule.next_node if rule is not None else name).shares
+        return self._route(match, backend, rule, shares[0]) if len(shares) == 1 else None
+
+    def _entrance(self, backend: Backend | None) -> str:
+        plan = self._plan
+        return plan.start if backend is None else plan.entrances.get(backend.service, plan.start)
+
+    def _through(
+        self, name: str, asked: RequestView | None, match: IndexedMatch | None, backend: Backend | None
+    ) -> PlanRoute:
+        """Return the route from a node on. ``match`` and ``backend``: how a gateway has chosen that node."""
+        rule = None
+        if (rules := self._nodes.rules(name)) is not None:
+            if asked is not None and match is not None and not rules.unconditional:
+                asked = self._as_forwarded(asked, match, backend)
+            rule = rules.match(asked)
+            name = rule.next_node
+        return self._route(match, backend, rule, self._nodes.shares(name).pick(self._random))
+
+    def _as_forwarded(self, asked: RequestView, match: IndexedMatch, backend: Backend | None) -> RequestView:
+        """Return a request after the filters of a gateway's rule, as the service's router sees it."""
+        own = self._route(match, backend, None, self._nodes.shares(self._no_route()).shares[0])
+        headers = asked.headers
+        for edit in own.request_edits:
+            headers = edit.apply(headers)
+        try:
+            return RequestView(asked.method, rewritten(asked.target, own.rewrites), headers)
+        except BadRequest:
+            return asked  # every route that it may take has the same rewrite, whose filter rejects it
+
+    def _no_route(self) -> str:
+        start = self._plan.nodes[self._plan.start]
+        return start.routes[-1].next_node if isinstance(start, RouterNode) else self._plan.start
+
+    def _route(
+        self, match: IndexedMatch | None, backend: Backend | None, rule: Route | None, share: Share
+    ) -> PlanRoute:
+        key = (match, id(backend), id(rule), share)
+        route = self._routes.get(key)
+        if route is None:
+            if len(self._routes) >= ROUTES_KEPT:
+                self._routes.clear()
+            route = self._routes[key] = PlanRoute(share.destination, self._edits)
+            if match is not None:
+                jwt = self._plan.jwt if match.rule.listener_jwt else match.rule.action.jwt
+                route.add_rule(replace(match.rule.action, match=match.match, jwt=jwt))
+            if backend is not None:
+                route.add_header_changes(backend.request_headers, backend.response_headers)
+            if rule is not None:
+                route.add_rule(rule)
+            if share.split is not None:
+                route.add_header_changes(share.split.request_headers, share.split.response_headers)
+        return route
 
 
 def route_of(plan: Plan, asked: RequestView | None) -> Route | None:
     """Return the route that a request takes, without one that of a connection; None if the plan has no router."""
     start = plan.nodes.get(plan.start)
-    if not isinstance(start, RouterNode) or not start.routes:
-        return None
-    if asked is not None:
-        request = DecodedRequest(asked)
-        for route in start.routes:
-            if Conditions(route.match).hold(request):
-                return route
-    return start.routes[-1]
-
-
-def _route(destination: Destination, rule: Route | None, split: Split | None) -> PlanRoute:
-    route = PlanRoute(destination)
-    if rule is not None:
-        route.add_rule(rule)
-    if split is not None:
-        route.add_header_changes(split.request_headers, split.response_headers)
-    return route
+    return Rules(start).match(asked) if isinstance(start, RouterNode) and start.routes else None

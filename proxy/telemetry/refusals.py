@@ -9,6 +9,7 @@ import msgspec
 
 from proxy.message.local_reply import RATE_LIMIT, LocalReply
 from raftstate.chain.listener_name import is_listener
+from raftstate.model.plan import Plan
 from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
 from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal
 
@@ -22,10 +23,15 @@ class OwnRefusals:
         self._counts: dict[tuple[str, str], CallerCounts] = {}
         self.source_revoked = False
         """Whether this sidecar's own identity is revoked, so that it refuses every call."""
+        self._plan: Plan | None = None
+        self._behind: frozenset[str] = frozenset()
+        """The services of ``_plan``."""
 
     def add(self, me: SidecarSelf, upstream: SidecarUpstream, text: str, now: float) -> None:
         """Count a call. ``text``: why it was refused; ``now``: seconds since the epoch."""
-        if destination := destination_of(upstream, text):
+        if upstream.plan is not self._plan:
+            self._plan, self._behind = upstream.plan, services_behind(upstream.plan)
+        if destination := destination_of(upstream, self._behind, text):
             reason = _reason(me.service, upstream, text, "revoked" if self.source_revoked else "unavailable")
             self._add(me.service, destination, upstream.protocol, reason, now)
 
@@ -60,15 +66,20 @@ class OwnRefusals:
         return tuple(self._counts.values())
 
 
-def destination_of(upstream: SidecarUpstream, text: str) -> str:
+def services_behind(plan: Plan | None) -> frozenset[str]:
+    """Return the services that a plan routes to."""
+    targets = plan.targets.values() if plan is not None else ()
+    return frozenset(one.service for one in targets if not is_listener(one.service))
+
+
+def destination_of(upstream: SidecarUpstream, behind: frozenset[str], text: str) -> str:
     """Return the service that a refused call was for. Behind a gateway's listener there may be several: the one that
     the reason begins with, if it does; empty where it can't be told."""
     named = upstream.denied or upstream.service or upstream.name
     if not is_listener(named):
         return named
-    behind = [one for one in upstream.plan.targets.values() if not is_listener(one.service)] if upstream.plan else []
-    said = {one.service for one in behind if text.startswith(f"{one.named} ")} or {one.service for one in behind}
-    return said.pop() if len(said) == 1 else ""
+    first = (text.partition(" of ")[2] if text.startswith("subset ") else text).partition(" ")[0]
+    return first if first in behind else next(iter(behind)) if len(behind) == 1 else ""
 
 
 def _reason(source: str, upstream: SidecarUpstream, text: str, code: str) -> Refusal:

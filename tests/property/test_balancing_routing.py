@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.clusters.balancer import Balancer
-from proxy.filters.path_rewrite import rewritten
+from proxy.http.rewrite import rewritten
 from proxy.http.route import HeaderEdit
 from proxy.message.head import RequestView
 from proxy.message.headers import Headers, headers_of

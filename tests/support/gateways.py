@@ -18,7 +18,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import NameOID
 
 from raftstate.chain import check_entry
-from raftstate.chain.flat_plan import flat_plan
 from raftstate.chain.listener_plan import ListenerCompiler
 from raftstate.model.plan import Plan
 from raftstate.model.sidecar import Endpoint, GatewayListener, ListenerCertificate, ListenerTls, SidecarUpstream
@@ -115,7 +114,7 @@ def listener_upstream(
     """Return the listener ``web`` of the gateway ``edge``, with these routes to these services."""
     listed = {"Name": "web", "Port": port, "Protocol": protocol}
     all_of_them = {("api-gateway", "edge"): {"Listeners": [listed]}, **entries}
-    plan = flat_plan(listener_plan(all_of_them))
+    plan = listener_plan(all_of_them)
     targets = {
         id: (services[target.service],) if target.service in services else () for id, target in plan.targets.items()
     }

@@ -30,7 +30,7 @@ from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Channel
 from proxy.net.tasks import Tasks
 from proxy.router.h2 import RoutedHttp2Connection
-from proxy.router.route import Destination, PlanRoute
+from proxy.router.route import Destination, HeaderEdits, PlanRoute
 from proxy.router.router import Router
 from proxy.telemetry.metrics import Metrics
 from proxy.telemetry.upstream import UpstreamTelemetry
@@ -144,7 +144,9 @@ class OutboundSide:
         self.router = Router(fleet, fleet.telemetry)
         self.router.protocol, self.router.error, self.router.pools.http2 = "http2", "", Links(fleet)
         self.counters = HttpCounters()
-        route = PlanRoute(Destination(tuple(fleet.balancers.values()), ResolverNode("db"), "db", "db", ""))
+        route = PlanRoute(
+            Destination(tuple(fleet.balancers.values()), ResolverNode("db"), "db", "db", ""), HeaderEdits()
+        )
         if aim is not None:
             route.rewrites = (PrefixRewrite("/", "/to/"),)
             route.add_header_changes(HeaderChange({"x-asked": "1"}), HeaderChange({"x-answered": "1"}))

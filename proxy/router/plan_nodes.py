@@ -1,0 +1,124 @@
+"""The routers, splitters and resolvers of a plan, compiled for requests. Pure.
+
+Each node is compiled once, when it is first needed, however many routes lead to it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Mapping
+from itertools import accumulate
+
+from proxy.clusters.balancer import Balancer
+from proxy.matching.conditions import Conditions, DecodedRequest
+from proxy.message.head import RequestView
+from proxy.router.route import Destination
+from raftstate.model.plan import Plan, ResolverNode, Route, RouterNode, Split, SplitterNode
+
+
+class Weights:
+    """Picks a position by weight."""
+
+    def __init__(self, weights: list[float]) -> None:
+        self._bounds = list(accumulate(weights))
+        self.count = len(weights)
+
+    def pick(self, random: Callable[[], float]) -> int:
+        """Return a position."""
+        if self.count == 1:
+            return 0
+        return min(bisect_right(self._bounds, random() * self._bounds[-1]), self.count - 1)
+
+
+class Share:
+    """A destination, with the split that leads there if there is one."""
+
+    def __init__(self, destination: Destination, split: Split | None) -> None:
+        self.destination = destination
+        self.split = split
+
+
+class Shares:
+    """A splitter; or a resolver, as a splitter with one share."""
+
+    def __init__(self, shares: list[Share]) -> None:
+        self.shares = shares
+        self._weights = Weights([one.split.weight if one.split is not None else 100.0 for one in shares])
+
+    def pick(self, random: Callable[[], float]) -> Share:
+        """Return the share for the next call."""
+        return self.shares[self._weights.pick(random)]
+
+
+class Rules:
+    """A router."""
+
+    def __init__(self, node: RouterNode) -> None:
+        if not node.routes:
+            raise ValueError("a router has no route")
+        self.node = node
+        self._routes = node.routes
+        self._conditions = [Conditions(route.match) for route in node.routes]
+        self.unconditional = self._conditions[0].always
+        """Whether every request takes the first route."""
+
+    def match(self, asked: RequestView | None) -> Route:
+        """Return the first route that a request matches; for a connection the last one, which matches everything."""
+        if asked is not None:
+            if self.unconditional:
+                return self._routes[0]
+            request = DecodedRequest(asked)
+            for position, conditions in enumerate(self._conditions):
+                if conditions.hold(request):
+                    return self._routes[position]
+        return self._routes[-1]
+
+
+class PlanNodes:
+    """The nodes of one plan. Methods raise :class:`ValueError` for a node or target that the plan lacks."""
+
+    def __init__(self, plan: Plan, balancers: Mapping[str, Balancer], before: PlanNodes | None = None) -> None:
+        """``before``: those of the previous plan, whose unchanged routers keep their compiled expressions."""
+        self._plan = plan
+        self._balancers = balancers
+        self._shares: dict[str, Shares] = {}
+        self._destinations: dict[str, Destination] = {}
+        kept = before._rules if before is not None else {}
+        self._rules: dict[str, Rules] = {name: one for name, one in kept.items() if one.node == plan.nodes.get(name)}
+
+    def rules(self, name: str) -> Rules | None:
+        """Return a router; None if the node is no router."""
+        found = self._rules.get(name)
+        if found is None and name not in self._shares:
+            node = self._plan.nodes.get(name)
+            if isinstance(node, RouterNode):
+                found = self._rules[name] = Rules(node)
+        return found
+
+    def shares(self, name: str) -> Shares:
+        """Return a splitter or a resolver."""
+        found = self._shares.get(name)
+        if found is None:
+            node = self._plan.nodes.get(name)
+            if isinstance(node, SplitterNode):
+                found = Shares([Share(self._destination(one.next_node), one) for one in node.splits])
+            else:
+                found = Shares([Share(self._destination(name), None)])
+            self._shares[name] = found
+        return found
+
+    def _destination(self, name: str) -> Destination:
+        found = self._destinations.get(name)
+        if found is None:
+            node = self._plan.nodes.get(name)
+            if not isinstance(node, ResolverNode):
+                raise ValueError(f"the plan has no resolver {name!r}")
+            targets = (node.target, *node.failover)
+            if missing := [target for target in targets if target not in self._balancers]:
+                raise ValueError(f"the plan has no target {missing[0]!r}")
+            named = ", ".join(self._plan.targets[target].named for target in targets if target in self._plan.targets)
+            balancers = tuple(self._balancers[target] for target in targets)
+            first = self._plan.targets.get(node.target)
+            service, protocol = (first.service, first.protocol) if first is not None else ("", "")
+            found = self._destinations[name] = Destination(balancers, node, named, service, protocol)
+        return found
