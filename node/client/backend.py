@@ -145,7 +145,7 @@ class RpcBackend:
             try:
                 check_leader(needed, await ask(self, ReachLevel(needed.level, needed.by)))
             except BadRequest:
-                raise too_new(needed.by, [f"{self.link.server} runs an older release"]) from None
+                raise too_new(needed.by, [f"{self.link.server} or the leader runs an older release"]) from None
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
         """See Backend.submit. A client agent never writes by itself."""
