@@ -7,18 +7,22 @@ import itertools
 import json
 import socket
 import socketserver
+import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 import grpc
 import pytest
 
+from cli.cluster.ports import free_ports
 from cli.demo.stage import wait_until
-from tests.e2e.support_e2e import Mesh, cleaned
+from tests.e2e.support_e2e import Mesh, cleaned, running
 from tests.support.apps import QuietHandler, serving, serving_http
 from tests.support.grpc_echo import UNARY, grpc_echo_in_thread
+from tests.support.large_entries import entry, hosts, route, rules
 from tests.support.promises import PATIENCE_S
 from tests.support.released import RELEASES, Release, released
 
@@ -141,3 +145,47 @@ def test_the_cli_works_against_an_old_agent(lictor: Mesh, release: Release, tmp_
             return "mixed versions: 0.1.0-0.3.0 on client-2; " in lictor.lictor("members", host=host).stderr
 
         assert wait_until(lambda: shows_mixed_versions(CURRENT_AGENT) and shows_mixed_versions(OLD_AGENT), PATIENCE_S)
+
+
+def status_at(port: int, host: str, path: str) -> int:
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
+    try:
+        connection.request("POST", path, b"", {"Host": host})
+        return connection.getresponse().status
+    except OSError:
+        return 0
+    finally:
+        connection.close()
+
+
+def test_old_and_new_gateways_route_by_host_under_either_agent(lictor: Mesh, tmp_path: Path) -> None:
+    tree = released(tmp_path)
+    old = {"PYTHONPATH": str(tree)}
+    gateways = {"old-at-new": (CURRENT_AGENT, old), "new-at-old": (OLD_AGENT, {}), "old-at-old": (OLD_AGENT, old)}
+    *listeners, app_port = free_ports(8080, len(gateways) + 1)
+    ports = dict(zip(gateways, listeners, strict=True))
+
+    def write_route(host_count: int) -> None:
+        parents = [{"Name": name} for name in gateways]
+        lictor.api().put("/v1/config", route(Parents=parents, Hostnames=hosts(host_count), Rules=rules(20)))
+
+    def statuses(host: str, path: str = "/p7") -> set[int]:
+        return {status_at(port, host, path) for port in ports.values()}
+
+    with old_agent(lictor, tree), cleaned(lictor), ExitStack() as stack:
+        stack.enter_context(serving(ThreadingHTTPServer(("127.0.0.1", app_port), HttpEcho)))
+        lictor.api().put("/v1/config", entry("service-defaults", "web", Protocol="http"))
+        lictor.api().put("/v1/connect/intentions/exact", {"Action": "allow"}, {"source": "*", "destination": "web"})
+        write_route(1000)
+        for name, (host, variables) in gateways.items():
+            lictor.api().put(
+                "/v1/config", entry("api-gateway", name, Listeners=[{"Name": "web", "Port": ports[name]}])
+            )
+            command = [sys.executable, "-P", "-m", "cli", "gateway", name, "-http-addr", lictor.hosts[host]]
+            stack.enter_context(running(command, env=lictor.environment(variables)))
+        assert wait_until(lambda: statuses("shop999.example") == {503}, PATIENCE_S), statuses("shop999.example")
+        lictor.stand("web", "web-1", port=app_port)
+        assert wait_until(lambda: statuses("shop999.example") == {200}, PATIENCE_S), statuses("shop999.example")
+        assert statuses("shop1000.example") == statuses("shop0.example", "/other") == {404}
+        write_route(1001)
+        assert wait_until(lambda: statuses("shop1000.example") == {200}, PATIENCE_S)
