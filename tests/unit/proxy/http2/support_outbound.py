@@ -12,7 +12,7 @@ from typing import Any
 import h2.connection
 import h2.events
 
-from proxy.clusters.balancer import Balancer, Instance, RetryBudget
+from proxy.clusters.balancer import Balancer, Instance
 from proxy.clusters.cluster import Cluster
 from proxy.clusters.h2_pool import Http2Pool
 from proxy.errors import ConnectFailed
@@ -64,14 +64,6 @@ class _Telemetry(UpstreamTelemetry):
         self.texts.append(text)
 
 
-class CountedBudget(RetryBudget):
-    taken = 0
-
-    def take(self, now: float) -> bool:
-        self.taken += 1
-        return True
-
-
 class Fleet(Cluster):
     """Instances ``a``, ``b``, …, picked in this order. It records what is reported about them."""
 
@@ -91,7 +83,6 @@ class Fleet(Cluster):
         self.telemetry = _Telemetry()
         self.refusals = self.telemetry.texts
         self.retried = 0
-        self.retries = CountedBudget()
 
     @property
     def live(self) -> list[str]:

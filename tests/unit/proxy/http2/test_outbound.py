@@ -50,7 +50,7 @@ async def test_what_nobody_looked_at_goes_to_another_instance_with_all_that_was_
         assert dict(other.of(h2.events.TrailersReceived)[0].headers) == {"x-end": "1"}
         await s.answer("b")
         assert s.statuses() == ["200"]
-        assert s.fleet.retries.taken == 0, "it cost nobody anything"
+        assert s.fleet.retries._tokens == 100, "it cost nobody anything"
 
 
 async def test_a_goaway_that_leaves_a_request_out_is_no_loss_and_the_others_go_on() -> None:
