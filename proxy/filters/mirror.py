@@ -59,7 +59,7 @@ class MirrorFilter(Filter):
             head = RequestView(
                 exchange.method, exchange.target, exchange.headers.without(_NOT_MIRRORED).plus(self._mark)
             )
-            exchange.remember(self, MirroredRequest(tuple(dict.fromkeys(services)), head, exchange.version))
+            exchange.remember(self, MirroredRequest(tuple(dict.fromkeys(services)), head))
             exchange.body_copy = BodyCopy(BODY_BYTES_MAX)
 
     def on_end(self, exchange: Exchange) -> None:

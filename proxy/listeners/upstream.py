@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from proxy.clusters.balancer import Instance, Key
 from proxy.clusters.mesh import MeshCluster
+from proxy.clusters.pools import HTTP2_PROTOCOLS
 from proxy.clusters.session_pool import SessionPool
 from proxy.clusters.settings import ignored_settings
 from proxy.config.configuration import LAST_CALLS_S, LEAVING_S, Configuration
@@ -140,8 +141,13 @@ class Upstream:
             return AppConnection(self._tcp)
         return HttpAppConnection(self.router.telemetry, self.connections, self.serve_http, self._accepts_http2())
 
+    @property
+    def speaks_http2(self) -> bool:
+        """Whether the service's protocol is HTTP/2 or gRPC."""
+        return self.router.protocol in HTTP2_PROTOCOLS
+
     def _accepts_http2(self) -> bool:
-        return self.router.protocol != "http"
+        return self.speaks_http2
 
     def _client(self, channel: Channel) -> Client:
         return Client(channel, self.http_counters)

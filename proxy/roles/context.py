@@ -40,6 +40,6 @@ class ProxyContext:
         """Return the admission of calls from the mesh to the service that ``config`` describes."""
         service = AppService(config, cluster, self.metrics, self.tasks, self.poller)
         service.tracer, service.memory = self.telemetry.tracer, self.memory
-        service.mirrors = Mirrors(self.upstreams.connect_mirror)
+        service.mirrors = Mirrors(self.upstreams.mirror_target)
         service.observe(self.telemetry.inbound)
         return InboundCalls(config, service, self.metrics)

@@ -12,7 +12,6 @@ from proxy.config.configuration import LEAVING_S, Configuration
 from proxy.http.counters import HttpCounters
 from proxy.listeners.ingress_upstream import IngressUpstream
 from proxy.listeners.upstream import Upstream
-from proxy.net.channel import Channel
 from proxy.net.tasks import Tasks
 from proxy.roles.report import ProxyReport
 from proxy.router.mirror import Mirrors
@@ -34,7 +33,7 @@ class Upstreams:
             telemetry,
         )
         self.by_name: dict[str, Upstream] = {}
-        self.ingress_mirrors = Mirrors(self.connect_mirror)
+        self.ingress_mirrors = Mirrors(self.mirror_target)
         """The requests that ingress listeners mirror."""
         self._leaving: list[tuple[float, Upstream]] = []
         """Removed upstreams that still have connections, each with the deadline for those."""
@@ -57,13 +56,12 @@ class Upstreams:
             upstream = self.by_name[name] = IngressUpstream(name, *shared, self.ingress_mirrors)
         return upstream
 
-    def connect_mirror(self, service: str, client: Channel, http2: bool) -> bool:
-        """Serve a connection that carries mirrored requests; return False if ``service`` is unavailable."""
+    def mirror_target(self, service: str) -> Upstream | None:
+        """Return the upstream that takes the requests mirrored to ``service``; None if it is unavailable."""
         name = self._config.listeners.mirror_targets.get(service)
         if name is None or (upstream := self.get(name)).router.unavailable() or not upstream.cluster.keys:
-            return False
-        upstream.serve_http(client, http2)
-        return True
+            return None
+        return upstream
 
     def update(self) -> None:
         """Apply the configuration, and close the sessions to endpoints that no upstream has any more."""

@@ -59,6 +59,8 @@ class Attempts:
         self._may_repeat_instance = False
         self._failure = ""
         self._has_slot = False
+        self._connecting = 0
+        """The number of the attempt that is waiting for its connection, if one is."""
         self._closed = False
         router.limits.in_flight += 1
 
@@ -117,11 +119,14 @@ class Attempts:
         if not limits.may_wait:
             return self._router.overflow(f"has {limits.pending} requests waiting for a connection")
         limits.pending += 1
+        self._connecting = self.number
         return None
 
     def connected(self, number: int) -> bool:
         """End the wait of attempt ``number``, however it went; return whether that attempt is still current."""
         self._router.limits.pending -= 1
+        if number == self._connecting:
+            self._connecting = 0
         return number == self.number and self.instance is not None
 
     # Outcomes. ``replayable``: whether everything that was sent can be sent again.
@@ -149,7 +154,8 @@ class Attempts:
         if self.instance is None or expired == timeouts.IDLE:
             return False
         failure = "did not respond in time"
-        self._cluster.report_no_response(self.instance, failure)
+        if self._connecting != self.number:
+            self._cluster.report_no_response(self.instance, failure)
         self._fail(failure, may_repeat_instance=True)
         return self.repeatable and self._may_retry(replayable) and self._take_retry()
 

@@ -1,6 +1,6 @@
 """Sends mirrored requests, compares their responses with the original's, and discards them.
 
-A mirrored request enters its upstream as a client would, in the original's HTTP version, so routes, retries and
+A mirrored request enters its upstream as a client would, in the HTTP version of its target, so routes, retries and
 limits apply to it.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from time import monotonic
-from typing import Final
+from typing import Final, Protocol
 
 from proxy.http.h2.core import Http2Core
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
@@ -26,24 +26,32 @@ IN_FLIGHT_MAX: Final = 100
 TIMEOUT_S: Final = 30.0
 _LIST_BYTES_MAX: Final = HEAD_BYTES_MAX + 2 * BYTES_ADDED
 
-Connect = Callable[[str, Channel, bool], bool]
-"""Serves a channel as a client of a service, by HTTP/2 or HTTP/1.1; returns False if the service is unavailable."""
+
+class MirrorTarget(Protocol):
+    """The upstream of a service that gets mirrored requests."""
+
+    @property
+    def speaks_http2(self) -> bool:
+        """Whether the service's protocol is HTTP/2 or gRPC."""
+
+    def serve_http(self, channel: Channel, http2: bool) -> object:
+        """Serve the requests of a connection."""
 
 
 class MirroredRequest:
     """The head of a request that is to be mirrored to ``services``."""
 
-    def __init__(self, services: tuple[str, ...], head: RequestView, version: str) -> None:
+    def __init__(self, services: tuple[str, ...], head: RequestView) -> None:
         self.services = services
         self.head = head
-        self.http2 = version == "h2"
 
 
 class Mirrors:
     """The mirrored requests of one service, and the counts of their outcomes."""
 
-    def __init__(self, connect: Connect) -> None:
-        self._connect = connect
+    def __init__(self, target_of: Callable[[str], MirrorTarget | None]) -> None:
+        """``target_of`` returns None for a service that is unavailable."""
+        self._target_of = target_of
         self._counts: dict[str, CopyCounts] = {}
         self.in_flight: set[_MirrorClient] = set()
 
@@ -68,14 +76,13 @@ class Mirrors:
         for service in request.services:
             if body is None or len(self.in_flight) >= IN_FLIGHT_MAX:
                 self.count(CopyCounts(service, left_out=1))
-                continue
-            client = (_Http2Client if request.http2 else _Http1Client)(
-                self, service, _outcome(status, grpc_status), seconds
-            )
-            if self._connect(service, client, request.http2):
-                client.send(_with_length(request.head, body), body)
+            elif (target := self._target_of(service)) is None:
+                self.count(CopyCounts(service, lost=1))
             else:
-                client.abort()
+                kind = _Http2Client if target.speaks_http2 else _Http1Client
+                client = kind(self, service, _outcome(status, grpc_status), seconds)
+                target.serve_http(client, target.speaks_http2)
+                client.send(_with_length(request.head, body), body)
 
 
 def _with_length(head: RequestView, body: bytes) -> RequestView:

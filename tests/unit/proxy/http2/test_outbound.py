@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from proxy.errors import StreamRefused
 from proxy.http.h2.frames import PREFACE
 from proxy.http.h2.upstream import Http2UpstreamConnection
+from proxy.mux.frames import DENIED, DRAINING
 from tests.unit.proxy.http2.support_inbound import Sink, frames
 from tests.unit.proxy.http2.support_outbound import Aim, Links, setting
 
@@ -167,12 +168,12 @@ async def test_instances_that_cannot_be_reached_or_refuse_are_passed_over() -> N
         s.fleet.down.add("a")
         await s.request()
         assert s.fleet.failures == [("a", "a is down")]
-        s.fleet.ends["b"].peer.abort(StreamRefused(9, "draining"))
+        s.fleet.ends["b"].peer.abort(StreamRefused(DRAINING, "draining"))
         await s.step()
         await s.answer("c")
         assert s.statuses() == ["200"]
         await s.request()
-        s.fleet.ends["b"].peer.abort(StreamRefused(1, "denied"))
+        s.fleet.ends["b"].peer.abort(StreamRefused(DENIED, "denied"))
         await s.step()
         assert s.statuses() == ["200", "403"]
 

@@ -85,7 +85,7 @@ def mirrored_to(mirrors: tuple[Mirror, ...], now: float) -> list[str]:
     """Return the services that get a request at ``now``, from an entry that ends at 60."""
     reached: list[str] = []
     entries = (RequestTests("request-tests 'api'", 60.0, mirrors=mirrors),)
-    sender = Mirrors(lambda service, client, http2: bool(reached.append(service)))
+    sender = Mirrors(reached.append)
     mirror = request_copies.MirrorFilter("api", entries, sender, lambda: 0.0, lambda: now)
     exchange = Exchange(NO_CLIENT, "http/1.1", 0.0)
     exchange.receive(RequestHead(b"GET", b"/", headers_of([(b"host", b"x")])))

@@ -185,11 +185,16 @@ async def test_responses_and_local_replies_are_logged_and_counted(case, tmp_path
 
 async def test_a_trace_is_continued(case) -> None:
     trace_id = "4bf92f3577b34da6a3ce929d0e0e4736"
-    async with Collector() as collector, stage(case, otlp_endpoint=collector.url) as s:
-        await s.request(traceparent=f"00-{trace_id}-00f067aa0ba902b7-01")
-        _, forwarded_trace, parent, _ = s.server.seen[0].headers["traceparent"].split("-")
-        assert forwarded_trace == trace_id
-        assert parent != "00f067aa0ba902b7"
+    collector = Collector()
+    try:
+        async with stage(case, otlp_endpoint=await collector.start()) as s:
+            await s.request(traceparent=f"00-{trace_id}-00f067aa0ba902b7-01")
+            await until(lambda: len(collector.spans) == 1)
+    finally:
+        await collector.stop()
+    (span,) = collector.spans
+    assert (span.trace_id, span.parent_span_id) == (trace_id, "00f067aa0ba902b7")
+    assert s.server.seen[0].headers["traceparent"] == f"00-{trace_id}-{span.span_id}-01"
 
 
 async def test_finished_requests_free_their_share_of_the_limits(case, monkeypatch: pytest.MonkeyPatch) -> None:
