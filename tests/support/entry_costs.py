@@ -24,7 +24,8 @@ from node.server.admission import require_within_limits
 from node.xds.resources import resources, version_of
 from proxy.authz import compile_policy
 from proxy.clusters.balancer import Balancer
-from proxy.matching.conditions import RequestView
+from proxy.message.head import RequestView
+from proxy.message.headers import headers_of
 from proxy.router.routes import Routing
 from raftstate.chain.gateway_status import KINDS_WITH_STATUS, services_behind, status
 from raftstate.chain.ways_in import ways_in
@@ -40,6 +41,7 @@ from tests.support.xds import make_snapshot
 MEMORY_MB = 200
 """For all roles together, in one process."""
 CPU_S = 30
+REQUESTS = 1000
 
 
 def batch_of(bodies: Iterable[Body]) -> c.Batch:
@@ -63,11 +65,11 @@ async def serve(log: Log) -> None:
     to_json(list(ways_in(entries, tuple, {"web"})))
     gateway = entries.get(("api-gateway", "edge")) or entries.get(("ingress-gateway", "edge")) or {}
     listeners = [f"/edge/{one.get('Name') or one['Port']}" for one in gateway.get("Listeners", ())]
-    proxies = [_routing(log.ask("gateway.plan", service=one).value) for one in listeners]
+    proxies = [_routing(log.ask("gateway.plan", service=one).value, REQUESTS // len(listeners)) for one in listeners]
     for one in listeners[:1]:
         to_json(log.ask("discovery.chain", service=one).value)  # for an agent of the last release
     plan = log.ask("discovery.chain", service="web").value
-    proxies.append(_routing(plan))
+    proxies.append(_routing(plan, REQUESTS))
     intentions = tuple(log.ask("intentions.match", by="destination", name="web").value)
     to_json(intentions)
     compile_policy(intentions, False)
@@ -79,12 +81,13 @@ async def serve(log: Log) -> None:
         list(map(version_of, by_name.values()))
 
 
-def _routing(sent: Plan) -> Routing:
-    """Return what a proxy makes of a plan, after it has routed a request."""
+def _routing(sent: Plan, requests: int) -> Routing:
+    """Return what a proxy makes of a plan, after it has routed requests for different hosts and paths."""
     plan = msgspec.json.decode(to_json(sent), type=Plan)
     assert not plan.error, plan.error
     routing = Routing(plan, {id: Balancer(random.random) for id in plan.targets}, random.random)
-    routing.request(RequestView(b"GET", b"/p1", [(b"host", b"shop1.example")]))
+    for n in range(requests):
+        routing.request(RequestView(b"GET", b"/p%d" % n, headers_of([(b"host", b"shop%d.example" % n)])))
     return routing
 
 

@@ -106,7 +106,7 @@ def _permitted(rule: dict[str, Any], request: Request | None) -> bool:
 
 
 def _values(request: Request, name: str) -> list[str]:
-    return [text.decode("latin-1") for key, text in request.headers if key.decode() == name]
+    return [text.decode("latin-1") for key, text in request.headers.fields() if key.decode() == name]
 
 
 def _text(match: dict[str, Any], text: str) -> bool:

@@ -137,7 +137,8 @@ def test_never_admits_a_request_that_lictor_refuses(intentions: list[Intention],
         for request in REQUESTS:
             decided = policy.decide_request(source, "backend", "backend-1", request).allowed
             admitted = admits(access.policies, source, request)
-            one = len(request.headers) < 2 and not any(b"," in value for _, value in request.headers)
+            fields = request.headers.fields()
+            one = len(fields) < 2 and not any(b"," in value for _, value in fields)
             plain = one and "%" not in request.target and ";" not in request.target
             assert admitted is decided if plain else admitted <= decided, (source, request, request.headers)
 
