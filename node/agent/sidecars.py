@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from node.agent.cache.sidecars import SidecarViews
+from node.agent.caller_trust import CallerTrustFeed
 from node.agent.gateway_certificates import GatewayCertificates
 from node.agent.gateway_listeners import GatewayListeners
 from node.agent.key_sets import KeySets
@@ -132,6 +133,7 @@ class SidecarFeed:
         self._rules: RequestRules
         self._intentions: View
         self._revocations: View
+        self._trust: CallerTrustFeed
         self._identity = Identity(
             service=self._proxy.destination_service_name, instance=self._proxy.destination_service_id
         )
@@ -255,6 +257,7 @@ class SidecarFeed:
             self._rules = RequestRules(self._held)
             self._intentions = self._held.hold("intentions.match", self._match("destination"))
             self._revocations = self._held.hold("connect.revocations")
+            self._trust = CallerTrustFeed(service, self._options.datacenter, self._held)
             if self._gateway == KIND_TERMINATING_GATEWAY:
                 self._outside = OutsideServices(service, self._held)
             elif self._gateway:
@@ -338,11 +341,13 @@ class SidecarFeed:
         )
         outside = self._services_outside()
         ways_out = [one for service in outside.get("outside") or () for one in service.intentions]
+        trust = self._trust.current(outside.get("outside") or ())
         return {
             "self": self._self(bundle) if bundle is not None and self._entries_known else None,
             "leaf": leaf.leaf,
             "roots": _bundle(bundle) if bundle is not None and bundle.roots else None,
-            "intentions": decided,
+            # A sidecar admits nothing without intentions, and must not before it knows which headers to remove.
+            "intentions": decided if self._trust.known else None,
             "jwt_providers": self._providers.of(
                 (*asked_by((*decided, *ways_out)), *(asked_at(found) if self._listeners else ()))
             )
@@ -357,6 +362,7 @@ class SidecarFeed:
             "registered": True,
             **({"shares": self._shares} if self._shares or self._sent.get("shares") else {}),
             **({"watch": self.watch} if self.watch is not None else {}),
+            **({"trust": trust} if trust is not None else {}),
             **outside,
         }
 

@@ -28,8 +28,11 @@ IDLE_S = 60.0
 RETRY_PAUSE_S = 0.5
 OLDER_QUERIES = {"gateway.plan": "discovery.chain"}
 """For queries that servers of release 0.3.0 do not know: one with the same parameters whose rows serve as well."""
+OPTIONAL_QUERIES = frozenset({"gateway.trust"})
+"""Queries that those servers do not know either, and that have no substitute. Their views keep the rows they have,
+which are none at first."""
 OLDER_QUERY_S = 60.0
-"""How long the older query is followed before the newer one is tried again."""
+"""How long it takes until a query that a server did not know is tried again."""
 T = TypeVar("T")
 
 
@@ -209,6 +212,11 @@ class Views:
         try:
             await self._subscribe(view, view.name)
         except BadRequest:
+            if view.name in OPTIONAL_QUERIES:
+                if not view.known:
+                    view.take(ViewEvent(0, True, {}))
+                await asyncio.sleep(OLDER_QUERY_S)
+                return
             if view.name not in OLDER_QUERIES:
                 raise
             with suppress(TimeoutError):

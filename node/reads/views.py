@@ -15,6 +15,7 @@ import msgspec
 from node.backend import ViewEvent
 from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance
 from raftstate.model.certificates import CARoots, Revocation
+from raftstate.model.gateway_trust import TrustRow
 from raftstate.model.intention import Intention
 from raftstate.model.outside import GatewayLink
 from raftstate.model.plan import TABLES, Plan, without_tables
@@ -54,6 +55,7 @@ ROW_KEYS: dict[str, Callable[[Any], str]] = {
     "session.node": attrgetter("id"),
     "config.list": lambda entry: SEPARATOR.join((entry["Kind"], entry["Name"])),
     "gateway.services": attrgetter("service"),
+    "gateway.trust": attrgetter("service"),
     "public_certificates.challenges": _of("host", "token"),
 }
 
@@ -72,6 +74,7 @@ VALUE_TYPES: dict[str, Any] = {
     "gateway.plan": Plan,
     "connect.revocations": list[Revocation],
     "gateway.services": list[GatewayLink],
+    "gateway.trust": list[TrustRow],
 }
 """Types of the answers that are decoded as model values when they come over RPC; others stay builtins."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 
-from node.xds import access_logs, denied_calls, http1, rbac, tokens, types
+from node.xds import access_logs, claim_headers, denied_calls, http1, rbac, tokens, types
 from node.xds.callers import Chain
 from node.xds.clusters import common_tls, exposed_cluster, peer_of, secret
 from node.xds.logins import OWN_CONNECTION
@@ -260,6 +260,7 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
         found[types.JOINED_HEADERS] = joined_headers(headers)
     if snapshot.jwt_providers:
         found[types.TOKENS] = tokens.verification(snapshot.jwt_providers)
+    found |= claim_headers.filters(snapshot)
     return {name: {"name": name, "typed_config": config} for name, config in found.items()}
 
 
@@ -359,8 +360,12 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
     filters = [_discovered(_of(_http_rbac(access), service), types.HTTP_RBAC_TYPE), OWN_CONNECTION]
     if rbac.headers_looked_at(snapshot):
         filters.insert(0, _discovered(types.JOINED_HEADERS, types.JOINED_HEADERS_TYPE))
+    if claim_headers.verified_here(snapshot):
+        filters.insert(0, _discovered(types.RESTORE_CLAIMS, types.LUA_TYPE))
     if snapshot.jwt_providers:
         filters.insert(0, _discovered(types.TOKENS, types.TOKENS_TYPE))
+    if claim_headers.protected(snapshot):
+        filters.insert(0, _discovered(types.REMOVE_CLAIMS, types.LUA_TYPE))
     return _http(_stats(not shared), routes, filters, more)
 
 

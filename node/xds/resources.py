@@ -29,7 +29,7 @@ def resources(
     default; see :mod:`node.xds.listeners`.
     """
     access = rbac.access(snapshot.in_force())
-    http = is_http(snapshot.self.protocol) or access.http
+    http = is_http(snapshot.self.protocol) or access.http or bool(snapshot.trust and snapshot.trust.claim_headers)
     found: Resources = {url: {} for url in types.PUSH_ORDER}
     found[types.CLUSTER][types.LOCAL_APP] = clusters.local_app(snapshot)
     found[types.SECRET] = clusters.secrets(snapshot, access, http=http)

@@ -9,7 +9,7 @@ import msgspec
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.intention import AUDIT, ENFORCE, Intention
 from raftstate.model.jwt import SidecarJwtProvider
-from raftstate.model.sidecar import SidecarSelf, SidecarUpdate, SidecarUpstream
+from raftstate.model.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, SidecarUpstream
 
 
 class Snapshot(msgspec.Struct, frozen=True):
@@ -26,6 +26,8 @@ class Snapshot(msgspec.Struct, frozen=True):
     """How the intentions are taken, one of ``raftstate.model.intention.MODES``."""
     jwt_providers: tuple[SidecarJwtProvider, ...] = ()
     """Those whose tokens the intentions ask for."""
+    trust: CallerTrust | None = None
+    """None while the servers are of a release that does not name the gateways."""
 
     @property
     def audits(self) -> bool:
@@ -65,4 +67,4 @@ class Merge:
 
     def missing(self) -> list[str]:
         """Return the names of the missing sections."""
-        return [name for name in Snapshot.__struct_fields__ if name not in self._sections]
+        return [name for name in Snapshot.__struct_fields__ if name not in self._sections and name != "trust"]

@@ -29,11 +29,13 @@ EXPOSED = "exposed:"
 REVOKED_RBAC, NETWORK_RBAC, HTTP_RBAC = "revoked", "intentions", "intentions-http"
 JOINED_HEADERS, TOKENS = "joined-headers", "tokens"
 """The filters that prepare what permissions on headers and on tokens look at."""
+REMOVE_CLAIMS, RESTORE_CLAIMS = "remove-claim-headers", "restore-claim-headers"
 
 NETWORK_RBAC_TYPE = _PREFIX + "envoy.extensions.filters.network.rbac.v3.RBAC"
 HTTP_RBAC_TYPE = _PREFIX + "envoy.extensions.filters.http.rbac.v3.RBAC"
 JOINED_HEADERS_TYPE = _PREFIX + "envoy.extensions.filters.http.header_to_metadata.v3.Config"
 TOKENS_TYPE = _PREFIX + "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication"
+LUA_TYPE = _PREFIX + "envoy.extensions.filters.http.lua.v3.Lua"
 
 ADS: Rule = {"ads": {}, "resource_api_version": "V3"}
 

@@ -168,9 +168,7 @@ class _Provider:
 
     def made(self) -> set[bytes]:
         """Return the names of the fields that tell the app of tokens, with ``-`` for ``_``."""
-        forwarding = self.given.forwarding
-        names = [forwarding.header_name, *(one.name for one in forwarding.claim_headers)]
-        return {name.lower().replace("_", "-").encode() for name in names if name}
+        return {name.encode() for name in self.given.forwarding.header_names}
 
 
 def _time(claims: dict[str, Any], name: str, default: float) -> float:

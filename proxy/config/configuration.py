@@ -140,9 +140,10 @@ class Configuration:
             changed.add(TESTS)
         return changed
 
-    def _update_claim_headers(self) -> set[str]:
+    def _update_claim_headers(self, *, of_intentions: bool = True) -> set[str]:
         at_gateways = self.trust.claim_headers if self.trust is not None else ()
-        self.claim_headers = self.tokens.made | {folded(name.encode()) for name in at_gateways}
+        verified_here = self.tokens.made if of_intentions else frozenset()
+        self.claim_headers = verified_here | {folded(name.encode()) for name in at_gateways}
         return {JWT}
 
     def set_registered(self, registered: bool) -> set[str]:

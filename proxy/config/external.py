@@ -6,6 +6,8 @@ import msgspec
 
 from proxy.config.configuration import JWT, SELF, Configuration
 from raftstate.model.outside import OutsideService
+from raftstate.model.plan import HTTP_PROTOCOLS
+from raftstate.model.sidecar import CallerTrust
 
 
 class ExternalServiceConfiguration(Configuration):
@@ -15,8 +17,10 @@ class ExternalServiceConfiguration(Configuration):
         """Apply the gateway's and the service's current settings; return the sections that changed."""
         self.tokens, self.material, self.revocations = gateway.tokens, gateway.material, gateway.revocations
         changed = self._apply_policy(spec, gateway.default_allow) | self.set_registered(gateway.registered)
-        if (self.trust, self.claim_headers) != (gateway.trust, gateway.claim_headers):
-            self.trust, self.claim_headers = gateway.trust, gateway.claim_headers
+        before = self.trust, self.claim_headers
+        self.trust = _trust_of(spec.name, gateway.trust)
+        self._update_claim_headers(of_intentions=spec.protocol in HTTP_PROTOCOLS or _requires_jwt(spec))
+        if (self.trust, self.claim_headers) != before:
             changed.add(JWT)
         if gateway.self is not None:
             me = msgspec.structs.replace(gateway.self, service=spec.name, protocol=spec.protocol, config=spec.config)
@@ -24,3 +28,14 @@ class ExternalServiceConfiguration(Configuration):
                 self.self = me
                 changed.add(SELF)
         return changed
+
+
+def _trust_of(service: str, of_gateway: CallerTrust | None) -> CallerTrust | None:
+    if of_gateway is None:
+        return None
+    return of_gateway.external.get(service.lower()) or CallerTrust(of_gateway.gateways)
+
+
+def _requires_jwt(spec: OutsideService) -> bool:
+    """The providers are shared by all of a gateway's services, but must not turn one that speaks TCP into HTTP."""
+    return any(one.jwt or any(each.jwt for each in one.permissions) for one in spec.intentions)

@@ -26,7 +26,7 @@ from raftstate.model.keyed_changes import changed_items, with_items
 from raftstate.model.plan import GatewayRoute, GatewayRule, Plan
 
 _NO_JWT, _DEFAULT_JWT, _OVERRIDE_JWT = range(3)
-_CHAIN_KINDS = (GLOBAL, DEFAULTS, ROUTER, SPLITTER, RESOLVER)
+CHAIN_KINDS = (GLOBAL, DEFAULTS, ROUTER, SPLITTER, RESOLVER)
 
 
 class Source(Protocol):
@@ -69,14 +69,14 @@ class _Route:
         self.at = _Variants(form.hostnames, rules)
 
 
-class _ServicePlans:
+class ServicePlans:
     """The plans of the services behind gateways. A plan is dropped when an entry that it was compiled from
     changes."""
 
     def __init__(self) -> None:
         self.plans: dict[str, Plan] = {}
         self._datacenter = ""
-        self._entries: dict[str, dict[str, Entry]] = {kind: {} for kind in _CHAIN_KINDS}
+        self._entries: dict[str, dict[str, Entry]] = {kind: {} for kind in CHAIN_KINDS}
         self._readers: dict[tuple[str, str], set[str]] = {}
         """By entry, present or not: the services whose plans depend on it."""
 
@@ -116,7 +116,7 @@ class ListenerCompiler:
     def __init__(self) -> None:
         self._routes: dict[str, _Route] = {}
         self._route_entries: dict[str, Entry] = {}
-        self._services = _ServicePlans()
+        self._services = ServicePlans()
         self._prune_at = 0
         """The number of cached services at which those that no route names are dropped."""
 
@@ -138,7 +138,7 @@ class ListenerCompiler:
     def _of_api_gateway(self, service: str, gateway: str, listener: Listener, source: Source, dc: str) -> Plan:
         if listener.protocol == "tcp":
             routes = AttachedRoutes(gateway, source.listing).at(listener)
-            return _of_tcp(service, (one.name for _, route in routes for one in route.services), source, dc)
+            return tcp_plan(service, (one.name for _, route in routes for one in route.services), source, dc)
         kind, jwt = _jwt_of(listener)
         hostname, parents = listener.hostname.lower(), ((gateway, ""), (gateway, listener.name))
         found: dict[str, GatewayRoute] = {}
@@ -151,7 +151,7 @@ class ListenerCompiler:
 
     def _of_ingress(self, service: str, listener: IngressListener, source: Source, datacenter: str) -> Plan:
         if is_plain(listener):
-            return _of_tcp(service, (one.name for one in listener.services), source, datacenter)
+            return tcp_plan(service, (one.name for one in listener.services), source, datacenter)
         routes = {one.name: ingress_route(one) for one in exposed(listener, source.lookup, source.services)}
         return self._of_http(service, routes, routes, source, datacenter)
 
@@ -198,7 +198,7 @@ def _jwt_of(listener: Listener) -> tuple[int, JwtRequirement | None]:
     return _NO_JWT, None
 
 
-def _of_tcp(service: str, services: Iterator[str], source: Source, datacenter: str) -> Plan:
+def tcp_plan(service: str, services: Iterator[str], source: Source, datacenter: str) -> Plan:
     """Return the plan of a TCP listener, which forwards to the first of the services."""
     made: dict[str, Any] = {DEFAULTS: {"Protocol": "tcp"}}
     if to := next(services, ""):

@@ -83,6 +83,12 @@ class TokenForwarding(Wire, frozen=True):
     pad_forward_payload_header: bool = False
     claim_headers: tuple[ClaimHeader, ...] = ()
 
+    @property
+    def header_names(self) -> set[str]:
+        """The names of all these headers, in lower case and with ``-`` for ``_``, as apps may read them."""
+        names = (self.header_name, *(one.name for one in self.claim_headers))
+        return {name.lower().replace("_", "-") for name in names if name}
+
 
 class SidecarJwtProvider(Wire, frozen=True):
     """A provider with its keys."""

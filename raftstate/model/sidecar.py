@@ -343,6 +343,8 @@ class CallerTrust(Wire, frozen=True, omit_defaults=True):
     gateways: tuple[TrustedGateway, ...] = ()
     claim_headers: tuple[str, ...] = ()
     """The claim headers of the JWT providers that protect the service at gateways."""
+    external: dict[str, CallerTrust] = {}
+    """For a terminating gateway: those of its services, in lower case, for which more than ``gateways`` applies."""
 
 
 class SidecarUpdate(Wire, frozen=True, omit_defaults=True):

@@ -156,6 +156,13 @@ def gateway_plan(store: Store, service: str, datacenter: str = "") -> Answer:
     return store.answer(plan, *source.watch)
 
 
+def gateway_trust(store: Store, datacenter: str = "") -> Answer:
+    """The ingress gateways, and the services for which it matters how these reach them."""
+    source = StoredEntries(store)
+    rows = store.config_entries.trust.rows(source, datacenter or datacenter_of(store))
+    return store.answer(rows, *source.watch)
+
+
 def _shown(store: Store, row: ConfigEntry) -> dict[str, Any]:
     indexes = {"CreateIndex": row.create_index, "ModifyIndex": row.modify_index}
     return {"Kind": row.kind, "Name": row.name, **store.config_entries.readable(row), **indexes}

@@ -124,7 +124,7 @@ FAMILIES: dict[str, Family] = {
         queries={
             "config.get": config_entries.get, "config.list": config_entries.list_kind,
             "discovery.chain": config_entries.chain, "gateway.services": outside.services_of,
-            "gateway.plan": config_entries.gateway_plan,
+            "gateway.plan": config_entries.gateway_plan, "gateway.trust": config_entries.gateway_trust,
         },
     ),
     "exposed keys": Family(

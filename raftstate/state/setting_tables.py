@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from raftstate.chain.gateway_trust import TrustCompiler
 from raftstate.chain.key_material import sanitized
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.listener_plan import ListenerCompiler
@@ -71,6 +72,8 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
         """``terminating-gateway`` entries by each service that they name, in lower case, ``*`` included."""
         self.listeners = ListenerCompiler()
         """Caches the parts of gateways' plans. It is no part of the state: only queries use it."""
+        self.trust = TrustCompiler()
+        """Likewise for what services can trust from gateways."""
         self.sanitized: dict[tuple[str, str], dict[str, Any]] = {}
         """The readable form of entries that an older release stored with a private key or with malformed PEM."""
 

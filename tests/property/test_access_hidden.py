@@ -138,7 +138,7 @@ def test_every_query_has_a_rule_or_is_for_servers() -> None:
     assert {name for name in queries() if rule_of(name) is None} == {
         "acl.resolve", "acl.bootstrap", "internal.digest", "internal.ca_signing_material",
         "catalog.node_name", "catalog.node_rows", "catalog.services_by_port", "catalog.services_by_address",
-        "prepared_query.resolve", "gateway.plan",
+        "prepared_query.resolve", "gateway.plan", "gateway.trust",
     }  # fmt: skip
 
 

@@ -1,0 +1,49 @@
+"""Which callers a sidecar can trust with claim headers and ``X-Forwarded-For``.
+
+The servers compile this from all gateways and routes, and an agent's sidecars share one view of the result. The view
+is the agent's own, so it does not depend on what a sidecar's ACL token may read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec.structs import replace
+
+from node.agent.views import HeldViews
+from raftstate.model.gateway_trust import EVERY_SERVICE, TrustRow
+from raftstate.model.outside import OutsideService
+from raftstate.model.sidecar import CallerTrust
+
+
+class CallerTrustFeed:
+    """Follows the trust of one sidecar or gateway."""
+
+    def __init__(self, service: str, datacenter: str, held: HeldViews) -> None:
+        self._service = service.lower()
+        self._view = held.hold("gateway.trust", {"datacenter": datacenter})
+        self._rows: Mapping[str, TrustRow] = {}
+        self._external: Sequence[OutsideService] = ()
+        self._trust: CallerTrust | None = None
+
+    @property
+    def known(self) -> bool:
+        """Whether a server has responded, if only that it does not know the query."""
+        return self._view.known
+
+    def current(self, external: Sequence[OutsideService]) -> CallerTrust | None:
+        """Return the trust; None until a server of 0.4.0 or later has sent it. ``external``: the services of a
+        terminating gateway."""
+        rows = self._view.by_key(TrustRow)
+        if EVERY_SERVICE in rows and (rows is not self._rows or external is not self._external):
+            self._rows, self._external = rows, external
+            names = [name for one in external if (name := one.name.lower()) in rows]
+            self._trust = replace(_of(self._service, rows), external={name: _of(name, rows) for name in names})
+        return self._trust
+
+
+def _of(service: str, rows: Mapping[str, TrustRow]) -> CallerTrust:
+    gateways = rows[EVERY_SERVICE].gateways
+    if (own := rows.get(service)) is None:
+        return CallerTrust(gateways)
+    return CallerTrust(tuple(one for one in gateways if one.name not in own.tcp_gateways), own.claim_headers)

@@ -1,0 +1,160 @@
+"""What services can trust from ingress gateways, compiled from the gateways' entries and routes. Pure.
+
+A gateway removes the claim headers of the providers that its own routes require, on all of its HTTP listeners. Those
+are the only claim headers that it may send. A provider protects the services to which such a route leads, through
+their routers, splitters and resolvers.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from raftstate.chain.form import BadEntry
+from raftstate.chain.gateway_routes import AttachedRoutes, Entry, hosts_of
+from raftstate.chain.gateway_rules import compiled_rule
+from raftstate.chain.ingress import INGRESS, is_plain
+from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
+from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
+from raftstate.chain.kinds.ingress_gateway import IngressEntry
+from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
+from raftstate.chain.kinds.tcp_route import TCP_ROUTE
+from raftstate.chain.listener_name import is_listener, listener_service
+from raftstate.chain.listener_plan import CHAIN_KINDS, ServicePlans, Source, tcp_plan
+from raftstate.model.gateway_trust import TrustRow
+from raftstate.model.jwt import TokenForwarding, provider_names
+from raftstate.model.keyed_changes import changed_items
+from raftstate.model.sidecar import TrustedGateway
+
+_KINDS = (API_GATEWAY.name, INGRESS, HTTP_ROUTE.name, TCP_ROUTE.name, JWT_PROVIDER.name, *CHAIN_KINDS)
+
+
+class _Requirement(NamedTuple):
+    """A gateway requires a provider's JWTs for requests to a service, which is empty for a rule without any."""
+
+    gateway: str
+    provider: str
+    service: str
+
+
+class TrustCompiler:
+    """Compiles the rows of ``gateway.trust``. Its cache never changes a result.
+
+    A changed ``http-route`` is read alone, and the rows are built again only if it changes a requirement.
+    """
+
+    def __init__(self) -> None:
+        self._entries: dict[str, dict[str, Entry]] = {kind: {} for kind in _KINDS}
+        self._datacenter = ""
+        self._listeners: dict[str, tuple[Listener, ...]] = {}
+        """By API gateway."""
+        self._requirements: dict[str, frozenset[_Requirement]] = {}
+        """By route, for those that have any."""
+        self._plans = ServicePlans()
+        self._tcp_gateways: dict[str, set[str]] = {}
+        self._rows = [TrustRow()]
+
+    def rows(self, source: Source, datacenter: str) -> list[TrustRow]:
+        """Return the row of every service, followed by those of single services."""
+        before, self._entries = self._entries, {kind: dict(source.listing(kind)) for kind in _KINDS}
+        changes = {kind: changed_items(before[kind], self._entries[kind]) for kind in _KINDS}
+        routes = changes.pop(HTTP_ROUTE.name)
+        others_changed = any(changes.values()) or datacenter != self._datacenter
+        self._datacenter = datacenter
+        if changes[API_GATEWAY.name]:
+            self._listeners = {name: _listeners(entry) for name, entry in self._entries[API_GATEWAY.name].items()}
+            routes |= self._entries[HTTP_ROUTE.name]
+        if others_changed:
+            self._plans.refresh(source, datacenter)
+            self._tcp_gateways = self._tcp_gateways_by_service(source)
+        if self._update_requirements(routes) or others_changed:
+            self._rows = self._build()
+        return self._rows
+
+    def _update_requirements(self, routes: Mapping[str, Entry | None]) -> bool:
+        changed = False
+        for name, entry in routes.items():
+            found = frozenset(() if entry is None else _requirements(entry, self._listeners))
+            changed |= found != self._requirements.pop(name, frozenset())
+            if found:
+                self._requirements[name] = found
+        return changed
+
+    def _build(self) -> list[TrustRow]:
+        headers = {name: _claim_headers(entry) for name, entry in self._entries[JWT_PROVIDER.name].items()}
+        by_gateway: dict[str, set[str]] = {name: set() for name in (*self._listeners, *self._entries[INGRESS])}
+        by_service: dict[str, set[str]] = defaultdict(set)
+        requirements = frozenset[_Requirement]().union(*self._requirements.values())
+        for gateway, provider, service in requirements:
+            if names := headers.get(provider):
+                by_gateway[gateway] |= names
+                for reached in self._reached_through(service):
+                    by_service[reached.lower()] |= names
+        self._plans.retain({one.service for one in requirements})
+        gateways = tuple(TrustedGateway(name, _sorted(by_gateway[name])) for name in sorted(by_gateway))
+        return [TrustRow(gateways=gateways)] + [
+            TrustRow(name, (), _sorted(by_service.get(name, ())), _sorted(self._tcp_gateways.get(name, ())))
+            for name in sorted({*by_service, *self._tcp_gateways})
+        ]
+
+    def _reached_through(self, service: str) -> list[str]:
+        if not service:
+            return []
+        plan = self._plans.plans.get(service) or self._plans.compile(service)
+        return [service, *(target.service for target in plan.targets.values())]
+
+    def _tcp_gateways_by_service(self, source: Source) -> dict[str, set[str]]:
+        found: dict[str, set[str]] = {}
+        for gateway, listener, services in self._tcp_listeners(source):
+            try:
+                plan = tcp_plan(listener_service(gateway, listener), iter(services), source, self._datacenter)
+            except BadEntry:
+                continue  # the listener forwards nothing
+            for target in plan.targets.values():
+                if not is_listener(target.service):
+                    found.setdefault(target.service.lower(), set()).add(gateway)
+        return found
+
+    def _tcp_listeners(self, source: Source) -> Iterator[tuple[str, str, list[str]]]:
+        """Yield the gateway, the name and the services of each TCP listener."""
+        for gateway, listeners in self._listeners.items():
+            attached = AttachedRoutes(gateway, source.listing)
+            for listener in listeners:
+                if listener.protocol == "tcp":
+                    yield gateway, listener.name, [one.name for _, to in attached.at(listener) for one in to.services]
+        for gateway, entry in self._entries[INGRESS].items():
+            if gateway not in self._listeners:
+                for plain in filter(is_plain, msgspec.convert(entry, IngressEntry).listeners):
+                    yield gateway, str(plain.port), [one.name for one in plain.services]
+
+
+def _listeners(gateway: Entry) -> tuple[Listener, ...]:
+    return tuple(msgspec.convert({**one, "TLS": None}, Listener) for one in gateway.get("Listeners") or ())
+
+
+def _requirements(entry: Entry, listeners: Mapping[str, tuple[Listener, ...]]) -> Iterator[_Requirement]:
+    """Yield what an ``http-route`` requires at the listeners to which it is attached."""
+    route = msgspec.convert(entry, HttpRouteEntry)
+    policies = {
+        (parent.name, one.override and one.override.jwt, one.default and one.default.jwt)
+        for parent in route.parents
+        for one in listeners.get(parent.name, ())
+        if one.protocol != "tcp" and parent.section_name in ("", one.name) and hosts_of(one.hostname, route.hostnames)
+    }
+    for rule in map(compiled_rule, route.rules if policies else ()):
+        own = rule.action.jwt
+        services = [one.service for one in rule.backends] or [""]
+        for gateway, override, default in policies:
+            for provider in provider_names((own if rule.action.redirect else override or own or default,)):
+                yield from (_Requirement(gateway, provider, service) for service in services)
+
+
+def _claim_headers(provider: Entry) -> set[str]:
+    return msgspec.convert(provider.get("Forwarding") or {}, TokenForwarding).header_names
+
+
+def _sorted(names: Iterable[str]) -> tuple[str, ...]:
+    return tuple(sorted(names))

@@ -1,0 +1,21 @@
+"""The rows of the query ``gateway.trust``, from which an agent derives the ``CallerTrust`` of each sidecar."""
+
+from __future__ import annotations
+
+from raftstate.model.sidecar import TrustedGateway
+from raftstate.model.wire import Wire
+
+EVERY_SERVICE = ""
+
+
+class TrustRow(Wire, frozen=True, omit_defaults=True):
+    """How ingress gateways reach one service. The row of :data:`EVERY_SERVICE` always exists."""
+
+    service: str = EVERY_SERVICE
+    """In lower case."""
+    gateways: tuple[TrustedGateway, ...] = ()
+    """Only in the row of :data:`EVERY_SERVICE`: all ingress gateways."""
+    claim_headers: tuple[str, ...] = ()
+    """Those of the JWT providers that protect the service at gateways."""
+    tcp_gateways: tuple[str, ...] = ()
+    """Gateways with a TCP listener for the service. Their clients can send it any header."""
