@@ -17,7 +17,7 @@ from raftstate.chain.form import BadEntry
 from raftstate.chain.gateway_routes import AttachedRoutes, Entry, hosts_of
 from raftstate.chain.gateway_rules import compiled_rule
 from raftstate.chain.ingress import INGRESS, is_plain
-from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
+from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener, ListenerPolicy
 from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.chain.kinds.ingress_gateway import IngressEntry
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
@@ -25,7 +25,7 @@ from raftstate.chain.kinds.tcp_route import TCP_ROUTE
 from raftstate.chain.listener_name import is_listener, listener_service
 from raftstate.chain.listener_plan import CHAIN_KINDS, ServicePlans, Source, tcp_plan
 from raftstate.model.gateway_trust import TrustRow
-from raftstate.model.jwt import TokenForwarding, provider_names
+from raftstate.model.jwt import JwtRequirement, TokenForwarding, provider_names
 from raftstate.model.keyed_changes import changed_items
 from raftstate.model.sidecar import TrustedGateway
 
@@ -139,7 +139,7 @@ def _requirements(entry: Entry, listeners: Mapping[str, tuple[Listener, ...]]) -
     """Yield what an ``http-route`` requires at the listeners to which it is attached."""
     route = msgspec.convert(entry, HttpRouteEntry)
     policies = {
-        (parent.name, one.override and one.override.jwt, one.default and one.default.jwt)
+        (parent.name, _jwt_of(one.override), _jwt_of(one.default))
         for parent in route.parents
         for one in listeners.get(parent.name, ())
         if one.protocol != "tcp" and parent.section_name in ("", one.name) and hosts_of(one.hostname, route.hostnames)
@@ -150,6 +150,10 @@ def _requirements(entry: Entry, listeners: Mapping[str, tuple[Listener, ...]]) -
         for gateway, override, default in policies:
             for provider in provider_names((own if rule.action.redirect else override or own or default,)):
                 yield from (_Requirement(gateway, provider, service) for service in services)
+
+
+def _jwt_of(policy: ListenerPolicy | None) -> JwtRequirement | None:
+    return policy.jwt if policy is not None else None
 
 
 def _claim_headers(provider: Entry) -> set[str]:
