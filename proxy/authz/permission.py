@@ -84,7 +84,7 @@ def _path_condition(http: HTTPMatch, *, every: bool) -> Condition | None:
             return lambda request: request.path == exact
         return lambda request: request.path == exact or request.bare_path == exact
     if http.path_prefix == "/":
-        return lambda request: request.path[:1] == "/"
+        return lambda request: request.path.startswith("/")
     if http.path_prefix:
         prefix = _rule_path(http.path_prefix)
         if ";" in prefix:

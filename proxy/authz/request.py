@@ -21,13 +21,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
-from proxy.message.headers import NO_HEADERS, Headers, headers_of
+from mypy_extensions import i64
 
-_PLAIN = re.compile(r"(?:/[A-Za-z0-9_~!$&'()*+,=:@\-][A-Za-z0-9._~!$&'()*+,=:@\-]*)+/?|/")
-"""Paths that are certainly in normal form. Nearly all are, and skip the full check."""
+from proxy.message.headers import NO_HEADERS, Headers, headers_of
+from proxy.message.octets import ALPHANUMERIC, octet_set
+
+_PLAIN: Final = octet_set(ALPHANUMERIC + b"/._~!$&'()*+,=:@-")
 _LEGAL = re.compile(r"[A-Za-z0-9._~!$&'()*+,;=:@/%\"<>\[\]^`{|}\-]*")
 _BROKEN_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _ESCAPE = re.compile(r"%([0-9A-Fa-f]{2})")
@@ -42,12 +44,33 @@ class AmbiguousPath(ValueError):
     """A path that can be read in more than one way; the text says why."""
 
 
+def plain_path_length(target: str) -> i64:
+    """Return the length of a target's path if that is certainly in normal form, as nearly all are; otherwise 0.
+
+    Such a path has no escapes or parameters, and no segment that starts with a dot or, except for the last, is empty.
+    """
+    size: i64 = len(target)
+    if size == 0 or ord(target[0]) != ord("/"):
+        return 0
+    at: i64 = 1
+    after_slash = True
+    while at < size:
+        code: i64 = ord(target[at])
+        if code == ord("?"):
+            break
+        if code > 0x7F or not _PLAIN[code] or (after_slash and (code == ord("/") or code == ord("."))):
+            return 0
+        after_slash = code == ord("/")
+        at += 1
+    return at
+
+
 def normal_path(path: str) -> tuple[str, str]:
     """Return ``path`` (without query) in the form that is matched and in the form that is forwarded.
 
     Raises :class:`AmbiguousPath`.
     """
-    if _PLAIN.fullmatch(path):
+    if path and plain_path_length(path) == len(path):
         return path, path
     if not path.startswith("/"):
         raise AmbiguousPath("path does not begin with /")
@@ -101,7 +124,7 @@ class Request:
         """Whether it was allowed before, and is decided again: its token may have expired since."""
         self._matched: str | None = None
         self._bare = ""
-        self._encoded = ""
+        self._normalized = target
         self._problem = ""
 
     @classmethod
@@ -114,18 +137,23 @@ class Request:
         return f"Request({self.method!r}, {self.target!r})"
 
     def _read(self) -> None:
-        path = self.target.partition("?")[0]
+        length = plain_path_length(self.target)
+        if length:
+            self._matched = self.target[:length]
+            return
+        path, mark, query = self.target.partition("?")
         if path == "*":
-            self._matched = self._encoded = path
+            self._matched = path
             return
         if self.method == "CONNECT" and path[:1] != "/":
-            self._matched, self._encoded = "", path  # a host and its port
+            self._matched = ""  # a host and its port
             return
         try:
-            self._matched, self._encoded = normal_path(path)
+            self._matched, encoded = normal_path(path)
         except AmbiguousPath as error:
             self._matched, self._problem = "", str(error)
         else:
+            self._normalized = encoded + mark + query
             if ";" in self._matched:
                 self._bare = _SLASHES.sub("/", _PARAMETERS.sub("", self._matched))
 
@@ -156,8 +184,7 @@ class Request:
         """The target with its path in normal form. Meaningless when the path is ambiguous."""
         if self._matched is None:
             self._read()
-        _, mark, query = self.target.partition("?")
-        return self._encoded + mark + query
+        return self._normalized
 
     def values(self, name: bytes) -> list[bytes]:
         """Return all values of a field. Gateways to CGI-like apps read ``_`` as ``-``, and so does this."""

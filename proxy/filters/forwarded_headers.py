@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from proxy.authz.request import AmbiguousPath, normal_path
+from proxy.authz.request import AmbiguousPath, normal_path, plain_path_length
 from proxy.filters.context import FilterContext
 from proxy.http.errors import BadRequest
 from proxy.http.exchange import Exchange
@@ -21,8 +21,6 @@ from proxy.message.headers import HeaderNames, headers_of
 from proxy.message.local_reply import LocalReply
 from proxy.router.ingress_client import IngressClient
 
-_NORMALIZED: Final = re.compile(rb"(?:/[A-Za-z0-9_~\-][A-Za-z0-9._~\-]*)+/?(?:\?.*)?|/(?:\?.*)?", re.DOTALL)
-"""Targets whose path is certainly normalized, as nearly all are."""
 _HOST: Final = re.compile(rb"(?:[A-Za-z0-9_](?:[A-Za-z0-9._-]*)|\[[0-9A-Fa-f:.]+\])(?::[0-9]{1,5})?")
 FORWARDING_HEADERS: Final = HeaderNames(
     (
@@ -40,7 +38,7 @@ FORWARDING_HEADERS: Final = HeaderNames(
 
 def normalized_target(target: bytes) -> bytes:
     """Return a request target with its path normalized. Raises :class:`BadRequest`."""
-    if target == b"*" or _NORMALIZED.fullmatch(target):
+    if target == b"*" or plain_path_length(target.decode("latin-1")):
         return target
     path, mark, query = target.partition(b"?")
     try:

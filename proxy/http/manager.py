@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Container
+from collections.abc import Callable, Container
 from typing import Final, Protocol
 
 from proxy.http.client import Client
@@ -71,6 +71,8 @@ class ConnectionManager:
         self.draining = False
         self.burst_log = BurstLog(log)
         self.loop = asyncio.get_running_loop()
+        self.now: Callable[[], float] = self.loop.time
+        """The loop's clock, looked up once."""
         self._sweeper: asyncio.TimerHandle | None = None
         self._sweep_at = NEVER
 

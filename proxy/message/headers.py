@@ -6,42 +6,42 @@ they arrived and derives the other on demand, so a header that nobody reads is n
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import Any, Final
 
+from mypy_extensions import i64
+
+from proxy.message.octets import COLON, FOLD, LOWER, has_translated_at, line_end
+
 Field = tuple[bytes, bytes]
 
-_FOLD: Final = bytes.maketrans(b"ABCDEFGHIJKLMNOPQRSTUVWXYZ_", b"abcdefghijklmnopqrstuvwxyz-")
-_CACHED_NAMES_MAX: Final = 4096
-_CACHED_NAME_BYTES_MAX: Final = 64
+_NO_STARTS: Final[list[bytes]] = []
 
 
 def folded(name: bytes) -> bytes:
     """Return a header name as CGI-like apps compare it: in lower case, with ``-`` for ``_``."""
-    return name.translate(_FOLD)
+    return name.translate(FOLD)
 
 
 class HeaderNames:
     """Header names and name prefixes to remove. Names are compared :func:`folded`, so no spelling slips through."""
 
     def __init__(self, names: Iterable[bytes], prefixes: Iterable[bytes] = ()) -> None:
-        self._names = frozenset([folded(name) for name in names])
-        self._prefixes = tuple([folded(prefix) for prefix in prefixes])
-        starts = [re.escape(start) for start in (*[name + b":" for name in sorted(self._names)], *self._prefixes)]
-        self.find_line = re.compile(b"\r\n(?:" + (b"|".join(starts) or b"(?!)") + b")").search
-        """Finds the next line with one of the names in a folded block."""
-        self._cache: dict[bytes, bool] = {}
+        self._starts = [_NO_STARTS] * 32
+        """How the lines with these names start, folded, by the low five bits of their first byte."""
+        for start in [folded(name) + b":" for name in names] + [folded(prefix) for prefix in prefixes]:
+            self._starts[start[0] & 31] = [*self._starts[start[0] & 31], start]
 
     def includes(self, name: bytes) -> bool:
         """Whether ``name`` is one of the names."""
-        found = self._cache.get(name)
-        if found is None:
-            plain = folded(name)
-            found = plain in self._names or plain.startswith(self._prefixes)
-            if len(self._cache) < _CACHED_NAMES_MAX and len(name) <= _CACHED_NAME_BYTES_MAX:
-                self._cache[name] = found
-        return found
+        return self.start_line(name + b":", 0)
+
+    def start_line(self, block: bytes, at: i64) -> bool:
+        """Whether the header line at this offset has one of the names."""
+        for start in self._starts[FOLD[block[at]] & 31]:  # noqa: SIM110 - a generator would cost more
+            if has_translated_at(block, at, start, FOLD):
+                return True
+        return False
 
 
 class Headers:
@@ -54,7 +54,6 @@ class Headers:
         """Take at least one form. ``fields`` have lower-case names; in ``block`` each line starts with CRLF."""
         self._fields = fields
         self._block = block
-        self._folded: bytes | None = None
         self._extra: Headers | None = None
         self._extended: Headers | None = None
         """The result of the last :meth:`plus` on a list: gRPC clients repeat their headers, and so share it."""
@@ -103,18 +102,16 @@ class Headers:
             fields: list[Any] = self.fields()  # typed as tuples, the compiled loop would copy each of them
             kept = [field for field in fields if not names.includes(field[0])]
             return self if len(kept) == len(fields) else Headers(kept)
-        text = self._folded_block(block)
-        found = names.find_line(text)
-        if found is None:
-            return self
         pieces: list[bytes] = []
-        end = 0
-        while found is not None:
-            pieces.append(block[end : found.start()])
-            end = _line_end(block, found.end())
-            found = names.find_line(text, end)
-        pieces.append(block[end:])
-        return Headers(None, b"".join(pieces))
+        run: i64 = 0  # the offset after the last line that was removed
+        at: i64 = 0
+        while at < len(block):
+            end = line_end(block, at + 2)
+            if names.start_line(block, at + 2):
+                pieces.append(block[run:at])
+                run = end
+            at = end
+        return Headers(None, b"".join([*pieces, block[run:]])) if run else self
 
     def replacing(self, name: bytes, values: dict[bytes, bytes]) -> Headers:
         """Return the headers with some values of ``name`` replaced; an empty replacement removes its header."""
@@ -146,22 +143,18 @@ class Headers:
             fields: list[Any] = self.fields()  # as above
             if exact:
                 return [field[1] for field in fields if field[0] == name]
-            return [field[1] for field in fields if field[0] == name or folded(field[0]) == name]
+            plain = folded(name)
+            return [field[1] for field in fields if len(field[0]) == len(plain) and folded(field[0]) == plain]
         found: list[bytes] = []
-        text, wanted = self._folded_block(block), b"\r\n" + folded(name) + b":"
-        at = text.find(wanted)
-        while at >= 0:
-            start = at + len(wanted)
-            end = _line_end(block, start)
-            if not exact or block[at + 2 : start - 1].lower() == name:
-                found.append(block[start:end].strip(b" \t"))
-            at = text.find(wanted, end)
+        wanted, table = (name, LOWER) if exact else (folded(name), FOLD)
+        at: i64 = 0
+        while at < len(block):
+            colon: i64 = at + 2 + len(name)
+            end = line_end(block, at + 2)
+            if colon < end and block[colon] == COLON and has_translated_at(block, at + 2, wanted, table):
+                found.append(block[colon + 1 : end].strip(b" \t"))
+            at = end
         return found
-
-    def _folded_block(self, block: bytes) -> bytes:
-        if self._folded is None:
-            self._folded = block.translate(_FOLD)
-        return self._folded
 
 
 def headers_of(fields: Iterable[Field]) -> Headers:
@@ -176,11 +169,6 @@ def _block_of(fields: list[Field]) -> bytes:
     for field in every:
         pieces += (b"\r\n", field[0], b": ", field[1])
     return b"".join(pieces)
-
-
-def _line_end(block: bytes, start: int) -> int:
-    end = block.find(b"\r\n", start)
-    return end if end >= 0 else len(block)
 
 
 NO_HEADERS: Final = headers_of(())

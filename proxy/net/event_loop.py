@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import select
 import selectors
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from contextvars import Context
@@ -25,6 +26,8 @@ _Args = TypeVarTuple("_Args")
 
 class SidecarLoop(asyncio.SelectorEventLoop):
     """asyncio's event loop on a selector in which a poller can lead. Its clock is ``time.monotonic``."""
+
+    time = staticmethod(time.monotonic)  # without the base class's Python function around it
 
     def __init__(self) -> None:
         self.host = WaitState()

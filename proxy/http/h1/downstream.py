@@ -129,7 +129,7 @@ class Http1Connection(RequestReader):
         timeouts = self._exchange.timeouts if self._exchange is not None else None
         if not self._tunnelled or timeouts is None:
             super().expire()
-        elif timeouts.expired(self._loop.time()) != NOT_EXPIRED:
+        elif timeouts.expired(self._now()) != NOT_EXPIRED:
             self.cut(StreamClosed(f"idle timeout after {timeouts.idle_s:g} s"))
         else:
             self._arm(timeouts)
@@ -156,7 +156,7 @@ class Http1Connection(RequestReader):
     # Requests
 
     def _begin(self, message: Message) -> None:
-        exchange = self._exchange = Exchange(self.client, "http/1.1", self._loop.time())
+        exchange = self._exchange = Exchange(self.client, "http/1.1", self._now())
         pipeline = self._pipeline = self._manager.pipeline
         self.deadline = NEVER
         head = message.head
@@ -291,7 +291,7 @@ class Http1Connection(RequestReader):
 
     def _update_timeouts(self, exchange: Exchange, timeouts: Timeouts, *, sent: bool) -> None:
         if exchange.request_complete:
-            timeouts.await_response(self._loop.time(), sent=sent)
+            timeouts.await_response(self._now(), sent=sent)
         self._arm(timeouts)
 
     def _arm(self, timeouts: Timeouts) -> None:
@@ -301,13 +301,13 @@ class Http1Connection(RequestReader):
     def _note_activity(self) -> None:
         timeouts = self._exchange.timeouts if self._exchange is not None else None
         if timeouts is not None and timeouts.idle_s:
-            timeouts.active_at = self._loop.time()
+            timeouts.active_at = self._now()
 
     def _deadline_passed(self, message: Message) -> None:
         exchange = self._exchange
         assert exchange is not None
         timeouts = exchange.timeouts
-        expired = timeouts.expired(self._loop.time()) if timeouts is not None else NOT_EXPIRED
+        expired = timeouts.expired(self._now()) if timeouts is not None else NOT_EXPIRED
         if exchange.status and (self._silent or expired != NOT_EXPIRED):
             self.cut()
         elif timeouts is None:
@@ -323,7 +323,7 @@ class Http1Connection(RequestReader):
 
     def _head_timed_out(self) -> None:
         self._active = Message(None)
-        self._exchange = Exchange(self.client, "http/1.1", self._loop.time() - self._options.head_timeout_s)
+        self._exchange = Exchange(self.client, "http/1.1", self._now() - self._options.head_timeout_s)
         self._pipeline = self._manager.pipeline
         self._reply(LocalReply(408, HEADERS_TIMEOUT, "the request's headers took too long"))
 
@@ -365,7 +365,7 @@ class Http1Connection(RequestReader):
         message, head, exchange = self._active, server.head, self._exchange
         if server is not self._server or message is None or head is None or exchange is None:
             return
-        now = self._loop.time()
+        now = self._now()
         self._pipeline.on_end(exchange, now)
         if not (server.reusable and self._request_sent):
             server.close()
@@ -391,7 +391,7 @@ class Http1Connection(RequestReader):
         if server is not self._server or message is None or exchange is None:
             return
         exchange.status = 200 if exchange.method == b"CONNECT" else 101
-        self._pipeline.on_end(exchange, self._loop.time())
+        self._pipeline.on_end(exchange, self._now())
         self._active = self._replay = None
         self._tunnelled = True
         self.deadline = NEVER
@@ -465,7 +465,7 @@ class Http1Connection(RequestReader):
         elif head is not None and head.http10:
             extra += b"connection: keep-alive\r\n"
         exchange.status = reply.status
-        pipeline.on_end(exchange, self._loop.time())
+        pipeline.on_end(exchange, self._now())
         self._close_exchange()
         self.deadline = self._after(self._options.idle_timeout_s)
         self._channel.write(response.wire(extra=extra, body=b"" if exchange.method == b"HEAD" else body))
@@ -480,7 +480,7 @@ class Http1Connection(RequestReader):
         if self._active is not None and exchange is not None:
             self._active = None
             exchange.status, exchange.origin = status, origin
-            self._pipeline.on_end(exchange, self._loop.time())
+            self._pipeline.on_end(exchange, self._now())
 
     def _close_exchange(self) -> None:
         """Release what the active request holds."""

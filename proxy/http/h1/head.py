@@ -27,12 +27,13 @@ UPGRADE: Final = 6
 EXPECT: Final = 7
 DATE: Final = 8
 LOGIN: Final = 9
-_KINDS: Final = {
+KINDS: Final = {
     b"host": HOST, b"connection": CONNECTION, b"content-length": LENGTH, b"transfer-encoding": CODING,
     b"upgrade": UPGRADE, b"expect": EXPECT, b"keep-alive": DROP, b"proxy-connection": DROP, b"te": DROP,
     b"http2-settings": DROP, CLIENT_CERT: DROP, b"date": DATE, b"authorization": LOGIN,
     b"proxy-authorization": LOGIN,
 }  # fmt: skip
+"""The headers that affect the proxy, or that it does not forward."""
 _NOT_BY_CONNECTION: Final = frozenset(
     (b"host", b"content-length", b"transfer-encoding", b"authorization", b"cookie", b"te", b"close", b"keep-alive")
 )
@@ -52,10 +53,12 @@ _AUTHORITY: Final = re.compile(rb"(?:[A-Za-z0-9._~%!$&'()*+,;=\-]+|\[[0-9A-Fa-f:
 _UPGRADE: Final = re.compile(rb"[A-Za-z0-9!#$%&'*+.^_`|~\-]+(?:/[A-Za-z0-9!#$%&'*+.^_`|~\-]+)?")
 _CARRIES_REQUESTS: Final = frozenset((b"h2c", b"h2", b"http", b"tls"))
 """Protocols to which no connection switches: their requests would bypass the permissions."""
-VIA: Final = {False: b"\r\nvia: 1.1 lictor", True: b"\r\nvia: 1.0 lictor"}
-"""By whether the request came as HTTP/1.0 (RFC 9110, section 7.6.3)."""
+_VIA: Final = b"\r\nvia: 1.1 lictor"
+_VIA_HTTP10: Final = b"\r\nvia: 1.0 lictor"
+"""For a request that came as HTTP/1.0 (RFC 9110, section 7.6.3)."""
 _ORDINARY_CONNECTION: Final = (b",keep-alive", b",close")
 _PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
+_STATUS_DIGITS: Final = {status.value: b"%d" % status.value for status in HTTPStatus}
 _BLANKS: Final = (b" ", b"\t")
 LENGTH_DIGITS_MAX: Final = 20
 """As many as a 64-bit number has; Python refuses to parse numbers of thousands of digits."""
@@ -71,12 +74,19 @@ def _kind_of(name: bytes) -> int:
     kind = _kinds_by_spelling.get(name, -1)
     if kind < 0:
         lower = name.lower()
-        kind = _KINDS.get(lower, PLAIN)
+        kind = KINDS.get(lower, PLAIN)
         if b"_" in lower and lower.replace(b"_", b"-") in NOT_WITH_UNDERSCORES:
             kind = DROP
         if len(_kinds_by_spelling) < 4096 and len(name) <= 64:
             _kinds_by_spelling[name] = kind
     return kind
+
+
+def is_connection_login(value: bytes) -> bool:
+    """Whether credentials or challenges use an authentication scheme that holds for the whole connection."""
+    if value.startswith(b"Bearer ") and b"," not in value:
+        return False  # searching a token would take microseconds
+    return _LOGIN_OF_CONNECTION.search(value) is not None
 
 
 class Http1Request(RequestHead):
@@ -105,7 +115,8 @@ class Http1Request(RequestHead):
             end = b"\r\nconnection: upgrade\r\nupgrade: " + self.upgrade + end
         if self.chunked:
             end = b"\r\ntransfer-encoding: chunked" + end
-        return b"".join((self.method, b" ", target, b" HTTP/1.1", headers.block(), VIA[self.http10], end))
+        via = _VIA_HTTP10 if self.http10 else _VIA
+        return b"%b %b HTTP/1.1%b%b%b" % (self.method, target, headers.block(), via, end)
 
 
 def read_request_head(
@@ -149,7 +160,7 @@ def read_request_head(
                 continue
             elif kind == EXPECT:
                 head.expects = value.lower() == b"100-continue" and not head.http10
-            elif kind == LOGIN and _LOGIN_OF_CONNECTION.search(value):
+            elif kind == LOGIN and is_connection_login(value):
                 head.logs_in = True
         lines += (b"\r\n", name, b": ", value)
     head.headers = Headers(None, b"".join(lines))
@@ -248,6 +259,8 @@ class Http1Response(ResponseHead):
         self.reason = reason
         self.length: int | None = None
         self.chunked = False
+        self.keep_alive = True
+        """Whether the server accepts another request on the connection."""
         self.dated = False
         """Whether the response has a ``Date``."""
         self.upgrade = b""
@@ -259,8 +272,8 @@ class Http1Response(ResponseHead):
         """
         if not self.dated and self.status >= 200:
             extra = date_line() + extra
-        start = b"HTTP/1.1 %d %b" % (self.status, self.reason)
-        return b"".join((start, self.headers.block(), b"\r\n", extra, b"\r\n", body))
+        status = _STATUS_DIGITS.get(self.status) or b"%d" % self.status
+        return b"HTTP/1.1 %b %b%b\r\n%b\r\n%b" % (status, self.reason, self.headers.block(), extra, body)
 
 
 def local_response(status: int, headers: Headers) -> Http1Response:
@@ -273,7 +286,7 @@ def local_response(status: int, headers: Headers) -> Http1Response:
 def asks_for_login(head: Http1Response) -> bool:
     """Whether a 401 or 407 asks for authentication by a scheme that holds for the whole connection."""
     challenges = head.headers.values(b"www-authenticate") + head.headers.values(b"proxy-authenticate")
-    return _LOGIN_OF_CONNECTION.search(b",".join(challenges)) is not None
+    return is_connection_login(b",".join(challenges))
 
 
 def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Http1Response:

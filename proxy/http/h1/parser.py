@@ -1,4 +1,4 @@
-"""Parser of HTTP/1.1 requests: httptools (llhttp, strict).
+"""Parser of HTTP/1.1 requests: httptools (llhttp, strict), with :mod:`proxy.http.h1.scanner` as a fast path.
 
 Parsing only collects into :attr:`RequestParser.messages`; the caller acts after :meth:`RequestParser.feed` has
 returned. So a request that is malformed in the bytes at hand is refused before any of it was sent on.
@@ -14,18 +14,21 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from proxy.http.errors import BadRequest
 from proxy.http.h1.head import Http1Request, read_request_head, without_upgrade
 from proxy.http.h1.refused_head import KEPT_BYTES_MAX, HeadRefused, RefusedHead, end_of_requests, may_be_rewritten
+from proxy.http.h1.scanner import HeadScanner
 from proxy.http.options import HttpOptions
 from proxy.message.headers import Field
 from proxy.message.local_reply import OUT_OF_MEMORY
 from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Data
 
-SLICE_BYTES = 16 * 1024
+SLICE_BYTES: Final = 16 * 1024
 """Bytes parsed at a time; limits what pipelined requests and an incomplete head can hold."""
 FIELD_BYTES: Final = 128
 """Memory that a field takes beside its bytes."""
 _SPLITS_MAX: Final = 64
 """Of received bytes, so many places are tried at which a chunked body may end."""
+_CHUNKED_HEAD: Final = b"PUT / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n"
+"""What llhttp gets in place of a scanned head, so that it parses the chunks that follow."""
 
 
 class Message:
@@ -75,10 +78,16 @@ class RequestParser:
         """Whether the head that is parsed was rewritten."""
         self._method = b""
         """The request's method, if the rewritten head has another."""
+        self._scanner = HeadScanner(options.head_bytes_max, options.header_count_max)
+        self._scanned: Http1Request | None = None
+        """The head that :data:`_CHUNKED_HEAD` stands for."""
+        self._counting = False
+        """Whether the body has a known length and follows a scanned head, so that llhttp sees none of it."""
         self._restart()
 
     def _restart(self) -> None:
-        self._parser: HttpRequestParser | None = HttpRequestParser(self)
+        self._parser: HttpRequestParser | None = None
+        """Created when it is first needed."""
         self._fields: list[Field] = []
         self._head_text: bytes | None = b""
         """What was received of an incomplete head, after :attr:`_whole_before` requests that came with it; None when
@@ -112,6 +121,47 @@ class RequestParser:
 
     def feed(self, data: Data) -> None:
         """Parse ``data``, best no more than :data:`SLICE_BYTES` at a time."""
+        text = data if isinstance(data, bytes) else bytes(data)
+        at, size = 0, len(text)
+        while at < size and not self.stopped:
+            message = self._message
+            if message is None:
+                between_requests = not self.begun and self.held is None and self._refused_head is None
+                head = self._scanner.request(text, at) if between_requests else None
+                if head is None:
+                    break
+                at = self._scanner.end
+                if head.chunked:
+                    self._scanned = head
+                    self._parse(_CHUNKED_HEAD + text[at:])
+                    return
+                message = self._start(head)
+                self._counting = True
+            elif not self._counting:
+                break
+            at = self._count_body(message, text, at)
+        if at < size:
+            self._parse(text[at:] if at else text)
+
+    def _start(self, head: Http1Request) -> Message:
+        self._left = head.length or 0
+        self._message = message = Message(head)
+        self.messages.append(message)
+        return message
+
+    def _count_body(self, message: Message, data: bytes, at: int) -> int:
+        """Take what ``data`` has of a body of known length, from ``at`` on; return the offset after it."""
+        taken = min(self._left, len(data) - at)
+        if taken:
+            message.body.append(data if taken == len(data) else data[at : at + taken])
+            self._left -= taken
+        if not self._left:
+            self._counting = False
+            self.on_message_complete()
+        return at + taken
+
+    def _parse(self, data: Data) -> None:
+        """Parse ``data`` with llhttp."""
         if self._message is not None:
             data = self._feed_body(self._message, data)
         if self.stopped:
@@ -129,7 +179,8 @@ class RequestParser:
         before = len(self.messages)
         self._fed = len(data)
         parser = self._parser
-        assert parser is not None
+        if parser is None:
+            parser = self._parser = HttpRequestParser(self)
         try:
             parser.feed_data(data)
         except HttpParserUpgrade as upgrade:
@@ -173,7 +224,7 @@ class RequestParser:
             end = _may_end(bytes(data)) if chunked else self._left
             if end >= len(data) or self._message is not message:
                 break
-            self.feed(data[:end])
+            self._parse(data[:end])
             data = data[end:]
         return data
 
@@ -217,11 +268,11 @@ class RequestParser:
         self._restart()
         self._method = refused.method
         self._rewritten = True
-        self.feed(made[0])
+        self._parse(made[0])
         self._rewritten = False
         self._method = b""
         if made[1]:
-            self.feed(made[1])
+            self._parse(made[1])
 
     def resume(self) -> None:
         """Parse on: the server did not switch protocols."""
@@ -276,9 +327,9 @@ class RequestParser:
                 self.held = rest
         else:
             self._restart()
-            self.feed(without_upgrade(method, url, version, fields))
+            self._parse(without_upgrade(method, url, version, fields))
             if rest:
-                self.feed(rest)
+                self._parse(rest)
 
     def _feed_body_before_switch(self, data: bytes) -> None:
         """Take the body of a request for an upgrade, and hold what follows it."""
@@ -320,24 +371,19 @@ class RequestParser:
         if parser.should_upgrade():
             return  # feed() handles it
         fields, self._fields = self._fields, []
-        try:
-            self._check_size(self._url, fields)
-            head = read_request_head(
-                self._method or parser.get_method(),
-                self._url,
-                parser.get_http_version(),
-                fields,
-                keep_alive=parser.should_keep_alive(),
-            )
-        except BadRequest as error:
-            self._bad = error
-            raise
+        head, self._scanned = self._scanned, None
+        if head is None:
+            method, version = self._method or parser.get_method(), parser.get_http_version()
+            try:
+                self._check_size(self._url, fields)
+                head = read_request_head(method, self._url, version, fields, keep_alive=parser.should_keep_alive())
+            except BadRequest as error:
+                self._bad = error
+                raise
         self._url = b""
         self._incomplete_bytes = 0
         self.begun = False
-        self._left = head.length or 0
-        self._message = message = Message(head)
-        self.messages.append(message)
+        self._start(head)
 
     def on_body(self, body: bytes) -> None:
         self._left -= len(body)

@@ -14,6 +14,7 @@ from proxy.http.h1.parser import SLICE_BYTES, Message, RequestParser
 from proxy.http.manager import ConnectionManager
 from proxy.http.timeouts import NEVER
 from proxy.net.channel import NO_PEER, Channel, Data
+from proxy.net.protocol import ChannelProtocol
 
 log = logging.getLogger("lictor.proxy.http")
 
@@ -22,13 +23,13 @@ LINGER_S_MAX = 30.0
 when they have sent all of it."""
 
 
-class RequestReader:
+class RequestReader(ChannelProtocol):
     """The reading part of a client's connection, and its channel's peer. Used on the event loop only."""
 
     def __init__(self, manager: ConnectionManager, client: Client) -> None:
         self.client = client
         self._manager = manager
-        self._loop = manager.loop
+        self._now = manager.now
         self._channel = client.channel
         self._options = manager.options
         self._parser = RequestParser(self._options, manager.memory)
@@ -255,4 +256,4 @@ class RequestReader:
         self._parser.release()
 
     def _after(self, seconds: float) -> float:
-        return self._loop.time() + seconds if seconds else NEVER
+        return self._now() + seconds if seconds else NEVER

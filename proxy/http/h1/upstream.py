@@ -1,12 +1,13 @@
 """An upstream connection of HTTP/1.1: requests are sent on it to the app or to an instance, one at a time.
 
-It parses the responses and writes them anew in a form that the client understands.
+It validates the responses, with :mod:`proxy.http.h1.scanner` or else llhttp, and frames them in a way that the client
+understands.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import Protocol
+from typing import Final, Protocol
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
@@ -14,16 +15,20 @@ from proxy.http.errors import BadResponse, DiscardedResponse, OutOfMemoryBudget
 from proxy.http.h1.head import Http1Request, Http1Response, protocols, read_response_head, trailer_lines
 from proxy.http.h1.parser import FIELD_BYTES
 from proxy.http.h1.refused_head import KEPT_BYTES_MAX, HeadRefused, RefusedHead, may_be_rewritten
+from proxy.http.h1.scanner import HeadScanner
 from proxy.http.options import HttpOptions
 from proxy.message.headers import Field
 from proxy.mux.core import NO_PEER
 from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Channel, Data
+from proxy.net.protocol import ChannelProtocol
 
-SLICE_BYTES = 64 * 1024
+SLICE_BYTES: Final = 64 * 1024
 """Bytes parsed at a time."""
-_JOIN_BYTES = 64 * 1024
-_MALFORMED = "the app's response is malformed"
+_JOIN_BYTES: Final = 64 * 1024
+_MALFORMED: Final = "the app's response is malformed"
+_CHUNKED_HEAD: Final = b"HTTP/1.1 200 \r\ntransfer-encoding: chunked\r\n\r\n"
+"""What llhttp gets in place of a scanned head, so that it parses the chunks that follow."""
 
 
 def _was_asked_for(switched: bytes, asked: bytes) -> bool:
@@ -67,7 +72,7 @@ class ResponseHandler(Protocol):
         """Note that the server takes no more for now, or takes more again."""
 
 
-class UpstreamConnection:
+class UpstreamConnection(ChannelProtocol):
     """A connection to a server, as the peer of its channel: dial with it, then set :attr:`channel`."""
 
     request: Http1Request
@@ -107,8 +112,13 @@ class UpstreamConnection:
         self._refused_head: RefusedHead | None = None
         """A head that llhttp refused and that may be rewritten once it is whole."""
         self._closer: asyncio.TimerHandle | None = None
-        self._parser: HttpResponseParser | None = HttpResponseParser(self)
-        """The parser and this object refer to each other; the end of the connection releases it."""
+        self._scanner = HeadScanner(options.response_head_bytes_max, options.response_header_count_max)
+        self._scanned: Http1Response | None = None
+        """The head that :data:`_CHUNKED_HEAD` stands for."""
+        self._left = 0
+        """Bytes left of a body that has a known length and follows a scanned head. llhttp sees none of it."""
+        self._parser: HttpResponseParser | None = None
+        """Created when it is first needed. It refers to this object, so the end of the connection releases it."""
 
     def attach(self, owner: ResponseHandler) -> None:
         """Send what follows to another handler."""
@@ -192,7 +202,19 @@ class UpstreamConnection:
         if not self.busy:
             self._fail(BadResponse("the app sent bytes that nobody asked for"))
             return
-        self.response_began = True
+        first, self.response_began = not self.response_began, True
+        if self._left:
+            self._count_body(data if isinstance(data, bytes) else bytes(data), 0)
+            return
+        method = self.request.method
+        if first and method != b"HEAD" and method != b"CONNECT":
+            text = data if isinstance(data, bytes) else bytes(data)
+            head = self._scanner.response(text)
+            if head is not None:
+                if not head.chunked:
+                    self._start_counted(head, text)
+                    return
+                self._scanned, data = head, _CHUNKED_HEAD + text[self._scanner.end :]
         if len(data) <= SLICE_BYTES:
             self._feed(data)
             return
@@ -201,11 +223,38 @@ class UpstreamConnection:
             if not self._feed(view[at : at + SLICE_BYTES], view[at + SLICE_BYTES :]):
                 return
 
+    def _start_counted(self, head: Http1Response, data: bytes) -> None:
+        """Forward a scanned head whose body has a known length, and what ``data`` has of that body."""
+        try:
+            self._read_final_head(head)
+        except Exception as error:  # noqa: BLE001 - a filter's bug must fail this response, not the whole session
+            self._fail(error if isinstance(error, BadResponse) else BadResponse(f"a filter failed: {error!r}"))
+            return
+        self._left = head.length or 0
+        self._count_body(data, self._scanner.end)
+
+    def _count_body(self, data: bytes, at: int) -> None:
+        """Forward what ``data`` has of a body of known length, from ``at`` on."""
+        size = len(data)
+        end = min(at + self._left, size)
+        if end > at:
+            self._out.append(data if end - at == size else data[at:end])
+            self._left -= end - at
+        if not self._left:
+            self.busy = False
+            if end < size and data[end:].strip(b"\r\n"):
+                self.reusable = False  # the response is complete; what follows it is invalid
+        self._flush()
+        if not self.busy and not self.lost:
+            self._owner.response_complete(self)
+
     def _feed(self, data: Data, later: Data = b"") -> bool:
         """Parse ``data``, which ``later`` follows at once; return whether that is still to be parsed."""
+        if self.lost or self._switched:
+            return False
         parser = self._parser
         if parser is None:
-            return False
+            parser = self._parser = HttpResponseParser(self)
         if self._refused_head is not None:
             return self._rewrite(self._refused_head, bytes(data), later)
         text = self._head_text if self.head is None else None
@@ -244,7 +293,7 @@ class UpstreamConnection:
             if problem is not None or later:
                 self.reusable = False  # the response was complete; what follows it is invalid
             if self.request.method == b"HEAD" and not self.lost:
-                self._parser = HttpResponseParser(self)  # the old parser may wait for a body
+                self._parser = None  # it may wait for a body
                 self._fields = []
             if not self.lost:
                 self._owner.response_complete(self)
@@ -271,7 +320,7 @@ class UpstreamConnection:
                 self._fail(problem)
             return problem is None
         self._refused_head = None
-        self._parser = HttpResponseParser(self)
+        self._parser = None
         return self._feed(made[0] + made[1], later)
 
     def _switch(self, rest: bytes) -> None:
@@ -338,7 +387,11 @@ class UpstreamConnection:
     def on_headers_complete(self) -> None:
         fields, self._fields = self._fields, []
         reason, self._reason = self._reason, b""
+        scanned, self._scanned = self._scanned, None
         try:
+            if scanned is not None:
+                self._read_final_head(scanned)
+                return
             if len(fields) > self._options.response_header_count_max:
                 raise BadResponse("the app's response has too many headers")
             parser = self._parser
@@ -374,10 +427,15 @@ class UpstreamConnection:
             self._tunnel = []
             self._out.append(head.wire())
             return
+        head.keep_alive = parser.should_keep_alive()
+        self._read_final_head(head)
+
+    def _read_final_head(self, head: Http1Response) -> None:
+        request, status = self.request, head.status
         if not self._owner.response_head(self, head):
             raise DiscardedResponse(f"it responded with {status}")
         self.head = head
-        if not parser.should_keep_alive():
+        if not head.keep_alive:
             self.reusable = False
         extra = b""
         if request.method == b"HEAD" or status in (204, 304):
@@ -428,6 +486,7 @@ def joined(pieces: list[bytes]) -> list[bytes]:
     """Return the pieces joined into as few as is cheap: long ones are not copied."""
     if len(pieces) == 1:
         return pieces
-    if sum(map(len, pieces)) <= _JOIN_BYTES:
-        return [b"".join(pieces)]
-    return pieces
+    size = 0
+    for piece in pieces:
+        size += len(piece)
+    return [b"".join(pieces)] if size <= _JOIN_BYTES else pieces

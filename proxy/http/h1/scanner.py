@@ -1,0 +1,197 @@
+"""Validates an ordinary HTTP/1.1 head in one pass, and keeps its headers as a slice of the received bytes.
+
+A head is ordinary if it has arrived whole, is printable ASCII, has each header in the form ``name: value`` in which
+it would be forwarded, and uses no feature beyond keep-alive and the two kinds of body framing. Nearly all heads are.
+
+The scanner rejects nothing. For any other head it returns None, and llhttp decides. For an ordinary head both give
+the same result, which ``tests/property/test_http_scanner.py`` checks.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from mypy_extensions import i64
+
+from proxy.http.h1 import head as heads
+from proxy.http.h1.head import Http1Request, Http1Response
+from proxy.message.headers import Headers
+from proxy.message.octets import (
+    ALPHANUMERIC,
+    COLON,
+    CR,
+    FOLD,
+    LF,
+    LOWER,
+    SPACE,
+    has_at,
+    has_translated_at,
+    octet_set,
+    printable_end,
+    span_end,
+)
+
+_METHODS: Final = [b"GET", b"POST", b"PUT", b"DELETE", b"HEAD", b"PATCH", b"OPTIONS"]
+_TOKEN: Final = octet_set(ALPHANUMERIC + b"!#$%&'*+-.^_`|~")
+_TARGET: Final = octet_set(bytes(range(0x21, 0x7F)).replace(b"#", b""))
+_HOST: Final = octet_set(ALPHANUMERIC + b"._-:[]")
+_REQUEST_VERSION: Final = b" HTTP/1.1"
+_RESPONSE_VERSION: Final = b"HTTP/1.1 "
+_DIGITS_MAX: Final = 15
+_UNUSUAL: Final = -1
+"""The kind of a header that only the full parser handles."""
+_UNUSUAL_NAMES: Final = (b"upgrade", b"expect", b"proxy-connection")
+_NAMES_BY_LENGTH: Final = [
+    [name for name in heads.KINDS if len(name) == length] for length in range(max(map(len, heads.KINDS)) + 1)
+]
+_KINDS: Final = {name: _UNUSUAL if name in _UNUSUAL_NAMES else kind for name, kind in heads.KINDS.items()}
+
+
+class HeadScanner:
+    """Scans heads within limits. It keeps nothing from one head to the next but :attr:`end`."""
+
+    def __init__(self, bytes_max: int, headers_max: int) -> None:
+        self._bytes_max: i64 = bytes_max
+        self._headers_max: i64 = headers_max
+        self.end: i64 = 0
+        """The offset after the last head that was returned."""
+        self._host = b""
+        self._length: i64 = -1
+        self._chunked = self._closes = self._dated = self._logs_in = False
+
+    def request(self, data: bytes, start: i64) -> Http1Request | None:
+        """Return the request head at ``start``, if it is ordinary."""
+        method = _method_at(data, start)
+        if method is None:
+            return None
+        target: i64 = start + len(method) + 1
+        target_end = span_end(data, target, _TARGET)
+        if not has_at(data, target, b"/") or not has_at(data, target_end, _REQUEST_VERSION):
+            return None
+        headers = self._headers(data, start, target_end + len(_REQUEST_VERSION))
+        host, self._host = self._host, b""
+        if headers is None or not host or (self._chunked and self._closes):
+            return None
+        head = Http1Request(method, data[target:target_end], http10=False, keep_alive=not self._closes)
+        head.headers = headers
+        head.authority = host
+        head.chunked = self._chunked
+        head.logs_in = self._logs_in
+        if self._length >= 0:
+            head.length = self._length
+        return head
+
+    def response(self, data: bytes) -> Http1Response | None:
+        """Return the head at the start of ``data``, if it is that of an ordinary final response."""
+        if not has_at(data, 0, _RESPONSE_VERSION) or len(data) < 13 or data[12] != SPACE:
+            return None
+        status = _number(data, 9, 12)
+        reason_end = printable_end(data, 13)
+        headers = self._headers(data, 0, reason_end) if status >= 200 else None
+        if headers is None:
+            return None
+        if (self._chunked or self._length >= 0) == (status == 204 or status == 304):
+            return None  # a body that ends with the connection, or framing for a body that cannot follow
+        head = Http1Response(status, data[13:reason_end])
+        head.headers = headers
+        head.chunked = self._chunked
+        head.dated = self._dated
+        head.keep_alive = not self._closes
+        if self._length >= 0:
+            head.length = self._length
+        return head
+
+    def _headers(self, data: bytes, start: i64, at: i64) -> Headers | None:
+        """Return the end-to-end headers of the head at ``start``, whose first line ends at ``at``."""
+        self._host = b""
+        self._length = -1
+        self._chunked = self._closes = self._dated = self._logs_in = False
+        size: i64 = len(data)
+        count: i64 = 0
+        kept, run = b"", at  # the lines before the last one that was dropped, and the offset after it
+        while True:
+            if at + 4 > size or data[at] != CR or data[at + 1] != LF:
+                return None
+            if data[at + 2] == CR and data[at + 3] == LF:
+                break
+            colon = span_end(data, at + 2, _TOKEN)
+            value = colon + 2
+            end = printable_end(data, value)
+            count += 1
+            if colon == at + 2 or end == value or data[colon] != COLON or data[colon + 1] != SPACE:
+                return None
+            if data[value] == SPACE or data[end - 1] == SPACE or count > self._headers_max:
+                return None
+            kind = _kind_at(data, at + 2, colon)
+            if kind != heads.PLAIN:
+                if not self._note(kind, data, value, end):
+                    return None
+                if kind == heads.DROP or kind == heads.CONNECTION or kind == heads.CODING:
+                    kept, run = kept + data[run:at], end
+            at = end
+        self.end = at + 4
+        if self.end - start > self._bytes_max or (self._chunked and self._length >= 0):
+            return None
+        return Headers(None, kept + data[run:at] if kept else data[run:at])
+
+    def _note(self, kind: i64, data: bytes, start: i64, end: i64) -> bool:
+        """Record a header that affects the proxy, with its value at these offsets; return whether it is ordinary."""
+        if kind == heads.HOST:
+            if self._host or span_end(data, start, _HOST) != end:
+                return False
+            self._host = data[start:end]
+        elif kind == heads.LENGTH:
+            if self._length >= 0:
+                return False
+            self._length = _number(data, start, end)
+            return self._length >= 0
+        elif kind == heads.CONNECTION:
+            if self._closes:
+                return False
+            self._closes = _is_word(data, start, end, b"close")
+            return self._closes or _is_word(data, start, end, b"keep-alive")
+        elif kind == heads.CODING:
+            if self._chunked:
+                return False
+            self._chunked = _is_word(data, start, end, b"chunked")
+            return self._chunked
+        elif kind == heads.DATE:
+            self._dated = True
+        elif kind == heads.LOGIN:
+            self._logs_in = self._logs_in or heads.is_connection_login(data[start:end])
+        return kind != _UNUSUAL
+
+
+def _method_at(data: bytes, at: i64) -> bytes | None:
+    """Return the common method that is at the offset and followed by a space."""
+    for method in _METHODS:
+        if has_at(data, at, method) and has_at(data, at + len(method), b" "):
+            return method
+    return None
+
+
+def _kind_at(data: bytes, start: i64, end: i64) -> i64:
+    """Return the kind of the header whose name is at these offsets."""
+    if end - start < len(_NAMES_BY_LENGTH):
+        for name in _NAMES_BY_LENGTH[end - start]:
+            if has_translated_at(data, start, name, FOLD):
+                return _KINDS[name] if has_translated_at(data, start, name, LOWER) else _UNUSUAL
+    return heads.PLAIN
+
+
+def _is_word(data: bytes, start: i64, end: i64, word: bytes) -> bool:
+    return end - start == len(word) and has_translated_at(data, start, word, LOWER)
+
+
+def _number(data: bytes, at: i64, end: i64) -> i64:
+    """Return the decimal number at these offsets; -1 if there is something else, or it is very long."""
+    if end - at > _DIGITS_MAX:
+        return -1
+    number: i64 = 0
+    while at < end:
+        digit: i64 = data[at] - 0x30
+        if digit < 0 or digit > 9:
+            return -1
+        number = number * 10 + digit
+        at += 1
+    return number

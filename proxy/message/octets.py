@@ -1,0 +1,95 @@
+"""Scans over the bytes of an HTTP/1.1 head that allocate nothing.
+
+With ``i64`` offsets mypyc compiles these loops to plain machine code. They then take less time for a whole header
+line than one call of ``bytes.find`` or of a regular expression.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from librt.strings import read_i64_le
+from mypy_extensions import i64
+
+CR: Final = 0x0D
+LF: Final = 0x0A
+SPACE: Final = 0x20
+COLON: Final = 0x3A
+LOWER: Final = bytes(range(256)).lower()
+"""Translates to lower case."""
+FOLD: Final = LOWER.replace(b"_", b"-")
+"""Translates to lower case, with ``-`` for ``_``."""
+ALPHANUMERIC: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
+
+_EACH_01: Final = 0x0101010101010101
+_EACH_20: Final = 0x2020202020202020
+_EACH_80: Final = -0x7F7F7F7F7F7F7F80
+"""0x80 in each byte of a signed word."""
+
+
+def octet_set(members: bytes) -> bytes:
+    """Return a table for :func:`span_end`: 1 at each member's index, 0 elsewhere."""
+    return bytes([octet in members for octet in range(256)])
+
+
+def span_end(data: bytes, at: i64, members: bytes) -> i64:
+    """Return the offset of the first byte from ``at`` on that is not in the :func:`octet_set`, or the length."""
+    size: i64 = len(data)
+    while at < size:
+        octet: i64 = data[at]
+        if not members[octet]:
+            break
+        at += 1
+    return at
+
+
+def printable_end(data: bytes, at: i64) -> i64:
+    """Return the offset of the first byte from ``at`` on that is not in the range 0x20 to 0x7E, or the length."""
+    size: i64 = len(data)
+    while at + 8 <= size:
+        # Eight bytes at a time. The first byte outside the range gets its top bit set by subtracting 0x20 or by
+        # adding 1. Bytes inside the range do not, and they pass no carry on.
+        word = read_i64_le(data, at)
+        if ((word - _EACH_20) | (word + _EACH_01)) & _EACH_80:
+            break
+        at += 8
+    while at < size:
+        octet: i64 = data[at]
+        if octet < 0x20 or octet > 0x7E:
+            break
+        at += 1
+    return at
+
+
+def line_end(data: bytes, at: i64) -> i64:
+    """Return the offset of the first CR from ``at`` on, or the length."""
+    size: i64 = len(data)
+    at = printable_end(data, at)
+    while at < size and data[at] != CR:
+        at = printable_end(data, at + 1)
+    return at
+
+
+def has_at(data: bytes, at: i64, text: bytes) -> bool:
+    """Whether ``data`` continues with ``text`` at the offset."""
+    size: i64 = len(text)
+    if at + size > len(data):
+        return False
+    index: i64 = 0
+    while index < size and data[at + index] == text[index]:
+        index += 1
+    return index == size
+
+
+def has_translated_at(data: bytes, at: i64, text: bytes, table: bytes) -> bool:
+    """Whether ``data``, translated by ``table``, continues with ``text`` at the offset."""
+    size: i64 = len(text)
+    if at + size > len(data):
+        return False
+    index: i64 = 0
+    while index < size:
+        octet: i64 = data[at + index]
+        if table[octet] != text[index]:
+            return False
+        index += 1
+    return True
