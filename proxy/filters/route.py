@@ -2,10 +2,20 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
+from proxy.message.local_reply import BAD_REQUEST, LocalReply
 from proxy.router.router import Router
+
+_AMBIGUOUS: Final = LocalReply(
+    400,
+    BAD_REQUEST,
+    "the request can be read as one for a route with another JWT requirement: send it without path parameters, "
+    "needless escapes, or repeated headers and query parameters",
+)
 
 
 class RouteFilter(Filter):
@@ -14,10 +24,14 @@ class RouteFilter(Filter):
     def __init__(self, router: Router) -> None:
         self._router = router
 
-    def on_request(self, exchange: Exchange) -> None:
+    def on_request(self, exchange: Exchange) -> LocalReply | None:
         routing = self._router.routing
         if routing is not None:
-            exchange.route = routing.request(exchange)
+            route = routing.request(exchange)
+            exchange.route = route
+            if routing.asks_tokens and route.service and routing.evades_jwt(exchange, route):
+                return _AMBIGUOUS
+        return None
 
 
 def build(context: FilterContext) -> Filter | None:

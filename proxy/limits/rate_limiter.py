@@ -18,6 +18,7 @@ import msgspec
 from proxy.authz import Request
 from proxy.authz.claims import claim_at
 from proxy.matching.conditions import Conditions, DecodedRequest
+from proxy.matching.readings import Reading, other_readings
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.message.local_reply import RATE_LIMIT, LocalReply
@@ -72,6 +73,7 @@ class _Limit:
         self.per_second: float = limit.requests_per_second
         self.burst: float = limit.burst
         self.conditions = Conditions(limit.match)
+        self.by_values = limit.match.by_values
         self.text = f"{_words(limit, entry.shared)}, by {entry.named}"
         self.buckets: dict[str, _Bucket] = {}
         self.shares: dict[str, float] = {}
@@ -145,6 +147,21 @@ def _words(limit: RequestLimit, shared: bool) -> str:
     return f"{limit.requests_per_second:g} requests a second {whose}{limit.match.to_path}"
 
 
+def _matching(limits: list[_Limit], readings: list[Reading] | None, first_only: bool) -> list[_Limit]:
+    """Return the limits that a request counts for. ``readings``: None if no limit has conditions."""
+    if readings is None:
+        return limits[:1] if first_only else limits
+    found: list[_Limit] = []
+    for reading in readings:
+        for limit in limits:
+            if limit.conditions.always or limit.conditions.hold_for_any(reading):
+                if limit not in found:
+                    found.append(limit)
+                if first_only:
+                    break
+    return found
+
+
 class RequestLimiter:
     """Decides for one sidecar or gateway which requests its limits admit."""
 
@@ -158,6 +175,7 @@ class RequestLimiter:
                 self._shared += limits
         self._by_request = any(not limit.conditions.always for _, limits in self._entries for limit in limits)
         """Whether it takes the request's head to tell which limits count."""
+        self._by_values = any(limit.by_values for _, limits in self._entries for limit in limits)
         self._reported_at: float = 0.0
 
     def refuse(self, request: Request, caller: str, now: float, client: str = "") -> LocalReply | None:
@@ -166,20 +184,16 @@ class RequestLimiter:
         ``caller``: the calling service; ``client``: the address of a client outside; ``now``: seconds, always by the
         same clock.
         """
-        read = for_conditions(request) if self._by_request else None
+        readings = self._readings(request) if self._by_request else None
         counted: list[tuple[_Limit, _Bucket, str]] = []
         exceeded: _Limit | None = None
         longest_wait_s = 0.0
         for first_only, limits in self._entries:
-            for limit in limits:
-                if not limit.conditions.always and (read is None or not limit.conditions.hold(read)):
-                    continue
+            for limit in _matching(limits, readings, first_only):
                 key = limit.key(request, caller, client)
                 bucket = limit.bucket(key, now)
                 bucket.asked += 1
                 counted.append((limit, bucket, key))
-                if first_only:
-                    break
         for limit, bucket, key in counted:
             over = bucket.used + 1.0 - limit.burst
             if over > _ROUNDING:
@@ -193,6 +207,12 @@ class RequestLimiter:
             bucket.used += 1.0
             bucket.admitted += 1
         return None
+
+    def _readings(self, request: Request) -> list[Reading]:
+        """A request counts for the limits of all that it may mean to the app, which may get it as it was sent."""
+        target = request.target.encode("latin-1")
+        sent = DecodedRequest(RequestView(request.method.encode("latin-1"), target, request.headers))
+        return [[for_conditions(request)], *other_readings(sent, by_values=self._by_values)]
 
     def demands(self, now: float) -> tuple[Demand, ...]:
         """Return what was asked for of the shared limits since this was called last."""

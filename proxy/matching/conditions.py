@@ -8,14 +8,21 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from typing import Final
 from urllib.parse import parse_qsl
 
 from proxy.matching.patterns import full_match, value_test
 from proxy.message.head import RequestView
+from proxy.message.headers import folded
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import Match, QueryCondition
 
 log = logging.getLogger("lictor.proxy.outbound")
+
+EVERY_VALUE: Final = 0
+FIRST_VALUE: Final = 1
+LAST_VALUE: Final = 2
+"""Which values of a header count. With the first or the last, ``_`` in its name is ``-``."""
 
 
 class DecodedRequest:
@@ -27,6 +34,20 @@ class DecodedRequest:
         self.method = asked.method.decode("latin-1")
         self.headers = asked.headers
         self._query: dict[str, str] | None = None
+        self._choice = EVERY_VALUE
+
+    def read_as(self, path: str, choice: int, query: dict[str, str] | None) -> DecodedRequest:
+        """Return the request with another path, choice among a header's values and, unless None, parameters."""
+        other = DecodedRequest(RequestView(self.method.encode("latin-1"), b"?" + self.query, self.headers))
+        other.path, other._choice, other._query = path, choice, query
+        return other
+
+    def values(self, name: bytes) -> list[bytes]:
+        """Return the values of a header that count."""
+        if self._choice == EVERY_VALUE:
+            return self.headers.values(name)
+        values = self.headers.values_folded(folded(name))
+        return values[:1] if self._choice == FIRST_VALUE else values[-1:]
 
     def parameter(self, name: str) -> str | None:
         """Return the first value of a query parameter."""
@@ -74,6 +95,10 @@ class Conditions:
         """Return whether a request fulfils all of them."""
         return all(test(request) for test in self._tests)
 
+    def hold_for_any(self, spellings: list[DecodedRequest]) -> bool:
+        """Return whether one of a request's spellings fulfils all of them."""
+        return any(self.hold(one) for one in spellings)
+
 
 def _path(match: Match) -> _Test:
     fold = match.case_insensitive
@@ -94,11 +119,11 @@ def _path(match: Match) -> _Test:
 def _header(condition: HeaderMatch) -> _Test:
     name, invert = condition.name.lower().encode(), condition.invert
     if condition.present:
-        return lambda request: bool(request.headers.values(name)) is not invert
+        return lambda request: bool(request.values(name)) is not invert
     test = value_test(condition)
 
     def holds(request: DecodedRequest) -> bool:
-        values = request.headers.values(name)
+        values = request.values(name)
         if not values:
             if not invert:
                 return False

@@ -73,6 +73,13 @@ class Rules:
                     return self._routes[position]
         return self._routes[-1]
 
+    def match_any(self, spellings: list[DecodedRequest]) -> Route:
+        """Return the first route that any of a request's spellings matches."""
+        for position, conditions in enumerate(self._conditions):
+            if conditions.hold_for_any(spellings):
+                return self._routes[position]
+        return self._routes[-1]
+
 
 class PlanNodes:
     """The nodes of one plan. Methods raise :class:`ValueError` for a node or target that the plan lacks."""

@@ -148,6 +148,12 @@ class RouteIndex:
         self._hosts: dict[str, _Host] = {}
         self._wildcards = _Lengths()
         self._with_jwt: set[str] = set()
+        self._by_values: set[str] = set()
+
+    @property
+    def by_values(self) -> bool:
+        """Whether a rule matches headers or query parameters."""
+        return bool(self._by_values)
 
     @property
     def requires_jwt(self) -> bool:
@@ -180,6 +186,15 @@ class RouteIndex:
                     return found
         return self._at(ANY_HOST, request)
 
+    def find_any(self, spellings: list[DecodedRequest]) -> IndexedMatch | None:
+        """Return the most specific match of any of a request's spellings."""
+        best: IndexedMatch | None = None
+        for request in spellings:
+            found = self.find(request)
+            if found is not None and (best is None or found.rank < best.rank):
+                best = found
+        return best
+
     def _at(self, hostname: str, request: DecodedRequest) -> IndexedMatch | None:
         host = self._hosts.get(hostname)
         return host.find(request) if host is not None else None
@@ -193,6 +208,8 @@ class RouteIndex:
         self._matches[name] = matches
         if any(rule.listener_jwt or rule.action.jwt is not None for rule in route.rules):
             self._with_jwt.add(name)
+        if any(one.match.by_values for one in matches):
+            self._by_values.add(name)
         if not matches:
             return
         shared: _PathTable | None = None
@@ -212,6 +229,7 @@ class RouteIndex:
 
     def _remove(self, name: str, route: GatewayRoute) -> None:
         self._with_jwt.discard(name)
+        self._by_values.discard(name)
         matches = self._matches.pop(name)
         for hostname in route.hosts if matches else ():
             host = self._hosts[hostname]

@@ -18,10 +18,12 @@ from proxy.clusters.balancer import Balancer
 from proxy.http.errors import BadRequest
 from proxy.http.rewrite import rewritten
 from proxy.matching.conditions import DecodedRequest
+from proxy.matching.readings import Reading, other_readings
 from proxy.message.head import RequestView
 from proxy.router.plan_nodes import PlanNodes, Rules, Share
 from proxy.router.route import HeaderEdits, PlanRoute
 from proxy.router.route_index import IndexedMatch, RouteIndex
+from raftstate.model.jwt import JwtRequirement
 from raftstate.model.plan import Backend, Plan, Route, RouterNode
 
 ROUTES_KEPT: Final = 16_384
@@ -36,6 +38,7 @@ class Routing:
         """Raises :class:`ValueError` when the plan refers to a missing node or target."""
         self.asks_tokens = False
         """Whether a route has a JWT requirement."""
+        self._by_values = False
         self._plan = plan
         self._random = random
         self._index = RouteIndex()
@@ -65,6 +68,25 @@ class Routing:
         backend = match.backend(self._random) if match is not None else None
         return self._through(self._entrance(backend), asked, match, backend)
 
+    def evades_jwt(self, asked: RequestView, route: PlanRoute) -> bool:
+        """Whether an app may read a request as one whose rule has another JWT requirement than ``route`` has."""
+        if self._only is not None:
+            return False
+        for reading in other_readings(DecodedRequest(asked), by_values=self._by_values):
+            jwt = self._jwt_for(reading)
+            if jwt is not None and jwt not in route.jwt:
+                return True
+        return False
+
+    def _jwt_for(self, reading: Reading) -> JwtRequirement | None:
+        if (match := self._index.find_any(reading)) is not None:
+            return self._jwt_of(match)
+        rules = self._nodes.rules(self._plan.start)
+        return rules.match_any(reading).jwt if rules is not None else None
+
+    def _jwt_of(self, match: IndexedMatch) -> JwtRequirement | None:
+        return self._plan.jwt if match.rule.listener_jwt else match.rule.action.jwt
+
     def _start(self) -> None:
         """Index the routes of a gateway, and check what follows the start node."""
         plan = self._plan
@@ -74,6 +96,7 @@ class Routing:
         for name in [route.next_node for route in routes] or [plan.start]:
             self._nodes.shares(name)
         self.asks_tokens = self._index.requires_jwt or any(route.jwt is not None for route in routes)
+        self._by_values = self._index.by_values or any(route.match.by_values for route in routes)
         self._only = self._only_route()
 
     def _only_route(self) -> PlanRoute | None:
@@ -130,8 +153,7 @@ class Routing:
                 self._routes.clear()
             route = self._routes[key] = PlanRoute(share.destination, self._edits)
             if match is not None:
-                jwt = self._plan.jwt if match.rule.listener_jwt else match.rule.action.jwt
-                route.add_rule(replace(match.rule.action, match=match.match, jwt=jwt))
+                route.add_rule(replace(match.rule.action, match=match.match, jwt=self._jwt_of(match)))
             if backend is not None:
                 route.add_header_changes(backend.request_headers, backend.response_headers)
             if rule is not None:

@@ -58,6 +58,11 @@ class Match(Wire, frozen=True):
     methods: tuple[str, ...] = ()
 
     @property
+    def by_values(self) -> bool:
+        """Whether headers or query parameters matter."""
+        return bool(self.header or self.query_param)
+
+    @property
     def to_path(self) -> str:
         """The path as the end of a sentence about requests, such as `` to /login``; empty if any will do."""
         path = self.path_exact or self.path_prefix or self.path_regex
