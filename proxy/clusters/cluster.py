@@ -16,6 +16,7 @@ from proxy.mux import frames
 from proxy.mux.flow import MemoryBudget
 from proxy.mux.session import MuxSession
 from proxy.net.mypyc_hints import mypyc_attr
+from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from raftstate.model.traffic import LeftOut
 
@@ -29,10 +30,12 @@ INSTANCE_FAULTS: Final = frozenset({frames.APP_DOWN, frames.TIMED_OUT})
 class Cluster:
     """The instances behind one router. A subclass fills the balancers and makes the connections."""
 
-    def __init__(self, name: str, tasks: Tasks, memory: MemoryBudget) -> None:
+    def __init__(self, name: str, tasks: Tasks, memory: MemoryBudget, poller: Poller | None = None) -> None:
         self.name = name
         self.tasks = tasks
         self.memory = memory
+        self.poller = poller
+        """Handles the events of the connections to instances."""
         self.options = OutboundOptions(HttpOptions(service=name))
         self.balancer = Balancer(random.random)
         """The balancer for calls without a route."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Collection
 from time import monotonic
+from typing import Final
 
 from proxy.clusters.balancer import Instance, Key
 from proxy.clusters.cluster import Cluster
@@ -15,8 +15,8 @@ from proxy.mux.core import MuxStream
 from proxy.mux.session import MuxSession
 from proxy.net.channel import Channel, Data
 
-IDLE_MAX = 32
-"""Idle streams to one instance."""
+IDLE_MAX: Final = 256
+"""Idle streams to one instance. HTTP/2 clients finish many requests at once, and then start as many."""
 IDLE_S = 60.0
 """How long a stream is kept without a request."""
 ACCEPT_TIMEOUT_S = 10.0
@@ -49,7 +49,7 @@ class Http1Pool(Http1Source):
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.idle: dict[Key, deque[tuple[float, UpstreamConnection]]] = {}
+        self.idle: dict[Key, list[tuple[float, UpstreamConnection]]] = {}
         """By instance: since when each stream is idle, the longest first."""
         self.accept_timeout_s = ACCEPT_TIMEOUT_S
         self.opening: dict[_StreamEvents, float] = {}
@@ -72,11 +72,13 @@ class Http1Pool(Http1Source):
             server.close()
             return
         now = monotonic()
-        idle = self.idle.setdefault(instance.key, deque())
+        idle = self.idle.get(instance.key)
+        if idle is None:
+            idle = self.idle[instance.key] = []
         idle.append((now, server))
         server.attach(self)
         while len(idle) > IDLE_MAX or (idle and idle[0][0] < now - IDLE_S):
-            idle.popleft()[1].close()
+            idle.pop(0)[1].close()
 
     def ready(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
         """Return a connection to an instance that is ready, or None: then :meth:`connect`."""
@@ -133,7 +135,7 @@ class Http1Pool(Http1Source):
         stale = monotonic() - IDLE_S
         for key, idle in list(self.idle.items()):
             while idle and (idle[0][0] < stale or idle[0][1].lost):
-                idle.popleft()[1].close()
+                idle.pop(0)[1].close()
             if not idle:
                 del self.idle[key]
 

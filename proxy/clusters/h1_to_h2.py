@@ -1,7 +1,7 @@
-"""Requests of HTTP/1.1 for services that speak HTTP/2: each becomes a stream on a link to an instance.
+"""Translates HTTP/1.1 requests for services that speak HTTP/2: each becomes a stream on a link to an instance.
 
-To the client's connection (:mod:`proxy.router.h1`) the stream looks like a connection of HTTP/1.1
-that takes one request. gRPC is left out: its calls need trailers, which clients of HTTP/1.1 do not read.
+To the client's connection (:mod:`proxy.router.h1`), the stream looks like an HTTP/1.1 connection that serves one
+request. gRPC is not translated: its calls need trailers, which HTTP/1.1 clients do not read.
 """
 
 from __future__ import annotations
@@ -18,19 +18,17 @@ from proxy.clusters.h1_pool import Http1Source
 from proxy.clusters.h2_pool import Http2Pool
 from proxy.errors import StreamClosed, StreamRefused
 from proxy.http.client import NO_CLIENT
+from proxy.http.h1.head import trailer_lines
 from proxy.http.h1.upstream import ResponseHandler, UpstreamConnection
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
-from proxy.http.h2.events import ResponseReceived
+from proxy.http.h2.exchange import ExchangeOwner, Part, StreamExchange, add_data, pump
 from proxy.http.h2.fields import FieldList
-from proxy.http.h2.head import forwarded
-from proxy.http.h2.upstream import ExchangeOwner, Http2UpstreamConnection, StreamExchange, add_data, pump
-from proxy.message.headers import Field
+from proxy.http.h2.upstream import Http2UpstreamConnection
+from proxy.message.headers import Field, Headers
 from proxy.mux import frames
 from proxy.net.channel import NO_PEER, Channel, Data
 
-_NOT_SENT: Final = frozenset(
-    (b"host", b"connection", b"transfer-encoding", b"keep-alive", b"upgrade", b"expect", b"te")
-)
+_NOT_SENT: Final = frozenset((b"host", b"connection", b"transfer-encoding", b"keep-alive", b"upgrade", b"te"))
 
 
 class StreamedRequest(ExchangeOwner):
@@ -46,9 +44,10 @@ class StreamedRequest(ExchangeOwner):
         self._parser: HttpRequestParser | None = HttpRequestParser(self)
         self._target = self._host = b""
         self._fields: list[Field] = []
-        self._has_body = self._chunked = self._full = self._paused = False
+        """The request's headers, and later its trailers."""
+        self._is_head = self._has_body = self._chunked = self._full = self._paused = False
         self._withheld = 0
-        """Bytes of the response that the client has not taken, and the instance is told nothing of."""
+        """Bytes of the response that the client has not read, and that are not acknowledged to the instance."""
 
     # Channel: called by the upstream connection
 
@@ -77,7 +76,7 @@ class StreamedRequest(ExchangeOwner):
     def resume_reading(self) -> None:
         self._paused = False
         withheld, self._withheld = self._withheld, 0
-        self._link.endpoint.acknowledge(self._exchange.server_stream_id, withheld)
+        self._link.acknowledge(self._exchange.server_stream_id, withheld)
         self._link.flush()
 
     # Callbacks of httptools
@@ -92,7 +91,7 @@ class StreamedRequest(ExchangeOwner):
         elif lower == b"transfer-encoding" or (lower == b"content-length" and value != b"0"):
             self._has_body = True
         if lower not in _NOT_SENT:
-            self._fields.append((lower, value))
+            self._fields.append((lower, value.rstrip(b" \t")))
 
     def on_headers_complete(self) -> None:
         parser = self._parser
@@ -101,22 +100,27 @@ class StreamedRequest(ExchangeOwner):
             (b":method", parser.get_method()), (b":scheme", b"http"), (b":authority", self._host),
             (b":path", self._target),
         ]  # fmt: skip
-        fields = FieldList([*head, *self._fields, (b"te", b"trailers")])
-        if not self._link.open(self._exchange, fields, end=not self._has_body):
+        self._is_head = parser.get_method() == b"HEAD"
+        self._exchange.no_body = not self._has_body
+        self._exchange.sent_fields = FieldList([*head, *self._fields, (b"te", b"trailers")])
+        self._fields = []
+        if not self._link.open(self._exchange):
             self._lose(StreamRefused(frames.DRAINING, "the instance takes no more requests"))
 
     def on_body(self, body: bytes) -> None:
         add_data(self._exchange.to_server, body, 0, end=False)
 
     def on_message_complete(self) -> None:
-        if self._has_body:
+        if self._fields:
+            self._exchange.to_server.append(Part(b"", 0, end=True, trailers=FieldList(self._fields)))
+        elif self._has_body:
             add_data(self._exchange.to_server, b"", 0, end=True)
 
     def _pump(self) -> None:
         """Send on what the instance takes of the request."""
         exchange, server = self._exchange, self._server
         if exchange.server is not None and exchange.to_server:
-            pump(exchange, exchange.to_server, None, 0, self._link.endpoint, exchange.server_stream_id)
+            pump(exchange, exchange.to_server, None, 0, self._link, exchange.server_stream_id)
         self._link.flush()
         waiting = sum([len(part.data) for part in exchange.to_server]) > STREAM_WINDOW_BYTES
         if waiting is not self._full and server is not None and not server.lost:
@@ -128,36 +132,32 @@ class StreamedRequest(ExchangeOwner):
 
     # ExchangeOwner: called by the link
 
-    def response_began(self, exchange: StreamExchange, event: ResponseReceived) -> None:
-        server = self._server
-        if server is None or event.status < 200:
-            return
-        lines = [b"HTTP/1.1 %d " % event.status]
-        sized = event.status in (204, 304)
-        for name, value in forwarded(event.message, response=True).fields:
-            if name[:1] != b":":
-                lines.append(name + b": " + value)
-                sized = sized or name == b"content-length"
-        if not sized:
-            self._chunked = not event.end
-            lines.append(b"transfer-encoding: chunked" if self._chunked else b"content-length: 0")
-        lines.append(b"\r\n")
-        self._answer(b"\r\n".join(lines), end=event.end)
+    def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
+        fields = message.fields[1:]
+        if status >= 200 and status not in (204, 304) and not self._is_head:
+            sized = message.value(b"content-length") != b""
+            self._chunked = not end and (not sized or message.value(b"trailer") != b"")  # trailers need chunks
+            if self._chunked:
+                fields = [field for field in fields if field[0] != b"content-length"]
+                fields.append((b"transfer-encoding", b"chunked"))
+            elif not sized:
+                fields.append((b"content-length", b"0"))
+        self._respond(b"HTTP/1.1 %d %b\r\n\r\n" % (status, Headers(fields).block()), end=end)
 
     def response_data(self, exchange: StreamExchange, data: bytes, flow: int, *, end: bool) -> None:
         if self._paused:
             self._withheld += flow
         else:
-            self._link.endpoint.acknowledge(exchange.server_stream_id, flow)
+            self._link.acknowledge(exchange.server_stream_id, flow)
+            self._link.keeping_up(exchange.server_stream_id)
         if self._chunked:
             data = b"%x\r\n%b\r\n" % (len(data), data) if data else b""
             if end:
                 data += b"0\r\n\r\n"
-        self._answer(data, end=end)
+        self._respond(data, end=end)
 
-    def response_trailers(self, exchange: StreamExchange, message: FieldList) -> None:
-        lines = [name + b": " + value + b"\r\n" for name, value in forwarded(message, response=False).fields]
-        self._answer(b"0\r\n" + b"".join(lines) + b"\r\n" if self._chunked else b"", end=True)
+    def response_trailers(self, exchange: StreamExchange, trailers: FieldList) -> None:
+        self._respond(b"0\r\n" + trailer_lines(trailers.fields) + b"\r\n" if self._chunked else b"", end=True)
 
     def server_writable(self, exchange: StreamExchange) -> None:
         self._pump()
@@ -174,7 +174,7 @@ class StreamedRequest(ExchangeOwner):
     def flush(self) -> None:
         """Do nothing: all is passed on at once."""
 
-    def _answer(self, data: bytes, *, end: bool) -> None:
+    def _respond(self, data: bytes, *, end: bool) -> None:
         server = self._server
         if end:
             self._end(ErrorCodes.NO_ERROR)
@@ -194,8 +194,10 @@ class StreamedRequest(ExchangeOwner):
         if not exchange.over:
             exchange.over = True
             if exchange.server is not None:
-                self._link.release(exchange, None if code == ErrorCodes.NO_ERROR and not exchange.to_server else code)
-                self._link.flush()
+                self._link.release(exchange, code)
+            withheld, self._withheld = self._withheld, 0
+            self._link.acknowledge(0, withheld)
+            self._link.flush()
             self._pool.stream_ended()
 
 

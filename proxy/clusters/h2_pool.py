@@ -14,6 +14,7 @@ from proxy.clusters.balancer import Instance, Key
 from proxy.clusters.cluster import Cluster
 from proxy.clusters.h1_pool import is_retiring
 from proxy.errors import ConnectFailed, StreamClosed, StreamRefused
+from proxy.http.h2.exchange import Upstream
 from proxy.http.h2.upstream import Http2UpstreamConnection
 from proxy.mux.core import MuxStream
 from proxy.mux.session import MuxSession
@@ -35,15 +36,15 @@ class Http2Source:
         self.multiplexes = multiplexes
         """False if each request needs a connection of its own."""
 
-    def ready(self, instance: Instance) -> Http2UpstreamConnection | None:
+    def ready(self, instance: Instance) -> Upstream | None:
         """Return a connection that takes a stream now; None: use :meth:`connect`."""
         raise NotImplementedError
 
-    async def connect(self, instance: Instance) -> Http2UpstreamConnection:
+    async def connect(self, instance: Instance) -> Upstream:
         """Return a connection that takes a stream. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
         raise NotImplementedError
 
-    def unused(self, server: Http2UpstreamConnection) -> None:
+    def unused(self, server: Upstream) -> None:
         """Take back the result of :meth:`connect`, whose request has ended meanwhile."""
 
     def stream_ended(self) -> None:
@@ -65,7 +66,7 @@ class Http2Pool(Http2Source):
         """Deadlines of links that no sidecar has accepted yet, the earliest first."""
         self._connecting: dict[Key, asyncio.Task[Exception | None]] = {}
         self._greetings: dict[Http2UpstreamConnection, asyncio.Future[None]] = {}
-        """Links whose peer has not told yet how many streams it takes; done when it has, or has gone."""
+        """Links whose peer has not announced yet how many streams it takes; done when it has, or has gone."""
 
     # Links
 
@@ -100,7 +101,7 @@ class Http2Pool(Http2Source):
             for waiter in waiting:
                 _resolve(waiter)
 
-    def unused(self, server: Http2UpstreamConnection) -> None:
+    def unused(self, server: Upstream) -> None:
         """Offer the room on the link to other requests."""
         self.stream_ended()
 
@@ -172,7 +173,7 @@ class Http2Pool(Http2Source):
         return None
 
     async def _greeted(self, link: Http2UpstreamConnection) -> None:
-        """Wait until the peer has told how many streams it takes: it may end the connection for one more. Raises
+        """Wait until the peer has announced how many streams it takes: it may end the connection for one more. Raises
         :class:`~proxy.errors.ConnectFailed`."""
         await self._greetings[link]
         del self._greetings[link]
@@ -185,6 +186,7 @@ class Http2Pool(Http2Source):
         link = Http2UpstreamConnection(
             linger_s=self.cluster.options.http.linger_s,
             list_bytes_max=self.cluster.options.http.response_head_bytes_max,
+            memory=self.cluster.memory,
             on_end=partial(self._ended, key),
             on_settings=partial(_resolve, greeting) if greeting is not None else None,
             streams_before_settings=streams_before_settings,
@@ -195,7 +197,7 @@ class Http2Pool(Http2Source):
         return link
 
     def _ended(self, key: Key, link: Http2UpstreamConnection, error: Exception | None) -> None:
-        """Forget a link. Report an instance that accepted it and never answered on it; refused requests report
+        """Forget a link. Report an instance that accepted it and never responded on it; refused requests report
         themselves."""
         self._opening.pop(link, None)
         if (greeting := self._greetings.get(link)) is not None:

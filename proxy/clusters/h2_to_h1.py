@@ -1,207 +1,154 @@
-"""Requests of HTTP/2 for apps that speak HTTP/1.1: each goes to an instance on a stream of its own, translated.
+"""Translates HTTP/2 requests for services that speak HTTP/1.1. Each request has a pooled connection to itself.
 
-To the client's connection (:mod:`proxy.http.h2.downstream`) a translated request looks like one on a server
-connection of HTTP/2 that takes a single stream.
-
-Sources: RFC 9113, section 8 (fields 8.2.2, cookies 8.2.3, requests 8.3.1).
+Sources: RFC 9113, section 8 (connection-specific fields 8.2.2, cookies 8.2.3, requests 8.3.1).
 """
 
 from __future__ import annotations
 
 from time import monotonic
-from typing import Any, Final
+from typing import Final
 
 from h2.errors import ErrorCodes
+from librt.strings import BytesWriter
 
 from proxy.clusters.balancer import Instance
 from proxy.clusters.h1_pool import Http1Pool
 from proxy.clusters.h2_pool import Http2Source
 from proxy.http.date import date_line
+from proxy.http.errors import BadResponse
 from proxy.http.h1.head import Http1Request, Http1Response, trailer_lines
 from proxy.http.h1.upstream import UpstreamConnection
-from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES, Http2Endpoint
-from proxy.http.h2.events import ResponseReceived
-from proxy.http.h2.fields import FieldList
-from proxy.http.h2.upstream import Http2UpstreamConnection, StreamExchange
+from proxy.http.h2.batch_flusher import BatchFlusher
+from proxy.http.h2.core import INFORMATIONAL_MAX
+from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
+from proxy.http.h2.exchange import StreamExchange, Upstream
+from proxy.http.h2.fields import FieldList, Pair, pairs
+from proxy.http.h2.frames import FRAME_BYTES_MAX
+from proxy.http.h2.response import status_field
+from proxy.message.headers import Headers
 from proxy.net.channel import Data
 
-_PIECE_BYTES: Final = 16 * 1024
-_ROOM: Final = 1 << 30
-_STREAM_ID: Final = 1
-_VIA: Final = b"via: 2.0 lictor"
-_NOT_SENT: Final = frozenset((b"te", b"expect", b"host", b"cookie", b"connection", b"upgrade"))
-_CONTINUE: Final = FieldList([(b":status", b"100")])
+_UNLIMITED: Final = 1 << 30
+_CONTINUE: Final = FieldList([status_field(100)])
+_HEAD: Final = Http1Request(b"HEAD", b"", http10=False, keep_alive=True)
+_NOT_HEAD: Final = Http1Request(b"GET", b"", http10=False, keep_alive=True)
+"""All that an upstream connection needs to know of a request is whether its response can have a body."""
+
+# What happens to a header. Those from _COOKIE on are not forwarded as they are.
+_PLAIN: Final = 0
+_LENGTH: Final = 1
+_COOKIE: Final = 2
+_HOST: Final = 3
+_EXPECT: Final = 4
+_HOP_BY_HOP: Final = 5
+_KINDS: Final = {
+    b"content-length": _LENGTH, b"cookie": _COOKIE, b"host": _HOST, b"expect": _EXPECT, b"te": _HOP_BY_HOP,
+    b"connection": _HOP_BY_HOP, b"upgrade": _HOP_BY_HOP,
+}  # fmt: skip
 
 
-class _Written:
-    """The head of a request as it is written for HTTP/1.1."""
+class TranslatedRequest(Upstream):
+    """One request: the server's side of an HTTP/2 exchange, and the response handler of an HTTP/1.1 connection."""
 
-    def __init__(self, fields: FieldList, *, end: bool) -> None:
-        """``end``: the request has no body."""
-        method = target = authority = b""
-        cookies: list[bytes] = []
-        lines: list[bytes] = []
-        expects = sized = False
-        received: list[Any] = fields.fields  # typed as tuples, the compiled loop would copy each of them
-        for field in received:
-            name: bytes = field[0]
-            value: bytes = field[1]
-            if name == b":path":
-                target = value
-            elif name == b":method":
-                method = value
-            elif name == b":authority":
-                authority = value
-            elif name == b"cookie":
-                cookies.append(value)
-            elif name == b"expect":
-                expects = True
-            elif name not in _NOT_SENT and name[:1] != b":":
-                sized = sized or name == b"content-length"
-                lines.append(name + b": " + value)
-        if cookies:
-            lines.append(b"cookie: " + b"; ".join(cookies))
-        self.expects = expects
-        self.chunked = not end and not sized
-        if self.chunked:
-            lines.append(b"transfer-encoding: chunked")
-        # As one of HTTP/1.0, whose response comes without chunks and informational ones before it.
-        self.head = Http1Request(method, target, http10=True, keep_alive=True)
-        first = method + b" " + target + b" HTTP/1.1"
-        self.wire = b"\r\n".join((first, b"host: " + authority, *lines, _VIA, b"\r\n"))
+    def __init__(self, pool: Http1Pool, instance: Instance, flusher: BatchFlusher) -> None:
+        self.server: UpstreamConnection | None = None
+        """The connection, until it is lost or returned to the pool."""
+        self._pool = pool
+        self._instance = instance
+        self._flusher = flusher
+        self._exchange: StreamExchange | None = None
+        self._chunked = self._expects_continue = False
+        self._request_sent = False
+        self._server_full = False
+        self._informational_count = 0
+        self._head_passed = False
+        self._last_piece = b""
+        """The end of the body, which is passed on once the connection is back in the pool."""
+        self._unacknowledged = 0
+        """Bytes of the response that wait for the client."""
+        self._paused = False
 
+    def abandon(self) -> None:
+        """Return the connection to the pool unused."""
+        server, self.server = self.server, None
+        if server is not None:
+            self._pool.keep(self._instance, server)
 
-class _Endpoint(Http2Endpoint):
-    """What a client's connection sees of the other end. It has no core: the base's ``__init__`` isn't called."""
+    # Upstream: called by the client's connection
 
-    def __init__(self, request: TranslatedRequest) -> None:
-        self._request: TranslatedRequest | None = request
-        self.full = self.closed = False
+    def open(self, exchange: StreamExchange) -> bool:
+        server = self.server
+        if server is None or server.lost:
+            return False
+        exchange.server, self._exchange = self, exchange
+        self._request_sent = exchange.no_body
+        server.begin(_HEAD if exchange.method == b"HEAD" else _NOT_HEAD, keep_client=True, translated=True)
+        server.channel.write(self._request_head(exchange))
+        if self._expects_continue and self._exchange is not None:
+            exchange.owner.response_began(exchange, 100, _CONTINUE, end=False)
+        return True
 
-    def release(self) -> None:
-        """Take and give nothing more."""
-        self._request = None
-        self.closed = True
+    def _request_head(self, exchange: StreamExchange) -> bytes:
+        """Return the head as HTTP/1.1, and note how the body is to be sent."""
+        lines = BytesWriter()
+        host = cookie = b""
+        self._chunked = not exchange.no_body
+        for name, value in exchange.headers.fields():
+            kind = _KINDS.get(name, _PLAIN)
+            if kind < _COOKIE:
+                _write_line(lines, name, value)
+                if kind == _LENGTH:
+                    self._chunked = False
+            elif kind == _COOKIE:
+                cookie = cookie + b"; " + value if cookie else value
+            elif kind == _HOST:
+                host = value
+            elif kind == _EXPECT:
+                self._expects_continue = not exchange.no_body
+        if cookie:
+            _write_line(lines, b"cookie", cookie)
+        if self._chunked:
+            lines.write(b"\r\ntransfer-encoding: chunked")
+        lines.write(b"\r\nvia: 2.0 lictor\r\n\r\n")
+        return b"".join([exchange.method, b" ", exchange.target, b" HTTP/1.1\r\nhost: ", host, lines.getvalue()])
 
     def room(self, stream_id: int) -> int:
-        return -1 if self.closed else _ROOM
+        return 0 if self._server_full else _UNLIMITED
 
-    def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> bool:
-        if self._request is not None:
-            self._request.send_body(data, b"", end=end)
-        return not self.closed
+    def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> None:
+        if self._chunked:
+            chunk = b"%x\r\n%b\r\n" % (len(data), bytes(data)) if data else b""
+            self._send(chunk + b"0\r\n\r\n" if end else chunk, end=end)
+        else:
+            self._send(data, end=end)
 
     def send_whole(self, stream_id: int, data: bytes, *, end: bool) -> bool:
-        if self.full or self.closed:
+        if self._server_full:
             return False
         self.send_data(stream_id, data, end=end)
         return True
 
-    def send_fields(self, stream_id: int, message: FieldList, *, end: bool) -> bool:
-        if self._request is not None:
-            self._request.send_body(b"", trailer_lines(message.fields), end=end)
-        return not self.closed
+    def send_trailers(self, stream_id: int, trailers: FieldList) -> None:
+        self._send(b"0\r\n" + trailer_lines(trailers.fields) + b"\r\n" if self._chunked else b"", end=True)
+
+    def _send(self, data: bytes | bytearray, *, end: bool) -> None:
+        if self.server is not None:
+            if data:
+                self.server.channel.write(data)
+            self._request_sent = end
 
     def acknowledge(self, stream_id: int, size: int) -> None:
-        if self._request is not None:
-            self._request.taken(size)
-
-    def flush(self) -> None:
-        pass
-
-
-class TranslatedRequest(Http2UpstreamConnection):
-    """One request, and the connection of HTTP/1.1 that it is sent on. The base's ``__init__`` isn't called."""
-
-    def __init__(self, pool: Http1Pool, instance: Instance) -> None:
-        self.endpoint = _Endpoint(self)
-        self._pool = pool
-        self._instance = instance
-        self._exchange: StreamExchange | None = None
-        self._server: UpstreamConnection | None = None
-        self._chunked = False
-        self._request_sent = False
-        self._began = False
-        """Whether the response's head was passed on."""
-        self._last: list[bytes] = []
-        """The end of a response, until the connection is released."""
-        self._untaken = 0
-        """Bytes of the response that the client has not taken."""
-        self._paused = False
-
-    def use(self, server: UpstreamConnection) -> None:
-        """Use this connection."""
-        self._server = server
-
-    def abandon(self) -> None:
-        """Return the connection to the pool unused."""
-        server, self._server = self._server, None
-        self._forget()
-        if server is not None:
-            self._pool.keep(self._instance, server)
-
-    # Http2UpstreamConnection: called by the client's connection
-
-    def open(self, exchange: StreamExchange, fields: FieldList, *, end: bool) -> bool:
-        """Send the request's head."""
-        server = self._server
-        if server is None or server.lost:
-            self._forget()
-            return False
-        exchange.server, exchange.server_stream_id = self, _STREAM_ID
-        self._exchange = exchange
-        written = fields.request if end else None
-        if not isinstance(written, _Written):
-            written = _Written(fields, end=end)
-            if end:
-                fields.request = written
-        self._chunked, self._request_sent = written.chunked, end
-        server.begin(written.head, keep_client=True)
-        server.channel.write(written.wire)
-        if written.expects and not end:
-            exchange.owner.response_began(exchange, ResponseReceived(_STREAM_ID, _CONTINUE, 100, end=False))
-        return True
-
-    def send_body(self, data: bytes | bytearray, trailers: bytes, *, end: bool) -> None:
-        """Send a part of the request's body."""
-        server = self._server
-        if server is None:
-            return
-        if not self._chunked:
-            if data:
-                server.channel.write(data)
-        else:
-            pieces: list[bytes | bytearray] = [b"%x\r\n" % len(data), data, b"\r\n"] if data else []
-            if end:
-                pieces.append(b"0\r\n" + trailers + b"\r\n")
-            server.channel.write(b"".join(pieces))
-        self._request_sent = self._request_sent or end
-
-    def taken(self, size: int) -> None:
-        """Note that the client took a part of the response."""
-        self._untaken -= size
-        if self._paused and self._untaken <= STREAM_WINDOW_BYTES // 2 and self._server is not None:
+        self._unacknowledged -= size
+        if self._paused and self._unacknowledged <= STREAM_WINDOW_BYTES // 2 and self.server is not None:
             self._paused = False
-            self._server.channel.resume_reading()
+            self.server.channel.resume_reading()
 
     def release(self, exchange: StreamExchange, code: ErrorCodes | int | None = None) -> None:
-        """End the request; what is left of the response is not wanted."""
         if exchange.server is self:
             exchange.server = None
-        self._exchange = None
-        self.endpoint.closed = True
-        server, self._server = self._server, None
+        server, self.server, self._exchange = self.server, None, None
         if server is not None:
-            server.close()
-        self._forget()
-
-    def flush(self) -> None:
-        """Do nothing: all is sent at once."""
-
-    def _forget(self) -> None:
-        endpoint = self.endpoint
-        if isinstance(endpoint, _Endpoint):
-            endpoint.release()  # the two refer to each other
+            server.close()  # the rest of the response is not wanted
 
     # ResponseHandler: called by the upstream connection
 
@@ -210,58 +157,70 @@ class TranslatedRequest(Http2UpstreamConnection):
         return True
 
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
-        """Take a part of the response."""
-        if server is self._server:
-            if server.busy:
-                self._pass(server, pieces, end=False)
-            else:
-                self._last = pieces  # response_complete follows at once
+        """Take a part of the response: the heads that the connection holds, and pieces of the body."""
+        if server is not self.server:
+            return
+        if server.informational:
+            self._pass_informational(server)
+        body = b"".join(pieces)
+        if server.busy:
+            self._pass(server.head, body, b"", end=False)
+        else:
+            self._last_piece = body  # response_complete follows at once
 
     def response_complete(self, server: UpstreamConnection) -> None:
-        """Take the end of the response, and give the connection back."""
-        if server is not self._server:
+        """Take the end of the response. The connection is returned first, so that the next request can use it."""
+        if server is not self.server:
             return
-        reusable = server.reusable and self._request_sent and not server.lost
-        last, self._last = self._last, []
+        head, trailers = server.head, server.trailers
         if self._paused:
             self._paused = False
             server.channel.resume_reading()
-        self._server = None
-        if reusable:
+        self.server = None
+        if server.reusable and self._request_sent and not server.lost:
             self._pool.keep(self._instance, server)
         else:
             server.close()
-        self._pass(server, last, end=True)
+        body, self._last_piece = self._last_piece, b""
+        self._pass(head, body, trailers, end=True)
 
-    def _pass(self, server: UpstreamConnection, pieces: list[bytes], *, end: bool) -> None:
-        exchange, head = self._exchange, server.head
+    def _pass_informational(self, server: UpstreamConnection) -> None:
+        heads, server.informational = server.informational, []
+        self._informational_count += len(heads)
+        exchange = self._exchange
+        if self._informational_count > INFORMATIONAL_MAX:  # no flow control limits them
+            server.abort(BadResponse("the app sent too many informational responses"))
+        elif exchange is not None:
+            exchange.owner.now = monotonic()
+            for head in heads:
+                exchange.owner.response_began(exchange, head.status, _response_fields(head), end=False)
+            self._flusher.add(exchange.owner, 0)
+
+    def _pass(self, head: Http1Response | None, body: bytes, trailers: bytes, *, end: bool) -> None:
+        """Pass on the next part of the final response. Each call to the owner may release this request."""
+        exchange = self._exchange
         if exchange is None or head is None:
             return
-        owner = exchange.owner
+        owner, size = exchange.owner, len(body)
         owner.now = monotonic()
-        body = pieces[0] if len(pieces) == 1 else b"".join(pieces)
-        if not self._began:
-            self._began = True
-            body = body[body.find(b"\r\n\r\n") + 4 :]
-            ends = end and not body
-            owner.response_began(exchange, ResponseReceived(_STREAM_ID, _answer(head), head.status, end=ends))
-            if ends or exchange.over or self._exchange is None:
-                owner.flush()
-                return
-        size = len(body)
-        self._untaken += size
-        if size <= _PIECE_BYTES:
-            owner.response_data(exchange, body, size, end=end)
-        else:
-            for at in range(0, size, _PIECE_BYTES):
-                if exchange.over or self._exchange is None:
-                    break
-                piece = body[at : at + _PIECE_BYTES]
-                owner.response_data(exchange, piece, len(piece), end=end and at + _PIECE_BYTES >= size)
-        if self._untaken > STREAM_WINDOW_BYTES and not self._paused and self._server is not None:
+        ends_with_body = end and not trailers
+        if not self._head_passed:
+            self._head_passed = True
+            owner.response_began(exchange, head.status, _response_fields(head), end=ends_with_body and not size)
+        self._unacknowledged += size
+        at = 0
+        while self._exchange is not None:
+            piece = body[at : at + FRAME_BYTES_MAX] if size > FRAME_BYTES_MAX else body
+            at += FRAME_BYTES_MAX
+            owner.response_data(exchange, piece, len(piece), end=ends_with_body and at >= size)
+            if at >= size:
+                break
+        if trailers and self._exchange is not None:
+            owner.response_trailers(exchange, FieldList(Headers(None, b"\r\n" + trailers[:-2]).fields()))
+        if self._unacknowledged > STREAM_WINDOW_BYTES and not self._paused and self.server is not None:
             self._paused = True
-            self._server.channel.pause_reading()
-        owner.flush()
+            self.server.channel.pause_reading()
+        self._flusher.add(owner, size)
 
     def response_switched(self, server: UpstreamConnection, rest: Data) -> None:
         """Never called: no request asks for another protocol."""
@@ -269,56 +228,59 @@ class TranslatedRequest(Http2UpstreamConnection):
     def server_lost(self, server: UpstreamConnection, error: Exception | None) -> None:
         """Take the loss of the connection."""
         exchange = self._exchange
-        if server is not self._server or exchange is None:
+        if server is not self.server or exchange is None:
             return
-        self._server = self._exchange = None
-        self._forget()
+        self.server = self._exchange = exchange.server = None
         exchange.stale_connection = server.request_count > 1 and not server.response_began
-        exchange.server = None
-        exchange.owner.now = monotonic()
         exchange.owner.server_ended(exchange, error)
         exchange.owner.flush()
 
     def server_full(self, server: UpstreamConnection, full: bool) -> None:
-        """Note whether the app's side takes more of the request."""
+        """Note whether the server accepts more of the request."""
         exchange = self._exchange
-        self.endpoint.full = full
-        if not full and exchange is not None and server is self._server:
+        self._server_full = full
+        if not full and exchange is not None and server is self.server:
             exchange.owner.now = monotonic()
             exchange.owner.server_writable(exchange)
             exchange.owner.flush()
 
 
-def _answer(head: Http1Response) -> FieldList:
-    """Return the fields of a response for HTTP/2."""
-    fields = [(b":status", b"%d" % head.status)]
-    fields += [field for field in head.headers.fields() if field[0] not in _NOT_SENT]
-    if not head.dated:
-        fields.append((b"date", date_line()[6:-2]))
+def _write_line(out: BytesWriter, name: bytes, value: bytes) -> None:
+    out.write(b"\r\n")
+    out.write(name)
+    out.write(b": ")
+    out.write(value)
+
+
+def _response_fields(head: Http1Response) -> FieldList:
+    """Return a response's head as a field list. A final response gets a date if it has none."""
+    fields: list[Pair] = [status_field(head.status)]
+    for field in pairs(head.headers.fields()):
+        if _KINDS.get(field[0], _PLAIN) < _COOKIE:
+            fields.append(field)
+    if not head.dated and head.status >= 200:
+        fields.append((b"date", date_line()[len(b"date: ") : -2]))
     return FieldList(fields)
 
 
 class Http2OverHttp1(Http2Source):
-    """Provides HTTP/2 connections that each carry one request over a pooled HTTP/1.1 connection."""
+    """Provides upstreams that each carry one HTTP/2 request over a pooled HTTP/1.1 connection."""
 
     def __init__(self, pool: Http1Pool) -> None:
         super().__init__(multiplexes=False)
         self._pool = pool
+        self._flusher = BatchFlusher(pool.cluster.poller)
 
-    def ready(self, instance: Instance) -> Http2UpstreamConnection | None:
-        request = TranslatedRequest(self._pool, instance)
-        server = self._pool.ready(instance, request)
-        if server is None:
-            request.abandon()
-            return None
-        request.use(server)
+    def ready(self, instance: Instance) -> Upstream | None:
+        request = TranslatedRequest(self._pool, instance, self._flusher)
+        request.server = self._pool.ready(instance, request)
+        return request if request.server is not None else None
+
+    async def connect(self, instance: Instance) -> Upstream:
+        request = TranslatedRequest(self._pool, instance, self._flusher)
+        request.server = await self._pool.connect(instance, request)
         return request
 
-    async def connect(self, instance: Instance) -> Http2UpstreamConnection:
-        request = TranslatedRequest(self._pool, instance)
-        request.use(await self._pool.connect(instance, request))
-        return request
-
-    def unused(self, server: Http2UpstreamConnection) -> None:
+    def unused(self, server: Upstream) -> None:
         if isinstance(server, TranslatedRequest):
             server.abandon()

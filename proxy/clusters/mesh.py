@@ -29,7 +29,7 @@ class MeshCluster(Cluster):
     """The instances of every target of one upstream."""
 
     def __init__(self, name: str, sessions: SessionPool, metrics: Metrics, tasks: Tasks) -> None:
-        super().__init__(name, tasks, sessions.memory)
+        super().__init__(name, tasks, sessions.memory, sessions.poller)
         self.sessions = sessions
         self.settings = UpstreamSettings({}, None)
         self.options = http_options(name, {})

@@ -23,6 +23,15 @@ from proxy.router.attempts import REPLAY_BYTES, Attempts
 from proxy.router.router import Router
 
 _GRPC_NEEDS_HTTP2: Final = LocalReply(505, BAD_REQUEST, "this is a gRPC service, which requires HTTP/2")
+_NO_TUNNELS: Final = LocalReply(405, BAD_REQUEST, "CONNECT is not supported for a service that speaks HTTP/2")
+
+
+def _prepare_for_http2(exchange: Exchange, protocol: str) -> LocalReply | None:
+    """Drop the request's ``Upgrade``, which HTTP/2 lacks. Return the reply if it cannot be translated at all."""
+    if protocol == "grpc":
+        return _GRPC_NEEDS_HTTP2
+    exchange.upgrade = b""
+    return _NO_TUNNELS if exchange.method == b"CONNECT" else None
 
 
 class RoutedHttp1Connection(Http1Connection):
@@ -40,12 +49,13 @@ class RoutedHttp1Connection(Http1Connection):
     def _route(self, message: Message, exchange: Exchange) -> None:
         router = self._router
         protocol = exchange.route.protocol if exchange.route is not None else ""
-        reply = _GRPC_NEEDS_HTTP2 if protocol == "grpc" else router.admit()
+        self._source = router.pools.for_http1(protocol)
+        reply = _prepare_for_http2(exchange, protocol) if self._source is not router.pools.http1 else None
+        reply = reply or router.admit()
         if reply is not None:
             self._reply(reply)
             return
         self._attempts = Attempts(router, exchange)
-        self._source = router.pools.for_http1(protocol)
         self._launch(message, exchange)
 
     def _connect(self, message: Message) -> None:

@@ -17,8 +17,8 @@ from proxy.http.client import Client
 from proxy.http.errors import describe_failure
 from proxy.http.h2.downstream import GOAWAY_RETRIES_MAX, Http2Connection
 from proxy.http.h2.errors import StreamError
-from proxy.http.h2.events import ResponseReceived
-from proxy.http.h2.upstream import Http2UpstreamConnection, ReplayBuffer, StreamExchange
+from proxy.http.h2.exchange import ReplayBuffer, StreamExchange, Upstream
+from proxy.http.h2.fields import FieldList
 from proxy.http.manager import ConnectionManager
 from proxy.message.local_reply import APP, RESPONSE_INTERRUPTED, LocalReply
 from proxy.router.attempts import REPLAY_BYTES, Attempts
@@ -112,7 +112,7 @@ class RoutedHttp2Connection(Http2Connection):
         else:
             exchange.source.unused(server)
 
-    def _start(self, exchange: RoutedExchange, attempts: Attempts, server: Http2UpstreamConnection) -> None:
+    def _start(self, exchange: RoutedExchange, attempts: Attempts, server: Upstream) -> None:
         if self._send(exchange, server):
             attempts.reached = True
         else:
@@ -137,18 +137,18 @@ class RoutedHttp2Connection(Http2Connection):
 
     # ExchangeOwner
 
-    def response_began(self, exchange: StreamExchange, event: ResponseReceived) -> None:
+    def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
         assert isinstance(exchange, RoutedExchange)
         attempts = exchange.attempts
-        if event.status >= 200 and attempts is not None:
-            grpc_status = event.message.grpc_status if event.end else b""
-            if attempts.retries_status(event.status, grpc_status, replayable=exchange.can_be_resent):
+        if status >= 200 and attempts is not None:
+            grpc_status = message.grpc_status if end else b""
+            if attempts.retries_status(status, grpc_status, replayable=exchange.can_be_resent):
                 self._release_server(exchange, ErrorCodes.CANCEL)
                 self._continue(exchange, attempts, None)
                 return
             if not exchange.received.grpc:  # the outcome of a gRPC call is known at its end
-                attempts.responded(event.status, grpc_status)
-        super().response_began(exchange, event)
+                attempts.responded(status, grpc_status)
+        super().response_began(exchange, status, message, end=end)
 
     def _response_sent(self, exchange: StreamExchange) -> None:
         if exchange.received.grpc and exchange.origin == APP:

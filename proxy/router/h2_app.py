@@ -11,9 +11,10 @@ from proxy.errors import ProxyError
 from proxy.http.errors import describe_failure
 from proxy.http.h2.downstream import GOAWAY_RETRIES_MAX, Http2Connection
 from proxy.http.h2.errors import StreamError
-from proxy.http.h2.events import ResponseReceived
-from proxy.http.h2.head import request_fields
-from proxy.http.h2.upstream import Http2UpstreamConnection, ReplayBuffer, StreamExchange
+from proxy.http.h2.exchange import ReplayBuffer, StreamExchange
+from proxy.http.h2.fields import FieldList
+from proxy.http.h2.request import request_fields
+from proxy.http.h2.upstream import Http2UpstreamConnection
 from proxy.http.manager import ConnectionManager
 from proxy.message.head import RequestView
 from proxy.message.local_reply import UPSTREAM_UNAVAILABLE, LocalReply
@@ -26,7 +27,7 @@ REPLAY_BYTES: Final = 16 * 1024
 ones."""
 
 STREAMS_BEFORE_SETTINGS: Final = 1
-"""Streams that are opened on a connection to the app before it has told its limit. For those beyond it gRPC servers
+"""Streams that are opened on a connection to the app before it announces its limit. Beyond the limit, gRPC servers
 reset the stream with ENHANCE_YOUR_CALM, and others end the connection: the request may not be sent again."""
 _CONNECT_PAUSE_S: Final = 1.0
 """Pause after the app did not take a further connection."""
@@ -35,7 +36,7 @@ _CONNECT_PAUSE_S: Final = 1.0
 class AppHttp2Connection(Http2Connection):
     """A connection from the mesh, with its connections to the app.
 
-    An app that limits its concurrent streams gets as many connections as the requests under way need.
+    An app that limits its concurrent streams gets as many connections as the requests in flight need.
     """
 
     def __init__(self, manager: ConnectionManager, client: AppClient) -> None:
@@ -68,6 +69,7 @@ class AppHttp2Connection(Http2Connection):
             linger_s=self._options.linger_s,
             list_bytes_max=self._options.response_head_bytes_max,
             settings_timeout_s=self._options.greeting_timeout_s,
+            memory=self._manager.memory,
             on_end=self._app_ended,
             on_settings=self._dispatch_waiting,
             streams_before_settings=STREAMS_BEFORE_SETTINGS,
@@ -159,14 +161,15 @@ class AppHttp2Connection(Http2Connection):
             self.drain()
         self.flush()
 
-    def response_began(self, exchange: StreamExchange, event: ResponseReceived) -> None:
-        lease = lease_of(exchange.server.endpoint.channel) if exchange.server is not None else None
-        if lease is not None and event.status >= 200:
-            lease.responded(event.status)
-        super().response_began(exchange, event)
+    def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
+        app = exchange.server
+        lease = lease_of(app.endpoint.channel) if isinstance(app, Http2UpstreamConnection) else None
+        if lease is not None and status >= 200:
+            lease.responded(status)
+        super().response_began(exchange, status, message, end=end)
 
     def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
-        if exchange.response_received:  # the app answered nevertheless; the response goes to the client
+        if exchange.response_received:  # the app responded nevertheless; the response goes to the client
             exchange.request_ended = True
             return
         exchange.not_processed_count += 1

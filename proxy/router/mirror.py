@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from proxy.http.h2.core import Http2Core
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
 from proxy.http.h2.events import DataReceived, Event, ResponseReceived, StreamReset, TrailersReceived
-from proxy.http.h2.head import request_fields
+from proxy.http.h2.request import request_fields
 from proxy.http.options import BYTES_ADDED, HEAD_BYTES_MAX
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of

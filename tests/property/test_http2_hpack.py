@@ -9,13 +9,16 @@ from h2.errors import ErrorCodes
 from hpack import Decoder as TheirDecoder
 from hpack import Encoder as TheirEncoder
 from hpack import HPACKError, NeverIndexedHeaderTuple
+from hpack.huffman import HuffmanEncoder
+from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from hpack.huffman_table import decode_huffman
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.http.h2.errors import Http2Error, StreamError
-from proxy.http.h2.fields import name_problem, value_problem
-from proxy.http.h2.hpack import TABLE_BYTES, Decoder, Encoder, is_never_indexed, unhuffman
+from proxy.http.h2.fields import is_never_indexed, name_problem, value_problem
+from proxy.http.h2.hpack import TABLE_BYTES, Decoder, Encoder
+from proxy.http.h2.huffman import unhuffman
 
 LIST_BYTES_MAX = 64 * 1024
 names = st.sampled_from(
@@ -129,6 +132,16 @@ def test_huffman(data: bytes) -> None:
             unhuffman(data)
     else:
         assert unhuffman(data) == expected
+
+
+@given(st.binary(max_size=64), st.sampled_from([b"", b"\xff", b"\xff" * 4]))
+def test_huffman_decodes_every_symbol_and_rejects_long_padding(text: bytes, padding: bytes) -> None:
+    coded = HuffmanEncoder(REQUEST_CODES, REQUEST_CODES_LENGTH).encode(text + bytes(range(256)) + text)
+    if padding:
+        with pytest.raises(Http2Error):
+            unhuffman(coded + padding)
+    else:
+        assert unhuffman(coded) == text + bytes(range(256)) + text
 
 
 def test_a_list_beyond_the_limit_is_refused_however_short_its_block_is() -> None:

@@ -10,8 +10,10 @@ import asyncio
 import pytest
 from hpack import Decoder
 
+from proxy.http.exchange import Exchange
 from proxy.http.h2.core import INFORMATIONAL_MAX
 from proxy.http.h2.frames import PREFACE, frame
+from proxy.http.pipeline import Filter, Pipeline
 from tests.security.support_http2_floods import Victim, both, staged, turns
 from tests.support.http2_cases import (
     ACK,
@@ -166,14 +168,19 @@ async def test_8_1_1_what_is_malformed_is_counted_told_and_logged(
     direction: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     told: list[tuple[object, ...]] = []
+
+    class Observer(Filter):
+        def on_end(self, exchange: Exchange) -> None:
+            told.append((exchange.method, exchange.target, exchange.status, exchange.origin))
+
     async with staged(direction) as v:
-        v.side.on_request_ended = lambda _party, _protocol, request, answer, *_: told.append((request, answer))
+        manager = v.connection._manager
+        manager.pipeline = Pipeline([*manager.pipeline.filters, Observer()])
         v.send(PREFACE + SETTINGS + ACK + headers(ASK + literal(b"X-Secret", b"s3cret"), end=True))
         v.send(headers(ASK + LENGTH_3, stream=3) + data(b"four", stream=3))
         assert v.connection.client.counters.requests == {("", 0, "malformed"): 1, ("POST", 0, "malformed"): 1}
-        length, answer = (b"content-length", b"3"), (0, "malformed", 0)
-        assert told == [((b"", b"", []), answer), ((b"POST", b"/", [length]), answer)]
-    assert "is refused: a malformed message: a field's name is b'X-Secret'" in caplog.text
+        assert told == [(b"", b"", 0, "malformed"), (b"POST", b"/", 0, "malformed")]
+    assert "is refused: a malformed message: invalid header name b'X-Secret'" in caplog.text
     assert "s3cret" not in caplog.text
 
 

@@ -73,16 +73,23 @@ class Theirs(h2.connection.H2Connection):
         return [], [event]
 
 
+def as_h2_reports(fields: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+    """Return the fields sorted, with their cookies joined."""
+    cookies = [value for name, value in fields if name == b"cookie"]
+    joined = [(b"cookie", b"; ".join(cookies))] if cookies else []
+    return sorted([field for field in fields if field[0] != b"cookie"] + joined)
+
+
 def told_by_us(event: Event) -> tuple[Any, ...]:
     at = event.stream_id
     if isinstance(event, RequestReceived):
-        return "request", at, sorted(event.fields), event.end
+        return "request", at, as_h2_reports(event.fields), event.end
     if isinstance(event, ResponseReceived):
-        return "response", at, sorted(event.fields), event.end
+        return "response", at, as_h2_reports(event.fields), event.end
     if isinstance(event, DataReceived):
         return "data", at, event.data, event.flow, event.end
     if isinstance(event, TrailersReceived):
-        return "trailers", at, sorted(event.fields)
+        return "trailers", at, as_h2_reports(event.fields)
     if isinstance(event, StreamReset):
         return "reset", at, int(event.code)
     if isinstance(event, WindowUpdated):

@@ -93,6 +93,11 @@ class UpstreamConnection(ChannelProtocol):
         self.reusable = True
         self.keep_client = True
         """Whether the client's connection can stay open after this response; final once the head was received."""
+        self.informational: list[Http1Response] = []
+        """For a translated response: the informational heads that the handler has not taken yet."""
+        self.trailers = b""
+        """For a translated response: the lines of its trailers, each with its line end."""
+        self._translated = False
         self._owner = owner
         self._options = options
         self._memory = memory
@@ -124,8 +129,13 @@ class UpstreamConnection(ChannelProtocol):
         """Send what follows to another handler."""
         self._owner = owner
 
-    def begin(self, request: Http1Request, *, keep_client: bool) -> None:
-        """Expect the response to ``request``; ``keep_client``: the client's connection may stay open after it."""
+    def begin(self, request: Http1Request, *, keep_client: bool, translated: bool = False) -> None:
+        """Expect the response to ``request``; ``keep_client``: the client's connection may stay open after it.
+
+        The output of a ``translated`` response is its body without framing; an empty piece stands for anything else.
+        """
+        self._translated = translated
+        self.trailers = b""
         self.request = request
         self.head = None
         self.response_began = False
@@ -418,7 +428,10 @@ class UpstreamConnection(ChannelProtocol):
                 return
             self._informational = True
             self._interim = True
-            if not request.http10:
+            if self._translated:
+                self.informational.append(head)
+                self._out.append(b"")
+            elif not request.http10:
                 self._out.append(head.wire())
             return
         if request.method == b"CONNECT" and status < 300:
@@ -437,6 +450,11 @@ class UpstreamConnection(ChannelProtocol):
         self.head = head
         if not head.keep_alive:
             self.reusable = False
+        if self._translated:
+            self._until_eof = head.length is None and not head.chunked
+            self._out.append(b"")
+            self.busy = request.method != b"HEAD"
+            return
         extra = b""
         if request.method == b"HEAD" or status in (204, 304):
             if head.chunked and status != 204 and not request.http10:
@@ -479,6 +497,8 @@ class UpstreamConnection(ChannelProtocol):
             if self._chunks:
                 fields, self._fields = self._fields, []
                 self._out.append(b"0\r\n" + trailer_lines(fields) + b"\r\n")
+            elif self._translated and self._fields:
+                self.trailers = trailer_lines(self._fields)
             self._fields = []
 
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from h2.errors import ErrorCodes
 
-from proxy.http.h2.errors import Http2Error, StreamError
+from proxy.http.h2.errors import Http2Error, StreamError, malformed
 from proxy.http.h2.events import (
     DataReceived,
     Event,
@@ -28,7 +28,7 @@ from proxy.http.h2.events import (
     TrailersReceived,
     WindowUpdated,
 )
-from proxy.http.h2.fields import REQUEST, RESPONSE, TRAILERS, FieldList, malformed
+from proxy.http.h2.fields import FieldList
 from proxy.http.h2.frame_sender import PING_PAYLOAD, FrameSender
 from proxy.http.h2.frames import (
     ACK,
@@ -64,6 +64,7 @@ from proxy.http.h2.frames import (
     without_padding,
 )
 from proxy.http.h2.hpack import Decoder
+from proxy.http.h2.request import read_request
 from proxy.http.h2.streams import WINDOW_MAX, Stream
 
 BLOCK_FRAMES_MAX: Final = 64
@@ -220,7 +221,7 @@ class Http2Core(FrameSender):
         if stream is None or stream.end_received:
             if stream is None and self._is_idle(stream_id):
                 raise protocol_error("DATA on an idle stream")
-            # It was under way when the stream was reset, or breaks the rules; either way it is dropped.
+            # It was in flight when the stream was reset, or breaks the rules; either way it is dropped.
             self._return_to_connection(flow)
             self._refuse_more(stream_id, events)
             return
@@ -239,8 +240,8 @@ class Http2Core(FrameSender):
         events.append(DataReceived(stream_id, data, flow, end=end))
 
     def _refuse_more(self, stream_id: int, events: list[Event]) -> None:
-        """Reset a stream on which more came than its end allows, unless we have reset it ourselves and this was under
-        way (section 5.1)."""
+        """Reset a stream on which more came than its end allows, unless we have reset it ourselves and this was in
+        flight (section 5.1)."""
         if stream_id in self._streams:
             events.append(StreamReset(stream_id, ErrorCodes.STREAM_CLOSED, "more on a stream that was ended"))
         elif self._resets.by_us(stream_id):
@@ -297,7 +298,7 @@ class Http2Core(FrameSender):
         elif stream.end_received:
             self._refuse_more(stream_id, events)
         elif stream.head_received:
-            message.check(TRAILERS)
+            message.check_trailers()
             if not end:
                 raise malformed("trailers that do not end the stream")
             stream.count(0, end=True)
@@ -314,16 +315,16 @@ class Http2Core(FrameSender):
                 raise Http2Error(ErrorCodes.ENHANCE_YOUR_CALM, f"more than {self._streams_max} streams")
             self._send_reset(stream_id, ErrorCodes.REFUSED_STREAM)
             return
-        message.check(REQUEST)
+        head = read_request(message)
         stream = Stream(stream_id, self._stream_window, self._peer_window)
         stream.head_received = True
         stream.end_received = end
-        stream.expect(message.length, end=end)
+        stream.expect(head.length, end=end)
         self._streams[stream_id] = stream
-        events.append(RequestReceived(stream_id, message, end=end))
+        events.append(RequestReceived(stream_id, message, head, end=end))
 
     def _take_response(self, end: bool, stream: Stream, message: FieldList, events: list[Event]) -> None:
-        message.check(RESPONSE)
+        message.check_response()
         status = message.status
         if status >= 200:
             stream.head_received = True

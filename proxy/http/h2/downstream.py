@@ -14,7 +14,7 @@ from h2.errors import ErrorCodes
 
 from proxy.errors import ProxyError
 from proxy.http.client import Client
-from proxy.http.errors import BadRequest, timeout_reply
+from proxy.http.errors import timeout_reply
 from proxy.http.exchange import Exchange
 from proxy.http.h2.core import Http2Core
 from proxy.http.h2.endpoint import Http2Endpoint
@@ -26,24 +26,14 @@ from proxy.http.h2.events import (
     PingAcknowledged,
     PingReceived,
     RequestReceived,
-    ResponseReceived,
     SettingsReceived,
     StreamReset,
     TrailersReceived,
     WindowUpdated,
 )
+from proxy.http.h2.exchange import ExchangeOwner, Part, StreamExchange, Upstream, add_data, pump
 from proxy.http.h2.fields import FieldList
-from proxy.http.h2.head import (
-    Http2Request,
-    forwarded,
-    grpc_ending,
-    grpc_status_of,
-    local_response,
-    read_request,
-    response_fields,
-    response_head,
-)
-from proxy.http.h2.upstream import ExchangeOwner, Http2UpstreamConnection, Part, StreamExchange, add_data, pump
+from proxy.http.h2.response import grpc_ending, grpc_status_of, local_response, response_fields, response_head
 from proxy.http.manager import ConnectionManager
 from proxy.http.pipeline import Pause
 from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
@@ -57,7 +47,7 @@ ANSWERED_EARLY_MAX: Final = 16
 """Streams that may stay open for uploads that were answered early; beyond it the oldest is reset."""
 GOAWAY_RETRIES_MAX: Final = 8
 """How often a request may be sent to a server that answers it with GOAWAY. A server that closes its connections after
-a few requests turns away everything that is under way at that moment, so with much under way some requests meet
+a few requests turns away everything that is in flight at that moment, so with much in flight some requests meet
 several such closes."""
 
 IDLE_FRAMES_S: Final = 10.0
@@ -78,7 +68,7 @@ class Http2Connection(ExchangeOwner):
         """By the client's stream id."""
         self._answered_early: list[int] = []
         """Streams whose client may still send of a request that has its response."""
-        self._unflushed: set[Http2UpstreamConnection] = set()
+        self._unflushed: set[Upstream] = set()
         """Upstream connections that may have something to send."""
         self._opened = self._resets = 0
         self._judged_at = self.now
@@ -98,6 +88,7 @@ class Http2Connection(ExchangeOwner):
             list_bytes_max=manager.options.head_bytes_max,
             settings_timeout_s=manager.options.greeting_timeout_s,
             streams_max=manager.options.streams_max,
+            memory=manager.memory,
             on_events=self._client_events,
             on_end=self._client_ended,
             on_writable=self._client_writable,
@@ -178,7 +169,7 @@ class Http2Connection(ExchangeOwner):
         return self._endpoint.core.carried_bytes
 
     def cut(self, error: Exception | None = None) -> None:
-        """Drop both connections at once, with everything under way."""
+        """Drop both connections at once, with everything in flight."""
         if not self._done:
             self._endpoint.cut(error)
             self._finish()
@@ -299,7 +290,7 @@ class Http2Connection(ExchangeOwner):
             exchange = self._exchanges.get(event.stream_id)
             if exchange is not None:
                 if exchange.keep_trailers:
-                    trailers = forwarded(event.message, response=False)
+                    trailers = event.message.forwarded
                     exchange.waiting_bytes += trailers.size
                     exchange.to_server.append(Part(b"", 0, end=True, trailers=trailers))
                 else:
@@ -355,26 +346,22 @@ class Http2Connection(ExchangeOwner):
         if event.end:
             exchange.no_body = True
             exchange.request_complete = True
-        message = event.message
         pipeline = exchange.pipeline = self._manager.pipeline
-        head = message.request
-        if not isinstance(head, Http2Request):
-            try:
-                head = message.request = read_request(message)
-            except BadRequest as error:
-                self._reply(exchange, error.reply())
-                return
+        head = event.head
+        if head.rejection is not None:
+            self._reply(exchange, head.rejection.reply())
+            return
         exchange.receive(head)
         if self._client_knows or self._manager.memory.scarce:
             self._refuse(exchange)
             return
-        exchange.head_bytes = message.size
+        exchange.head_bytes = head.size
         self._account(exchange)
         if exchange.over:
             return
         verdict = pipeline.on_request(exchange)
         if verdict is None:
-            self._launch(exchange)
+            self._route(exchange)
         elif isinstance(verdict, Pause):
             pipeline.wait(exchange, verdict, self._resume)
         else:
@@ -392,15 +379,8 @@ class Http2Connection(ExchangeOwner):
                 if part.trailers is not None and not exchange.keep_trailers:
                     exchange.waiting_bytes -= part.trailers.size
                     part.trailers = None
-            self._launch(exchange)
+            self._route(exchange)
         self.flush()
-
-    def _launch(self, exchange: StreamExchange) -> None:
-        """Start forwarding a request as the filters have left it."""
-        head = exchange.received
-        assert isinstance(head, Http2Request)
-        exchange.sent_fields = head.field_list(exchange, exchange.scheme)
-        self._route(exchange)
 
     def _request_data(self, exchange: StreamExchange, event: DataReceived) -> None:
         data = event.data
@@ -416,7 +396,7 @@ class Http2Connection(ExchangeOwner):
         if (
             server is not None
             and not exchange.to_server
-            and server.endpoint.send_whole(exchange.server_stream_id, data, end=event.end)
+            and server.send_whole(exchange.server_stream_id, data, end=event.end)
         ):
             # The common case: nothing waits.
             self._unflushed.add(server)
@@ -430,6 +410,8 @@ class Http2Connection(ExchangeOwner):
             add_data(exchange.to_server, data, event.flow, end=event.end)
             exchange.waiting_bytes += size
             self._pump_to_server(exchange)
+        if not event.end and not exchange.to_server and not exchange.over:
+            self._endpoint.keeping_up(exchange.client_stream_id)
         self._update_timeouts(exchange)
 
     def _client_ended(self, endpoint: Http2Endpoint, error: Exception | None) -> None:
@@ -446,12 +428,10 @@ class Http2Connection(ExchangeOwner):
 
     # To and from the server
 
-    def _send(self, exchange: StreamExchange, server: Http2UpstreamConnection) -> bool:
+    def _send(self, exchange: StreamExchange, server: Upstream) -> bool:
         """Open a stream for the exchange and send what was received of it; return False when no stream can be
         opened."""
-        fields = exchange.sent_fields
-        assert fields is not None
-        if not server.open(exchange, fields, end=exchange.no_body):
+        if not server.open(exchange):
             return False
         self._unflushed.add(server)
         if exchange.no_body:
@@ -463,14 +443,14 @@ class Http2Connection(ExchangeOwner):
 
     def _pump_to_server(self, exchange: StreamExchange) -> None:
         server = exchange.server
-        if server is not None and exchange.to_server and not server.endpoint.closed:
+        if server is not None and exchange.to_server:
             self._unflushed.add(server)
             if pump(
                 exchange,
                 exchange.to_server,
                 self._endpoint,
                 exchange.client_stream_id,
-                server.endpoint,
+                server,
                 exchange.server_stream_id,
                 exchange.replay,
             ):
@@ -486,7 +466,7 @@ class Http2Connection(ExchangeOwner):
         if pump(
             exchange,
             exchange.to_client,
-            server.endpoint if server is not None else None,
+            server,
             exchange.server_stream_id,
             self._endpoint,
             exchange.client_stream_id,
@@ -525,26 +505,25 @@ class Http2Connection(ExchangeOwner):
 
     # ExchangeOwner
 
-    def response_began(self, exchange: StreamExchange, event: ResponseReceived) -> None:
-        message = forwarded(event.message, response=True)
-        if event.status >= 200:
-            exchange.status = event.status
+    def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
+        if status >= 200:
+            exchange.status = status
             if exchange.replay is not None:
                 exchange.replay.drop()
                 self._account(exchange)
-            if event.end:
+            if end:
                 exchange.grpc_status = message.grpc_status
             if exchange.timeouts is not None:
                 exchange.timeouts.response_started()
             if exchange.pipeline.edits_responses:
-                head = response_head(event.status, message)
+                head = response_head(status, message)
                 headers = head.headers
                 exchange.pipeline.on_response(exchange, head)
                 if head.headers is not headers:
                     message = response_fields(head)
         self._update_timeouts(exchange)
-        self._endpoint.send_fields(exchange.client_stream_id, message, end=event.end)
-        if event.end:
+        self._endpoint.send_fields(exchange.client_stream_id, message, end=end)
+        if end:
             self._response_sent(exchange)
 
     def response_data(self, exchange: StreamExchange, data: bytes, flow: int, *, end: bool) -> None:
@@ -556,30 +535,31 @@ class Http2Connection(ExchangeOwner):
         server = exchange.server
         if not size and not end:
             if server is not None:
-                server.endpoint.acknowledge(exchange.server_stream_id, flow)
+                server.acknowledge(exchange.server_stream_id, flow)
         elif (
             server is not None
             and not exchange.to_client
             and client.send_whole(exchange.client_stream_id, data, end=end)
         ):
             # The common case: nothing waits.
-            server.endpoint.acknowledge(0 if end else exchange.server_stream_id, flow)
+            server.acknowledge(0 if end else exchange.server_stream_id, flow)
             if end:
                 self._response_sent(exchange)
+            else:
+                server.keeping_up(exchange.server_stream_id)
         else:
             add_data(exchange.to_client, data, flow, end=end)
             exchange.waiting_bytes += size
             self._pump_to_client(exchange)
 
-    def response_trailers(self, exchange: StreamExchange, message: FieldList) -> None:
-        trailers = forwarded(message, response=False)
+    def response_trailers(self, exchange: StreamExchange, trailers: FieldList) -> None:
         exchange.grpc_status = trailers.grpc_status
         if exchange.to_client:
             exchange.to_client.append(Part(b"", 0, end=True, trailers=trailers))
             exchange.waiting_bytes += trailers.size
             self._pump_to_client(exchange)
         else:
-            self._endpoint.send_fields(exchange.client_stream_id, trailers, end=True)
+            self._endpoint.send_trailers(exchange.client_stream_id, trailers)
             self._response_sent(exchange)
 
     def server_writable(self, exchange: StreamExchange) -> None:
@@ -647,7 +627,7 @@ class Http2Connection(ExchangeOwner):
         pipeline.on_response(exchange, head)
         # A body that does not fit the window is neither sent nor declared: a wrong length would make the response
         # malformed (RFC 9113, section 8.1.1). A reply to HEAD declares the body that it omits.
-        fits = exchange.method != b"HEAD" and len(body) <= self._endpoint.room(stream_id)
+        fits = exchange.method != b"HEAD" and len(body) <= self._endpoint.core.room(stream_id)
         if body and (fits or exchange.method == b"HEAD"):
             head.headers = head.headers.plus(headers_of([(b"content-length", b"%d" % len(body))]))
         exchange.status = reply.status
@@ -694,6 +674,7 @@ class Http2Connection(ExchangeOwner):
             return
         exchange.over = True
         del self._exchanges[exchange.client_stream_id]
+        self._endpoint.stream_ended(exchange.client_stream_id)
         if exchange.to_server:
             # Bytes that are never sent on would otherwise be missing from the connection's window for ever.
             for part in exchange.to_server:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from time import monotonic
 from typing import Final
 
 from h2.errors import ErrorCodes
@@ -12,14 +13,17 @@ from proxy.errors import ProxyError
 from proxy.http.h2.core import Http2Core
 from proxy.http.h2.errors import Http2Error
 from proxy.http.h2.events import Event
+from proxy.http.h2.exchange import StreamPeer
 from proxy.http.h2.fields import FieldList
 from proxy.http.h2.frames import LAST_STREAM_ID, goaway
+from proxy.http.h2.window_growth import FAR_S, WindowGrowth
+from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import NO_PEER, Channel, Data
 
 STREAMS_MAX: Final = 128
 STREAM_WINDOW_BYTES: Final = 128 * 1024
-"""The connection's window is the sum of its streams' windows, so a stream that is not read never blocks the
-others."""
+"""A stream's initial window. The connection's window is the sum of its streams' windows, so a stream that is not read
+never blocks the others."""
 SETTINGS_TIMEOUT_S: Final = 10.0
 """Time the peer has to send its SETTINGS and to acknowledge ours (RFC 9113, section 6.5.3)."""
 _CONTROL_WHILE_FULL_MAX: Final = 1000
@@ -41,14 +45,9 @@ def _ignore_writable(endpoint: Http2Endpoint) -> None:
     """Callback of a closed endpoint."""
 
 
-class Http2Endpoint:
+class Http2Endpoint(StreamPeer):
     """The peer of a channel that speaks HTTP/2. Its callbacks report events, the end, and that the channel is
     writable again."""
-
-    __slots__ = (
-        "_closer", "_controls_while_full", "_linger_s", "_on_end", "_on_events", "_on_writable",
-        "_settings_timeout_s", "_settings_timer", "_unread_bytes", "channel", "closed", "core", "full", "peer",
-    )  # fmt: skip
 
     def __init__(
         self,
@@ -61,8 +60,9 @@ class Http2Endpoint:
         on_writable: Callable[[Http2Endpoint], None],
         streams_max: int = STREAMS_MAX,
         settings_timeout_s: float = SETTINGS_TIMEOUT_S,
+        memory: MemoryBudget | None = None,
     ) -> None:
-        """``list_bytes_max``: size limit of a field list that the peer sends."""
+        """``list_bytes_max``: size limit of a field list that the peer sends. Windows grow within ``memory``."""
         self.channel: Channel = NO_PEER
         self.peer: Channel = NO_PEER
         self.closed = False
@@ -77,6 +77,10 @@ class Http2Endpoint:
         """0 once the timer below runs."""
         self._settings_timer: asyncio.TimerHandle | None = None
         """Runs from our first bytes until SETTINGS were exchanged and acknowledged."""
+        self._settings_sent_at = 0.0
+        self._memory = memory
+        self._growth: WindowGrowth | None = None
+        """Set if the exchange of SETTINGS has shown that the peer is far away."""
         self._on_events = on_events
         self._on_end = on_end
         self._on_writable = on_writable
@@ -98,7 +102,7 @@ class Http2Endpoint:
             self.channel.write(data)
             if self._settings_timeout_s:
                 timer = asyncio.get_running_loop().call_later(self._settings_timeout_s, self._settings_timed_out)
-                self._settings_timer = timer
+                self._settings_timer, self._settings_sent_at = timer, monotonic()
                 self._settings_timeout_s = 0.0
 
     def _settings_timed_out(self) -> None:
@@ -110,29 +114,36 @@ class Http2Endpoint:
             self.close()
             on_end(self, slow)
 
-    # Streams. Each method returns False when the stream has ended: a reset may have been received whose event is not
-    # handled yet.
+    # Streams. One may have ended at any time: a reset may have been received whose event is not handled yet.
 
     def send_fields(self, stream_id: int, message: FieldList, *, end: bool) -> bool:
-        """Send the fields of a request, a response or trailers."""
+        """Send the head of a request or response; return False if the stream has ended."""
         return self.core.send_fields(stream_id, message, end=end)
 
-    def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> bool:
-        """Send data, for which :meth:`room` must have been checked."""
-        return self.core.send_data(stream_id, data if isinstance(data, bytes) else bytes(data), end=end)
+    def send_trailers(self, stream_id: int, trailers: FieldList) -> None:
+        self.core.send_fields(stream_id, trailers, end=True)
+
+    def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> None:
+        self.core.send_data(stream_id, data if isinstance(data, bytes) else bytes(data), end=end)
 
     def send_whole(self, stream_id: int, data: bytes, *, end: bool) -> bool:
-        """Send data if the windows and the channel take all of it now; return whether it was sent."""
         return not self.full and not self.closed and self.core.send_whole(stream_id, data, end=end)
 
     def room(self, stream_id: int) -> int:
-        """Return how many bytes one frame on a stream may carry; -1 when the stream has ended."""
-        return self.core.room(stream_id)
+        return 0 if self.full or self.closed else self.core.room(stream_id)
 
     def acknowledge(self, stream_id: int, size: int) -> None:
-        """Return ``size`` bytes of its window to the peer. ``stream_id``: 0 where the peer has ended the stream."""
         if size and not self.closed:
             self.core.give_back(stream_id, size)
+
+    def keeping_up(self, stream_id: int) -> None:
+        if self._growth is not None:
+            self._growth.grow(stream_id)
+
+    def stream_ended(self, stream_id: int) -> None:
+        """Return the growth of a stream's window to the memory budget."""
+        if self._growth is not None:
+            self._growth.release(stream_id)
 
     def reset(self, stream_id: int, code: ErrorCodes | int) -> None:
         """Reset a stream."""
@@ -140,7 +151,7 @@ class Http2Endpoint:
             self.core.reset(stream_id, code)
 
     def go_away(self, error: ErrorCodes = ErrorCodes.NO_ERROR, last_stream_id: int = LAST_STREAM_ID) -> None:
-        """Ask the peer to open no more streams; those under way go on."""
+        """Ask the peer to open no more streams; those in flight go on."""
         if not self.closed:
             self.channel.write(goaway(last_stream_id, error))
 
@@ -188,6 +199,9 @@ class Http2Endpoint:
         self.closed = True
         self._settings_timeout_s = 0.0
         self._stop_settings_timer()
+        if self._growth is not None:
+            self._growth.release_all()
+            self._growth = None
         self._on_events = _ignore_events
         self._on_end = _ignore_end
         self._on_writable = _ignore_writable
@@ -213,8 +227,14 @@ class Http2Endpoint:
             on_end(self, error)
             return
         if self._settings_timer is not None and self.core.settings_exchanged:
-            self._stop_settings_timer()
+            self._settings_exchanged()
         self._on_events(self, events)
+
+    def _settings_exchanged(self) -> None:
+        self._stop_settings_timer()
+        round_trip_s = monotonic() - self._settings_sent_at
+        if self._memory is not None and round_trip_s >= FAR_S:
+            self._growth = WindowGrowth(self.core, self._memory, round_trip_s)
 
     def write_eof(self) -> None:
         """Take the end of the peer's data, which in HTTP/2 ends the connection."""

@@ -21,3 +21,13 @@ class StreamError(ProxyError):
     def __init__(self, code: ErrorCodes, text: str) -> None:
         super().__init__(text)
         self.code = code
+
+
+def malformed(text: str) -> StreamError:
+    """Return the stream error for a malformed message (section 8.1.1)."""
+    return StreamError(ErrorCodes.PROTOCOL_ERROR, f"a malformed message: {text}")
+
+
+def compression_error(text: str) -> Http2Error:
+    """Return the connection error for an invalid header block (section 4.3)."""
+    return Http2Error(ErrorCodes.COMPRESSION_ERROR, f"a header block cannot be decoded: {text}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proxy.http.h2.fields import FieldList
+from proxy.http.h2.request import Http2Request
 from proxy.message.headers import Field
 
 
@@ -14,16 +15,17 @@ class Event:
 
 
 class RequestReceived(Event):
-    """The fields of a request; ``end``: it has no body."""
+    """The head of a request; ``end``: it has no body."""
 
-    def __init__(self, stream_id: int, message: FieldList, *, end: bool) -> None:
+    def __init__(self, stream_id: int, message: FieldList, head: Http2Request, *, end: bool) -> None:
         super().__init__(stream_id)
         self.message = message
+        self.head = head
         self.end = end
 
     @property
     def fields(self) -> list[Field]:
-        """The request's fields."""
+        """The request's fields, as they were received."""
         return self.message.fields
 
 

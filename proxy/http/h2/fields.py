@@ -1,316 +1,227 @@
-"""Checks of field lists (RFC 9113, section 8). A malformed one is refused before anything is decided on it.
+"""Field lists, and their validation (RFC 9113, section 8). A malformed message is rejected before any filter sees it.
 
-Names and values are checked when they are decoded as literals, the list as a whole when it is complete.
+Names and values are validated when they are decoded as literals, and the list as a whole when it is complete.
+:mod:`proxy.http.h2.request` does the latter for requests.
 """
 
 from __future__ import annotations
 
+from itertools import product
 from typing import Any, Final
 
-from h2.errors import ErrorCodes
 from hpack.struct import NeverIndexedHeaderTuple
 
-from proxy.http.h2.errors import StreamError
+from proxy.http.h2.errors import StreamError, malformed
+from proxy.message.head import CLIENT_CERT, NOT_WITH_UNDERSCORES, RequestHead
 from proxy.message.headers import Field
+from proxy.message.octets import COLON, CR, LF, SPACE, octet_set, printable_end, span_end
 
-_NAME_OCTETS: Final = bytes(octet for octet in range(0x21, 0x7F) if not 0x41 <= octet <= 0x5A)
-"""Visible ASCII without capitals (section 8.2.1)."""
-_CONNECTION_SPECIFIC: Final = frozenset(
-    (b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade")
-)
-_METHODS: Final = frozenset((b"GET", b"POST", b"HEAD", b"PUT", b"DELETE", b"PATCH", b"OPTIONS", b"CONNECT"))
-"""The common methods, which need no check of their characters."""
-_TOKEN_OCTETS: Final = bytes(octet for octet in range(0x21, 0x7F) if octet not in b'"(),/:;<=>?@[\\]{}')
-"""The characters of a method (RFC 9110, section 5.6.2)."""
-_SCHEME_OCTETS: Final = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789+-."
-"""The characters of a scheme (RFC 3986, section 3.1)."""
-_AUTHORITY_OCTETS: Final = (
-    b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~%!$&'()*+,;=:[]"  # no @: it may name no user
-)
-"""The characters of a host with its port (RFC 3986, section 3.2)."""
-_PSEUDO_OF_REQUESTS: Final = frozenset((b":method", b":scheme", b":authority", b":path", b":protocol"))
-_COLON: Final = 0x3A
-_SPACE: Final = 0x20
-_TAB: Final = 0x09
-_LENGTH_DIGITS_MAX: Final = 18
+Pair = tuple[bytes, ...]
+"""A field as an object. Compiled code copies a ``Field`` instead, which is slow and loses the never-indexed mark."""
+
+FIELD_BYTES: Final = 32
+"""Overhead of a field in addition to its bytes (RFC 9113, section 6.5.2; RFC 7541, section 4.1)."""
 UNKNOWN: Final = -1
 """The length is not declared."""
+_TAB: Final = 0x09
+_LENGTH_DIGITS_MAX: Final = 18
+_GRPC: Final = b"application/grpc"
+
+# Kinds of regular fields. Those before DROPPED are forwarded in responses.
+PLAIN: Final = 0
+CONTENT_TYPE: Final = 1
+CONTENT_LENGTH: Final = 2
+COOKIE: Final = 3
+TE: Final = 4
+DROPPED: Final = 5
+HOST: Final = 6
+CONNECTION_SPECIFIC: Final = 7
 
 
-def never_indexed(name: bytes, value: bytes) -> Any:
-    """Return a field that must never enter a table (RFC 7541, section 6.2.3); it is sent on as such."""
+def _with_underscores(name: bytes) -> list[bytes]:
+    """Return every other spelling of a name that a CGI-like app reads as that name."""
+    choices = [b"-_" if octet == ord("-") else bytes([octet]) for octet in name]
+    return [bytes(spelling) for spelling in product(*choices)][1:]
+
+
+KINDS: Final[dict[bytes, int]] = {
+    b"content-type": CONTENT_TYPE, b"content-length": CONTENT_LENGTH, b"cookie": COOKIE, b"te": TE, b"host": HOST,
+    b"connection": CONNECTION_SPECIFIC, b"proxy-connection": CONNECTION_SPECIFIC, b"keep-alive": CONNECTION_SPECIFIC,
+    b"transfer-encoding": CONNECTION_SPECIFIC, b"upgrade": CONNECTION_SPECIFIC, b"http2-settings": DROPPED,
+    CLIENT_CERT: DROPPED,
+    **{spelling: DROPPED for name in NOT_WITH_UNDERSCORES for spelling in _with_underscores(name)},
+}  # fmt: skip
+"""The kinds of the regular fields that are not PLAIN. The dropped ones could forge identity or framing."""
+
+
+def pairs(fields: Any) -> list[Pair]:
+    """Return a list of fields, typed so that compiled code does not copy them."""
+    same: list[Pair] = fields
+    return same
+
+
+def never_indexed(name: bytes, value: bytes) -> Pair:
+    """Return a field that must never enter a table (RFC 7541, section 6.2.3). It is forwarded with this mark."""
     return NeverIndexedHeaderTuple(name, value)
 
 
-def is_never_indexed(field: Any) -> bool:
+def is_never_indexed(field: object) -> bool:
     """Whether a field must never enter a table."""
-    return type(field) is NeverIndexedHeaderTuple
+    return type(field) is not tuple and type(field) is NeverIndexedHeaderTuple
 
 
-def malformed(text: str) -> StreamError:
-    """Return the stream error for a malformed message (section 8.1.1)."""
-    return StreamError(ErrorCodes.PROTOCOL_ERROR, f"a malformed message: {text}")
+def consists_of(text: bytes, allowed: bytes) -> bool:
+    """Whether all octets of ``text`` are in an :func:`~proxy.message.octets.octet_set`."""
+    return span_end(text, 0, allowed) == len(text)
+
+
+VISIBLE: Final = bytes(range(0x21, 0x7F))
+_NAME_OCTETS: Final = octet_set(VISIBLE.translate(None, b":ABCDEFGHIJKLMNOPQRSTUVWXYZ"))
+"""Visible ASCII without capitals (section 8.2.1). Only the first octet may be a colon."""
 
 
 def name_problem(name: bytes) -> str:
-    """Return what is wrong with a field's name; empty when it is valid."""
+    """Return what is wrong with a field's name; empty if it is valid."""
     if not name:
-        return "a field without a name"
-    if name.translate(None, _NAME_OCTETS):
-        return f"a field's name is {name[:80]!r}"
-    if name.find(b":", 1) >= 0:
-        return f"a colon within a field's name, {name[:80]!r}"
+        return "a header has no name"
+    if span_end(name, 1 if name[0] == COLON else 0, _NAME_OCTETS) < len(name):
+        return f"invalid header name {name[:80]!r}"
     return ""
 
 
 def value_problem(value: bytes) -> str:
-    """Return what is wrong with a field's value; empty when it is valid."""
+    """Return what is wrong with a field's value; empty if it is valid."""
     if not value:
         return ""
-    if b"\n" in value or b"\r" in value or b"\0" in value:
-        return "a field's value has a line break or a NUL"
+    if printable_end(value, 0) < len(value) and (LF in value or CR in value or 0 in value):
+        return "a header value contains a line break or a NUL"
     first, last = value[0], value[-1]
-    if first in (_SPACE, _TAB) or last in (_SPACE, _TAB):
-        return "a field's value begins or ends with white space"
+    if first in (SPACE, _TAB) or last in (SPACE, _TAB):
+        return "a header value starts or ends with white space"
     return ""
 
 
-FIELD_BYTES: Final = 32
-"""Overhead of a field beside its bytes (RFC 9113, section 6.5.2)."""
-REQUEST: Final = 1
-RESPONSE: Final = 2
-TRAILERS: Final = 3
+def is_grpc(content_type: bytes) -> bool:
+    """Whether a message of this type is gRPC. ``application/grpc-web`` is another protocol, with its own status."""
+    return content_type.startswith(_GRPC) and content_type[len(_GRPC) : len(_GRPC) + 1] in (b"", b"+", b";", b" ")
+
+
+def declared_length(value: bytes, before: int) -> int:
+    """Return the value of a ``content-length``; ``before`` is that of an earlier one. Raises :class:`StreamError`."""
+    # int() also accepts signs, spaces and underscores; RFC 9110 (section 8.6) does not.
+    if not value.isdigit() or len(value) > _LENGTH_DIGITS_MAX:
+        raise malformed(f"Content-Length is {value[:80]!r}")
+    length = int(value)
+    if before not in (UNKNOWN, length):
+        raise malformed("several Content-Length headers that differ")
+    return length
+
+
+def check_hop_by_hop(kind: int, name: bytes, value: bytes) -> None:
+    """Raise :class:`StreamError` for a field that HTTP/2 forbids (section 8.2.2)."""
+    if kind == CONNECTION_SPECIFIC:
+        raise malformed(f"{name.decode()} is not allowed in HTTP/2")
+    if kind == TE and value.lower() != b"trailers":
+        raise malformed(f"TE is {value[:80]!r}")
+
+
+def joined_cookie(crumbs: list[Pair]) -> Pair:
+    """Return the parts of a split cookie as one field (section 8.2.3)."""
+    value = b"; ".join([crumb[1] for crumb in crumbs])
+    secret = any(is_never_indexed(crumb) for crumb in crumbs)
+    return never_indexed(b"cookie", value) if secret else (b"cookie", value)
 
 
 class FieldList:
     """The fields of a head or of trailers, with what was derived from them.
 
-    Equal header blocks of a connection share one object, so the fields must not be changed.
+    Equal header blocks of a gRPC connection share one object, so the fields must not be modified.
     """
 
-    def __init__(self, fields: list[Field]) -> None:
-        self.fields = fields
+    def __init__(self, fields: list[Any], size: int = UNKNOWN) -> None:
+        self.fields: list[Field] = fields
         self.error: StreamError | None = None
         """Why the fields may not be used."""
-        self.checked = 0
-        """As what the fields were checked: REQUEST, RESPONSE or TRAILERS; 0: not at all."""
         self.length = UNKNOWN
-        """The declared ``content-length``."""
+        """The ``content-length`` of a response."""
         self.status = 0
         """The status of a response."""
         self.is_shared = False
-        """Whether the object is used again for an equal header block, so that derived results pay off."""
-        self.request: object = None
-        """The request made of the fields, by whoever handles it."""
-        self.forwarded: FieldList | None = None
-        """The fields that are sent on, once that is known, if some are not."""
-        self.forwards_all = False
-        """Whether all fields are sent on, once that is known."""
+        """Whether the object is used again for an equal header block, so that derived results are worth keeping."""
+        self.request: RequestHead | None = None
+        """The request that a shared list was read as."""
         self.table_version = -1
-        """For the decoder: the version of its table that the fields depend on; -1: they depend on none."""
-        self.inserted: list[Any] | None = None
-        """For the decoder: the fields that the header block puts into its table."""
-        self._size = -1
+        """For the decoder: the version of its table that the fields depend on; -1 if they depend on none."""
+        self.inserted: list[Pair] | None = None
+        """For the decoder: the fields that the header block adds to its table."""
+        self._is_valid_as_trailers = False
+        self._forwarded: FieldList | None = None
+        self._size = size
         self._grpc_status: bytes | None = None
 
     @property
     def size(self) -> int:
         """The size of the list in bytes, as RFC 9113 (section 6.5.2) defines it."""
-        if self._size < 0:
-            size = 0
-            every: list[Any] = self.fields  # typed as tuples, the compiled loop would copy each of them
-            for field in every:
-                name: bytes = field[0]
-                value: bytes = field[1]
-                size += len(name) + len(value) + FIELD_BYTES
-            self._size = size
+        if self._size == UNKNOWN:
+            self._size = sum([len(name) + len(value) + FIELD_BYTES for name, value in self.fields])
         return self._size
 
     @property
     def grpc_status(self) -> bytes:
-        """The value of ``grpc-status``; empty when there is none."""
+        """The value of ``grpc-status``; empty if there is none."""
         if self._grpc_status is None:
             self._grpc_status = self.value(b"grpc-status")
         return self._grpc_status
 
     @property
-    def asks_for_head(self) -> bool:
-        """Whether these are the fields of a HEAD request, whose response has no body."""
-        return self.value(b":method") == b"HEAD"
+    def forwarded(self) -> FieldList:
+        """The fields of a validated response, or of trailers, without those that are dropped."""
+        return self if self._forwarded is None else self._forwarded
 
     def value(self, wanted: bytes) -> bytes:
-        """Return the value of the first field with this name; empty when there is none."""
-        every: list[Any] = self.fields  # as above
-        for field in every:
-            name: bytes = field[0]
+        """Return the value of the first field with this name; empty if there is none."""
+        for name, value in self.fields:
             if name == wanted:
-                value: bytes = field[1]
                 return value
         return b""
 
-    def check(self, kind: int) -> None:
-        """Check that the fields are well-formed as a REQUEST, a RESPONSE or TRAILERS. Raises :class:`StreamError`."""
-        if self.checked == kind:
+    def check_response(self) -> None:
+        """Validate the fields as a response, informational or final. Raises :class:`StreamError`."""
+        if self.status:
             return
         if self.error is not None:
             raise self.error
-        if kind == REQUEST:
-            facts = check_request(self.fields)
-        elif kind == RESPONSE:
-            facts = check_response(self.fields)
-        else:
-            facts = check_trailers(self.fields)
-        self.length, self.status = facts.length, facts.status
-        if facts.cookies > 1:
-            self.fields = _with_one_cookie(self.fields)
-        self.checked = kind
+        if not self.fields or self.fields[0][0] != b":status":
+            raise malformed("the response does not start with :status")
+        status = self.fields[0][1]
+        if len(status) != 3 or not status.isdigit() or status < b"100" or status == b"101":
+            raise malformed(f"the status is {status[:80]!r}")
+        self._check_regular(1)
+        self.status = int(status)
 
+    def check_trailers(self) -> None:
+        """Validate the fields as trailers. Raises :class:`StreamError`."""
+        if self._is_valid_as_trailers:
+            return
+        if self.error is not None:
+            raise self.error
+        self._check_regular(0)
+        self._is_valid_as_trailers = True
 
-class Facts:
-    """Facts about a message that its checks found."""
-
-    def __init__(self) -> None:
-        self.length = UNKNOWN
-        """The declared ``content-length``."""
-        self.status = 0
-        """The status of a response."""
-        self.head = False
-        """Whether the request is a HEAD, whose response has no body."""
-        self.cookies = 0
-
-
-def check_request(fields: list[Field]) -> Facts:
-    """Check the fields of a request. Raises :class:`StreamError`."""
-    seen = Facts()
-    pseudo: set[bytes] = set()
-    method = scheme = authority = host = path = b""
-    has_host = regular = False
-    for each in fields:
-        field: Any = each
-        name: bytes = field[0]
-        value: bytes = field[1]
-        if name[0] != _COLON:
-            regular = True
-            if name == b"host":
-                if has_host:
-                    raise malformed("several Host fields")
-                host, has_host = value, True
-            else:
-                _check_regular(seen, name, value)
-            continue
-        if regular:
-            raise malformed(f"{name.decode()} after other fields")
-        if name in pseudo:
-            raise malformed(f"{name.decode()} twice")
-        if name not in _PSEUDO_OF_REQUESTS:
-            raise malformed(f"{name[:80]!r} in a request")
-        pseudo.add(name)
-        if name == b":method":
-            method = value
-        elif name == b":authority":
-            authority = value
-        elif name == b":path":
-            path = value
-        elif name == b":scheme":
-            scheme = value
-    _check_pseudo(pseudo, method, scheme, path)
-    _check_written(method, scheme)
-    if b":authority" not in pseudo:
-        if not has_host:
-            raise malformed("neither :authority nor Host")
-        authority = host
-    elif has_host and host != authority:
-        raise malformed("Host is not what :authority is")
-    if not authority or authority.translate(None, _AUTHORITY_OCTETS):
-        raise malformed(f"the host is {authority[:80]!r}")
-    seen.head = method == b"HEAD"
-    return seen
-
-
-def _check_pseudo(pseudo: set[bytes], method: bytes, scheme: bytes, path: bytes) -> None:
-    """Check that a request has the pseudo-header fields it needs and no others (sections 8.3.1 and 8.5; RFC 8441)."""
-    if b":method" not in pseudo:
-        raise malformed("no :method")
-    extended = b":protocol" in pseudo
-    if method == b"CONNECT" and not extended:
-        if b":scheme" in pseudo or b":path" in pseudo or b":authority" not in pseudo:
-            raise malformed("CONNECT with :scheme or :path, or without :authority")
-        return
-    if not scheme or b":path" not in pseudo:
-        raise malformed("no :scheme, or no :path")
-    if not path:
-        raise malformed("an empty :path")
-    if extended and method != b"CONNECT":
-        raise malformed(":protocol without CONNECT")
-
-
-def _check_written(method: bytes, scheme: bytes) -> None:
-    """Check the characters of method and scheme, with which a request line of HTTP/1.1 could be forged (section
-    10.3)."""
-    if method not in _METHODS and (not method or method.translate(None, _TOKEN_OCTETS)):
-        raise malformed(f"the method is {method[:80]!r}")
-    if scheme != b"http" and scheme != b"https" and scheme.translate(None, _SCHEME_OCTETS):
-        raise malformed(f"the scheme is {scheme[:80]!r}")
-
-
-def check_response(fields: list[Field]) -> Facts:
-    """Check the fields of a response, informational or final. Raises :class:`StreamError`."""
-    seen = Facts()
-    regular = False
-    for each in fields:
-        field: Any = each
-        name: bytes = field[0]
-        value: bytes = field[1]
-        if name[0] != _COLON:
-            regular = True
-            _check_regular(seen, name, value)
-        elif name != b":status" or seen.status or regular:
-            raise malformed(f"{name[:80]!r} in a response, twice or after other fields")
-        elif len(value) != 3 or not value.isdigit() or value < b"100" or value == b"101":
-            raise malformed(f"the status is {value[:80]!r}")
-        else:
-            seen.status = int(value)
-    if not seen.status:
-        raise malformed("no :status")
-    return seen
-
-
-def check_trailers(fields: list[Field]) -> Facts:
-    """Check the fields of trailers. Raises :class:`StreamError`."""
-    seen = Facts()
-    for each in fields:
-        field: Any = each
-        name: bytes = field[0]
-        if name[0] == _COLON:
-            raise malformed(f"{name[:80]!r} in trailers")
-        value: bytes = field[1]
-        _check_regular(seen, name, value)
-    return seen
-
-
-def _check_regular(seen: Facts, name: bytes, value: bytes) -> None:
-    if name == b"content-length":
-        # int() accepts signs, spaces and underscores beside digits; RFC 9110 (section 8.6) does not.
-        if not value.isdigit() or len(value) > _LENGTH_DIGITS_MAX:
-            raise malformed(f"Content-Length is {value[:80]!r}")
-        length = int(value)
-        if seen.length != UNKNOWN and seen.length != length:
-            raise malformed("several Content-Length fields that differ")
-        seen.length = length
-    elif name == b"te":
-        if value.lower() != b"trailers":
-            raise malformed(f"TE is {value[:80]!r}")
-    elif name == b"cookie":
-        seen.cookies += 1
-    elif name in _CONNECTION_SPECIFIC:
-        raise malformed(f"{name.decode()} has no place in HTTP/2")
-
-
-def _with_one_cookie(fields: list[Field]) -> list[Field]:
-    """Return the fields with the parts of a split cookie joined, at the end (section 8.2.3)."""
-    every: list[Any] = list(fields)
-    pieces = [field for field in every if field[0] == b"cookie"]
-    value = b"; ".join([field[1] for field in pieces])
-    secret = [True for field in pieces if is_never_indexed(field)]
-    cookie: Any = never_indexed(b"cookie", value) if secret else (b"cookie", value)
-    return [*[field for field in every if field[0] != b"cookie"], cookie]
+    def _check_regular(self, start: int) -> None:
+        """Validate the fields from ``start`` on, none of which may be a pseudo-header field."""
+        fields = pairs(self.fields)
+        drops = False
+        for at in range(start, len(fields)):
+            name, value = fields[at][0], fields[at][1]
+            if name[0] == COLON:
+                raise malformed(f"unexpected pseudo-header {name[:80]!r}")
+            kind = KINDS.get(name, PLAIN)
+            if kind == CONTENT_LENGTH:
+                self.length = declared_length(value, self.length)
+            elif kind >= TE:
+                check_hop_by_hop(kind, name, value)
+                drops = drops or kind >= DROPPED
+        if drops:
+            self._forwarded = FieldList([field for field in fields if KINDS.get(field[0], PLAIN) < DROPPED])
+            self._forwarded.is_shared = self.is_shared

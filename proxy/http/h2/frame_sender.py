@@ -103,7 +103,7 @@ class FrameSender:
         if stream is None or stream.end_sent:
             return False
         if self._client and not stream.head_sent:
-            stream.no_body = message.asks_for_head
+            stream.no_body = message.value(b":method") == b"HEAD"
         stream.head_sent = True
         self.used_frames += 1
         block = self._encoder.encode_list(message)
@@ -172,6 +172,24 @@ class FrameSender:
             more = stream.give_back(size)
             if more:
                 self._update_window(stream_id, more)
+
+    def filled_window(self, stream_id: int) -> int:
+        """Return the size of a stream's window if the peer has sent that much and is still sending, else 0."""
+        stream = self._streams.get(stream_id)
+        if stream is None or stream.end_received or stream.received < stream.size_max:
+            return 0
+        return stream.size_max
+
+    def grow_window(self, stream_id: int, extra: int) -> None:
+        """Enlarge the receive window of an open stream, and the connection's by as much."""
+        if more := self._window.grow(extra):
+            self._update_window(0, more)
+        if more := self._streams[stream_id].grow(extra):
+            self._update_window(stream_id, more)
+
+    def shrink_window(self, extra: int) -> None:
+        """Reduce the connection's receive window, after the end of a stream whose window grew by ``extra``."""
+        self._window.shrink(extra)
 
     def reset(self, stream_id: int, code: int) -> None:
         """Reset a stream, unless it has ended."""

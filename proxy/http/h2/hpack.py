@@ -1,6 +1,6 @@
 """Header compression (RFC 7541): encoder and decoder with their tables.
 
-The static table and the Huffman code come from the ``hpack`` package. Its coders are not used: they take 0.1 ms for
+The static table comes from the ``hpack`` package. Its coders are not used: they take 0.1 ms for
 the blocks of one call, nearly all of it for look-ups that an index or a dictionary does at once.
 
 Fields are checked when they are decoded as literals (:mod:`proxy.http.h2.fields`), so table entries are known to be
@@ -11,64 +11,39 @@ valid. After an invalid field each one is checked, wherever it comes from.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any, Final
 
 from h2.errors import ErrorCodes
-from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
 from hpack.table import HeaderTable
+from librt.strings import BytesWriter
+from mypy_extensions import i64
 
-from proxy.http.h2.errors import Http2Error, StreamError
-from proxy.http.h2.fields import FieldList, is_never_indexed, malformed, name_problem, never_indexed, value_problem
-from proxy.message.headers import Field
+from proxy.http.h2.errors import StreamError, compression_error, malformed
+from proxy.http.h2.fields import (
+    FIELD_BYTES,
+    FieldList,
+    Pair,
+    is_grpc,
+    is_never_indexed,
+    name_problem,
+    never_indexed,
+    pairs,
+    value_problem,
+)
+from proxy.http.h2.huffman import unhuffman
 
 TABLE_BYTES: Final = 4096
 """Size limit of both tables: the initial size of HTTP/2 (RFC 9113, section 6.5.2). We never offer more, and use no
 more than this of what the peer offers."""
-ENTRY_BYTES: Final = 32
-"""Overhead of an entry beside its bytes (RFC 7541, section 4.1)."""
-STATIC: Final[list[Any]] = [(name, value) for name, value in HeaderTable.STATIC_TABLE]
+STATIC: Final[list[Pair]] = [(name, value) for name, value in HeaderTable.STATIC_TABLE]
 _STATIC_COUNT: Final = 61
 SHARED_BLOCKS_MAX: Final = 32
-"""Header blocks whose field lists, or field lists whose header blocks, a connection remembers."""
+"""Header blocks whose field lists, or field lists whose header blocks, a gRPC connection remembers."""
 SHARED_BLOCK_BYTES_MAX: Final = 1024
 SHARED_LIST_BYTES_MAX: Final = 4096
 _INTEGER_OCTETS_MAX: Final = 5
 """Octets after an integer's prefix: enough for 32 bits."""
-_NEXT: Final[list[int]] = [state * 16 for state, _, _ in HUFFMAN_TABLE]
-_FLAGS: Final[list[int]] = [flags for _, flags, _ in HUFFMAN_TABLE]
-_SYMBOL: Final[list[int]] = [symbol for _, _, symbol in HUFFMAN_TABLE]
-_FAIL: Final[int] = HUFFMAN_FAIL
-_EMIT: Final[int] = HUFFMAN_EMIT_SYMBOL
-_COMPLETE: Final[int] = HUFFMAN_COMPLETE
-
-
-def _broken(text: str) -> Http2Error:
-    return Http2Error(ErrorCodes.COMPRESSION_ERROR, f"a header block cannot be decoded: {text}")
-
-
-def unhuffman(data: bytes) -> bytes:
-    """Return the text of Huffman-coded data. Raises :class:`Http2Error`."""
-    out = bytearray()
-    node = 0
-    flags = _COMPLETE
-    for octet in data:
-        at = node + (octet >> 4)
-        flags = _FLAGS[at]
-        if flags & _FAIL:
-            raise _broken("no such Huffman code")
-        if flags & _EMIT:
-            out.append(_SYMBOL[at])
-        at = _NEXT[at] + (octet & 15)
-        flags = _FLAGS[at]
-        if flags & _FAIL:
-            raise _broken("no such Huffman code")
-        if flags & _EMIT:
-            out.append(_SYMBOL[at])
-        node = _NEXT[at]
-    if not flags & _COMPLETE:
-        raise _broken("a Huffman code is incomplete")
-    return bytes(out)
+_EVICTED: Final[Pair] = (b"", b"")
 
 
 class Decoder:
@@ -77,7 +52,7 @@ class Decoder:
     def __init__(self, list_bytes_max: int) -> None:
         """``list_bytes_max``: size limit of one field list, as RFC 9113 (section 6.5.2) defines it."""
         self._list_bytes_max = list_bytes_max
-        self._entries: list[Any] = []
+        self._entries: list[Pair] = []
         """The dynamic table, its newest entry last."""
         self._first = 0
         """Index of the oldest entry; those before it were evicted."""
@@ -90,66 +65,72 @@ class Decoder:
         self._suspect = False
         """Whether the table may hold invalid fields."""
         self._block = b""
-        self._at = 0
+        self._at: i64 = 0
         self._version = 0
         """Counts the changes of the table."""
         self._uses_table = False
         """Whether the last block refers to the dynamic table."""
-        self._inserted: list[Any] = []
-        """Fields that the last block put into the table."""
+        self._list_bytes = 0
+        """The size of the last field list."""
+        self._inserted: list[Pair] = []
+        """Fields that the last block added to the table."""
         self._lists: dict[bytes, FieldList] = {}
-        """Field lists of recent blocks."""
+        """Field lists of recent gRPC blocks."""
 
     @property
-    def table(self) -> list[Field]:
+    def table(self) -> list[Pair]:
         """The dynamic table, its newest entry first."""
         return self._entries[: self._first - 1 if self._first else None : -1]
 
     def read(self, block: bytes) -> FieldList:
         """Return the field list of a complete header block. Raises :class:`Http2Error`.
 
-        Most messages of a connection have one of few heads. Equal blocks share a list, unless they refer to entries
-        of the dynamic table and that has changed.
+        The gRPC messages of a connection have few distinct heads. Equal blocks share a list, unless they refer to
+        entries of the dynamic table and that has changed.
         """
-        known = self._lists.get(block)
+        known = self._lists.get(block) if self._lists else None
         if known is not None and (known.table_version < 0 or known.table_version == self._version):
             if known.inserted is not None:
                 for field in known.inserted:
                     self._add(field)
             return known
         version = self._version
-        found = FieldList(self.decode(block))
+        fields = self.decode(block)
+        found = FieldList(fields, self._list_bytes)
         if self.problem:
             found.error = self._error()
-        elif len(block) <= SHARED_BLOCK_BYTES_MAX and found.size <= SHARED_LIST_BYTES_MAX:
-            if not self._uses_table:
-                found.is_shared = True
-                if self._inserted:
-                    found.inserted = self._inserted
-            elif version == self._version:
-                found.is_shared = True
-                found.table_version = version
-            if found.is_shared:
-                if len(self._lists) >= SHARED_BLOCKS_MAX:
-                    self._lists.clear()
-                self._lists[block] = found
+        elif (not self._uses_table or version == self._version) and _belongs_to_grpc(fields):
+            self._share(block, found)
         return found
 
-    def decode(self, block: bytes) -> list[Field]:
-        """Return the fields of a complete header block; :meth:`check` tells whether they may be used. Raises
+    def _share(self, block: bytes, message: FieldList) -> None:
+        """Remember the field list of the last block, unless it is large."""
+        if len(block) > SHARED_BLOCK_BYTES_MAX or message.size > SHARED_LIST_BYTES_MAX:
+            return
+        message.is_shared = True
+        if self._uses_table:
+            message.table_version = self._version
+        elif self._inserted:
+            message.inserted = self._inserted
+        if len(self._lists) >= SHARED_BLOCKS_MAX:
+            self._lists.clear()
+        self._lists[block] = message
+
+    def decode(self, block: bytes) -> list[Pair]:
+        """Return the fields of a complete header block; :meth:`check` reports whether they may be used. Raises
         :class:`Http2Error`."""
         self.problem = ""
         self._too_long = False
         self._uses_table = False
-        self._inserted = []
+        if self._inserted:
+            self._inserted = []
         self._block = block
         self._at = 0
-        end = len(block)
-        fields: list[Any] = []
+        end: i64 = len(block)
+        fields: list[Pair] = []
         size = 0
         while self._at < end:
-            octet = block[self._at]
-            field: Any
+            octet: i64 = block[self._at]
             if octet & 0x80:
                 field = self._entry(self._integer(0x7F))
             elif octet & 0x40:
@@ -158,22 +139,21 @@ class Decoder:
                 self._inserted.append(field)
             elif octet & 0x20:
                 if size:
-                    raise _broken("a change of the table's size after a field")
+                    raise compression_error("a change of the table's size after a field")
                 self._resize(self._integer(0x1F))
                 continue
             else:
                 field = self._literal(0x0F)
                 if octet & 0x10:
                     field = never_indexed(field[0], field[1])
-            name: bytes = field[0]
-            value: bytes = field[1]
-            size += len(name) + len(value) + ENTRY_BYTES
+            size += _size_of(field)
             if size <= self._list_bytes_max:
                 fields.append(field)
             elif fields:
-                # the expanded list is not kept, but decoding goes on for the table's sake (RFC 9113, section 10.5.1)
+                # The list is dropped, but decoding continues to keep the table right (RFC 9113, section 10.5.1).
                 fields.clear()
         self._block = b""
+        self._list_bytes = size
         if size > self._list_bytes_max:
             self.problem = f"a header list of more than {self._list_bytes_max} bytes"
             self._too_long = True
@@ -191,44 +171,44 @@ class Decoder:
             return StreamError(ErrorCodes.ENHANCE_YOUR_CALM, self.problem)
         return malformed(self.problem)
 
-    def _integer(self, mask: int) -> int:
+    def _integer(self, mask: i64) -> i64:
         """Read an integer with the prefix ``mask`` (RFC 7541, section 5.1)."""
         block = self._block
-        number = block[self._at] & mask
+        number: i64 = block[self._at] & mask
         self._at += 1
         if number < mask:
             return number
-        shift = 0
+        shift: i64 = 0
         for _ in range(_INTEGER_OCTETS_MAX):
             if self._at >= len(block):
-                raise _broken("an integer is cut off")
-            octet = block[self._at]
+                raise compression_error("an integer is cut off")
+            octet: i64 = block[self._at]
             self._at += 1
             number += (octet & 0x7F) << shift
             if octet < 0x80:
                 return number
             shift += 7
-        raise _broken("an integer is too long")
+        raise compression_error("an integer is too long")
 
     def _string(self) -> bytes:
         """Read a string (RFC 7541, section 5.2)."""
         block = self._block
         if self._at >= len(block):
-            raise _broken("a string is missing")
+            raise compression_error("a string is missing")
         coded = block[self._at] & 0x80
         length = self._integer(0x7F)
         begin = self._at
         end = begin + length
         if end > len(block):
-            raise _broken("a string is cut off")
+            raise compression_error("a string is cut off")
         self._at = end
         text = block[begin:end]
         return unhuffman(text) if coded else text
 
-    def _literal(self, mask: int) -> Any:
+    def _literal(self, mask: i64) -> Pair:
         index = self._integer(mask)
         if index:
-            name: bytes = self._entry(index)[0]
+            name = self._entry(index)[0]
         else:
             name = self._string()
             self._note(name_problem(name))
@@ -242,7 +222,7 @@ class Decoder:
             self.problem = problem
             self._suspect = True
 
-    def _entry(self, index: int) -> Any:
+    def _entry(self, index: i64) -> Pair:
         """Return an entry of the static or the dynamic table."""
         if index <= _STATIC_COUNT:
             if index:
@@ -252,20 +232,17 @@ class Decoder:
             at = len(self._entries) + _STATIC_COUNT - index
             if at >= self._first:
                 return self._entries[at]
-        raise _broken(f"no table has an entry {index}")
+        raise compression_error(f"no table has an entry {index}")
 
-    def _add(self, field: Any) -> None:
-        name: bytes = field[0]
-        value: bytes = field[1]
-        size = len(name) + len(value) + ENTRY_BYTES
+    def _add(self, field: Pair) -> None:
         self._entries.append(field)
-        self._size += size
+        self._size += _size_of(field)
         self._version += 1
         self._shrink()
 
     def _resize(self, size: int) -> None:
         if size > TABLE_BYTES:
-            raise _broken("a table larger than was offered")
+            raise compression_error("a table larger than was offered")
         self._uses_table = True
         self._version += 1
         self._size_max = size
@@ -275,29 +252,33 @@ class Decoder:
         """Evict entries until the table fits; an entry larger than the table empties it (section 4.4)."""
         entries = self._entries
         while self._size > self._size_max:
-            field: Any = entries[self._first]
-            name: bytes = field[0]
-            value: bytes = field[1]
-            self._size -= len(name) + len(value) + ENTRY_BYTES
-            entries[self._first] = None
+            self._size -= _size_of(entries[self._first])
+            entries[self._first] = _EVICTED
             self._first += 1
         if self._first > 128:
             del entries[: self._first]
             self._first = 0
 
 
-def _problem_of(fields: list[Any]) -> str:
-    """Return what is wrong with the first invalid field; empty when all are valid."""
+def _size_of(field: Pair) -> int:
+    return len(field[0]) + len(field[1]) + FIELD_BYTES
+
+
+def _belongs_to_grpc(fields: list[Pair]) -> bool:
+    """Whether these are the headers or trailers of a gRPC message."""
+    return any(field[0] == b"grpc-status" or (field[0] == b"content-type" and is_grpc(field[1])) for field in fields)
+
+
+def _problem_of(fields: list[Pair]) -> str:
+    """Return what is wrong with the first invalid field; empty if all are valid."""
     for field in fields:
-        name: bytes = field[0]
-        value: bytes = field[1]
-        problem = name_problem(name) or value_problem(value)
+        problem = name_problem(field[0]) or value_problem(field[1])
         if problem:
             return problem
     return ""
 
 
-_STATIC_FIELDS: Final[dict[Any, int]] = {}
+_STATIC_FIELDS: Final[dict[Pair, int]] = {}
 _STATIC_NAMES: Final[dict[bytes, int]] = {}
 for _field in STATIC:
     _STATIC_FIELDS[_field] = len(_STATIC_FIELDS) + 1
@@ -317,11 +298,11 @@ class Encoder:
     """
 
     def __init__(self) -> None:
-        self._fields: dict[Any, int] = {}
+        self._fields: dict[Pair, int] = {}
         """Fields in the table, by insertion number."""
         self._names: dict[bytes, int] = {}
         """Insertion number of the newest field with each name."""
-        self._order: list[Any] = []
+        self._order: list[Pair] = []
         """The table, its newest entry last."""
         self._first = 0
         """Index of the oldest entry; those before it were evicted."""
@@ -332,7 +313,7 @@ class Encoder:
         self._least = TABLE_BYTES
         """The smallest size limit since the last block."""
         self._resized = False
-        self._seen: dict[Any, bool] = {}
+        self._seen: dict[Pair, bool] = {}
         """Fields sent recently that are in no table."""
         self._blocks: dict[FieldList, bytes] = {}
         """Header blocks of recent field lists, which hold while the table stays as it is."""
@@ -364,15 +345,15 @@ class Encoder:
             self._blocks[message] = block
         return block
 
-    def encode(self, fields: Sequence[Any]) -> bytes:
+    def encode(self, fields: list[Any]) -> bytes:
         """Return the header block of a field list."""
-        out = bytearray()
+        out = BytesWriter()
         if self._resized:
-            self._tell_size(out)
-        for field in fields:
+            self._announce_size(out)
+        for field in pairs(fields):
             inserted = self._fields.get(field, -1)
             index = self._index(inserted) if inserted >= 0 else _STATIC_FIELDS.get(field, 0)
-            never = type(field) is not tuple and is_never_indexed(field)
+            never = is_never_indexed(field)
             if index and not never:
                 if index < 0x7F:
                     out.append(0x80 | index)
@@ -380,11 +361,10 @@ class Encoder:
                     _put_integer(out, index, 0x7F, 0x80)
             else:
                 self._put_literal(out, field, never)
-        return bytes(out)
+        return out.getvalue()
 
-    def _put_literal(self, out: bytearray, field: Any, never: bool) -> None:
-        name: bytes = field[0]
-        value: bytes = field[1]
+    def _put_literal(self, out: BytesWriter, field: Pair, never: bool) -> None:
+        name, value = field[0], field[1]
         never = never or name in _SECRET or (name == b"cookie" and len(value) < _SECRET_COOKIE_BYTES)
         index = _STATIC_NAMES.get(name, 0)
         if index == 0:
@@ -393,7 +373,7 @@ class Encoder:
                 index = self._index(inserted)
         if never:
             _put_integer(out, index, 0x0F, 0x10)
-        elif len(name) + len(value) + ENTRY_BYTES > self._size_max // 4:
+        elif len(name) + len(value) + FIELD_BYTES > self._size_max // 4:
             _put_integer(out, index, 0x0F, 0x00)  # too large for the table and for the recent fields
         elif field in self._seen:
             _put_integer(out, index, 0x3F, 0x40)
@@ -407,35 +387,32 @@ class Encoder:
             self._is_repeatable = False
         if index == 0:
             _put_integer(out, len(name), 0x7F, 0x00)
-            out += name
+            out.write(name)
         _put_integer(out, len(value), 0x7F, 0x00)
-        out += value
+        out.write(value)
 
     def _index(self, inserted: int) -> int:
         return _STATIC_COUNT + self._dropped + len(self._order) - inserted
 
-    def _add(self, field: Any) -> None:
-        name: bytes = field[0]
-        value: bytes = field[1]
+    def _add(self, field: Pair) -> None:
         inserted = self._dropped + len(self._order)
         self._is_repeatable = False
         if self._blocks:
             self._blocks.clear()
         self._order.append(field)
         self._fields[field] = inserted
-        self._names[name] = inserted
-        self._size += len(name) + len(value) + ENTRY_BYTES
+        self._names[field[0]] = inserted
+        self._size += _size_of(field)
         self._shrink()
 
     def _shrink(self) -> None:
         while self._size > self._size_max:
-            field: Any = self._order[self._first]
-            name: bytes = field[0]
-            value: bytes = field[1]
+            field = self._order[self._first]
+            name = field[0]
             inserted = self._dropped + self._first
-            self._order[self._first] = None
+            self._order[self._first] = _EVICTED
             self._first += 1
-            self._size -= len(name) + len(value) + ENTRY_BYTES
+            self._size -= _size_of(field)
             if self._fields.get(field, -1) == inserted:
                 del self._fields[field]
             if self._names.get(name, -1) == inserted:
@@ -445,7 +422,7 @@ class Encoder:
             self._dropped += self._first
             self._first = 0
 
-    def _tell_size(self, out: bytearray) -> None:
+    def _announce_size(self, out: BytesWriter) -> None:
         """Announce the new table size, and before it the smallest one in between (RFC 7541, section 4.2)."""
         if self._least < self._size_max:
             _put_integer(out, self._least, 0x1F, 0x20)
@@ -454,7 +431,7 @@ class Encoder:
         self._resized = False
 
 
-def _put_integer(out: bytearray, number: int, mask: int, flags: int) -> None:
+def _put_integer(out: BytesWriter, number: i64, mask: i64, flags: i64) -> None:
     """Append an integer with the prefix ``mask``; ``flags`` are the other bits of its first octet."""
     if number < mask:
         out.append(flags | number)

@@ -6,12 +6,12 @@ from typing import Final
 
 from h2.errors import ErrorCodes
 
-from proxy.http.h2.errors import Http2Error
-from proxy.http.h2.fields import UNKNOWN, malformed
+from proxy.http.h2.errors import Http2Error, malformed
+from proxy.http.h2.fields import UNKNOWN
 
 WINDOW_MAX: Final = (1 << 31) - 1
 _RESETS_KEPT: Final = 1024
-"""At least this many recently reset streams are remembered; no peer has as many under way."""
+"""At least this many recently reset streams are remembered; no peer has as many in flight."""
 
 
 class Window:
@@ -20,7 +20,7 @@ class Window:
     def __init__(self, size: int) -> None:
         self.size = size
         """Bytes that the peer may send now."""
-        self._size_max = size
+        self.size_max = size
         self._done = 0
 
     def take(self, size: int) -> None:
@@ -35,13 +35,26 @@ class Window:
         An update is sent once half of the window is due, or when the window is used up.
         """
         self._done += size
-        shut = self.size == 0 and self._done > min(1024, self._size_max // 4)
-        if not shut and self._done < self._size_max // 2:
+        shut = self.size == 0 and self._done > min(1024, self.size_max // 4)
+        if not shut and self._done < self.size_max // 2:
             return 0
-        more = min(self._done, self._size_max - self.size)
+        more = min(self._done, self.size_max - self.size)
         self._done = 0
         self.size += more
         return more
+
+    def grow(self, extra: int) -> int:
+        """Enlarge the window; return the increment to send now, or 0."""
+        self.size_max += extra
+        more = max(0, min(self._done + extra, self.size_max - self.size))
+        self._done = min(0, self._done + extra)
+        self.size += more
+        return more
+
+    def shrink(self, extra: int) -> None:
+        """Undo :meth:`grow`. Credit cannot be revoked, so the next ``extra`` bytes are not returned to the sender."""
+        self.size_max -= extra
+        self._done -= extra
 
 
 class Stream(Window):
@@ -62,7 +75,8 @@ class Stream(Window):
         self.no_body = False
         """Whether the response has no body because it answers a HEAD."""
         self._length = UNKNOWN
-        self._received = 0
+        self.received = 0
+        """Bytes of the body so far."""
 
     def expect(self, length: int, *, end: bool) -> None:
         """Set the declared length of the body; ``end``: the message has none. Raises
@@ -74,8 +88,8 @@ class Stream(Window):
     def count(self, size: int, *, end: bool) -> None:
         """Count received bytes of the body. Raises :class:`StreamError` when they differ from the
         declared length."""
-        self._received += size
-        if self._length != UNKNOWN and (self._received > self._length or (end and self._received < self._length)):
+        self.received += size
+        if self._length != UNKNOWN and (self.received > self._length or (end and self.received < self._length)):
             raise malformed(f"a body that is not of the {self._length} bytes that Content-Length says")
 
 
@@ -98,7 +112,7 @@ class Resets:
         return stream_id in self._recent or stream_id in self._before
 
     def by_us(self, stream_id: int) -> bool:
-        """Whether we reset a stream: frames that still arrive on it were under way, or the peer ignores the reset."""
+        """Whether we reset a stream: frames that still arrive on it were in flight, or the peer ignores the reset."""
         if stream_id in self._recent:
             return self._recent[stream_id]
         return self._before.get(stream_id, False)

@@ -15,9 +15,8 @@ from hpack import Decoder, Encoder
 from proxy.http.h2.core import BLOCK_BYTES_MAX, BLOCK_FRAMES_MAX, REFUSALS_MAX, Http2Core
 from proxy.http.h2.errors import Http2Error
 from proxy.http.h2.events import DataReceived, Event, RequestReceived, StreamReset, TrailersReceived
-from proxy.http.h2.fields import FieldList
+from proxy.http.h2.fields import FieldList, is_never_indexed
 from proxy.http.h2.frames import PREFACE, frame
-from proxy.http.h2.hpack import is_never_indexed
 from tests.unit.proxy.http2.support_core import (
     ACK,
     ASK,
@@ -272,11 +271,11 @@ def test_cookies_in_pieces_are_one_and_secret_if_one_of_them_is() -> None:
     fields = [*ASK[:4], (b"cookie", b"a=1"), (b"x", b"y"), (b"cookie", b"b=2")]
     (event,) = core.receive(head(1, fields))
     assert isinstance(event, RequestReceived)
-    assert event.fields == [*ASK, (b"x", b"y"), (b"cookie", b"a=1; b=2")]
+    assert event.head.headers.fields()[1:] == [(b"x", b"y"), (b"cookie", b"a=1; b=2")]
     block = Encoder().encode([*ASK, (b"cookie", b"a=1", True), (b"cookie", b"b=2")])
     (event,) = core.receive(frame(1, 4, 3, block))
     assert isinstance(event, RequestReceived)
-    assert is_never_indexed(event.fields[-1])
+    assert is_never_indexed(event.head.headers.fields()[-1])
 
 
 def test_ids_are_used_once_and_run_out() -> None:

@@ -1,56 +1,66 @@
-"""What of a field list is decided on and passed on, be the names seen for the first time or not."""
+"""Which fields of a list reach the filters and the other side."""
 
 from __future__ import annotations
 
 import pytest
 
-from proxy.http.errors import BadRequest
-from proxy.http.h2 import head
+from proxy.http.h2 import request
+from proxy.http.h2.errors import StreamError
 from proxy.http.h2.fields import FieldList
-from proxy.http.h2.head import Http2Request, forwarded
 
 Fields = list[tuple[bytes, bytes]]
 ASK: Fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":authority", b"a"), (b":path", b"/a")]
-NOT_PASSED_ON: Fields = [
-    (b"keep-alive", b"1"), (b"proxy-connection", b"x"), (b"http2-settings", b"x"), (b"upgrade", b"h2c"),
-    (b"connection", b"close"), (b"x-forwarded-client-cert", b"Hash=1"), (b"x_forwarded_client_cert", b"Hash=1"),
+OK = (b":status", b"200")
+DROPPED: Fields = [
+    (b"http2-settings", b"x"), (b"x-forwarded-client-cert", b"Hash=1"), (b"x_forwarded_client_cert", b"Hash=1"),
     (b"x-forwarded_client-cert", b"Hash=1"), (b"content_length", b"3"), (b"transfer_encoding", b"chunked"),
 ]  # fmt: skip
+OWN: Fields = [(b"content-type", b"x"), (b"x-app_1", b"v")]
 
 
-def read_request(fields: Fields) -> Http2Request:
-    return head.read_request(FieldList(fields))
+def read_request(fields: Fields) -> request.Http2Request:
+    return request.read_request(FieldList(fields))
 
 
-def passed_on(fields: Fields, *, response: bool) -> Fields:
-    return forwarded(FieldList(fields), response=response).fields
+def test_fields_that_could_forge_identity_or_framing_are_dropped() -> None:
+    assert read_request([*ASK, *DROPPED, *OWN]).headers.fields() == [(b"host", b"a"), *OWN]
+    response, trailers = FieldList([OK, *DROPPED, *OWN]), FieldList([*DROPPED, *OWN])
+    response.check_response()
+    trailers.check_trailers()
+    assert response.forwarded.fields == [OK, *OWN]
+    assert trailers.forwarded.fields == OWN
 
 
-def own(size: int) -> Fields:
-    """Fields of the app's own, with names that differ."""
-    return [(b"x-app_%d" % n, b"v") for n in range(size)]
+@pytest.mark.parametrize(
+    "name", [b"connection", b"keep-alive", b"proxy-connection", b"upgrade", b"transfer-encoding", b"te", b":other"]
+)
+def test_forbidden_fields_make_any_message_malformed(name: bytes) -> None:
+    with pytest.raises(StreamError):
+        read_request([*ASK, (name, b"x")])
+    with pytest.raises(StreamError):
+        FieldList([OK, (name, b"x")]).check_response()
+    with pytest.raises(StreamError):
+        FieldList([(name, b"x")]).check_trailers()
 
 
-@pytest.mark.parametrize("time", ["first", "second"])
-def test_what_is_not_passed_on(time: str) -> None:
-    mine = own(3)
-    assert read_request([*ASK, *NOT_PASSED_ON, *mine]).headers.fields()[1:] == mine
-    assert read_request([*ASK[:2], ASK[3], (b"host", b"a"), *mine]).authority == b"a"
-    answer = [(b":status", b"200"), (b"content-type", b"x"), *NOT_PASSED_ON, *mine]
-    assert passed_on(answer, response=True) == [*answer[:2], *mine]
-    assert passed_on(answer, response=False) == [answer[1], *mine]
+def test_host_stands_in_for_a_missing_authority() -> None:
+    head = read_request([*ASK[:2], ASK[3], *OWN, (b"host", b"a")])
+    assert (head.authority, head.headers.fields()) == (b"a", [(b"host", b"a"), *OWN])
 
 
-def test_names_beyond_all_that_are_remembered_are_taken_alike() -> None:
-    many = own(2 * head._KINDS_MAX)
-    assert read_request([*ASK, *many]).headers.fields()[1:] == many
-    assert len(head._KINDS) <= head._KINDS_MAX
-    long = (b"x_" + b"l" * 100, b"v")
-    assert read_request([*ASK, long, *NOT_PASSED_ON]).headers.fields()[1:] == [long]
-    assert long[0] not in head._KINDS
-    with pytest.raises(BadRequest):
-        read_request([*ASK, (b":protocol", b"websocket")])
-    assert passed_on([(b":status", b"200"), *NOT_PASSED_ON, *many], response=True)[1:] == many
+@pytest.mark.parametrize(
+    ("fields", "status"),
+    [
+        ([(b":method", b"CONNECT"), *ASK[1:], (b":protocol", b"websocket")], 400),
+        ([(b":method", b"CONNECT"), ASK[2]], 405),
+        ([*ASK, (b"content-length", b"1"), (b"content-length", b"1")], 400),
+        *[([*ASK[:3], (b":path", path)], 400) for path in (b"a", b"*", b"/a b", b"/a#b", b"/\x7f", b"/\xe4")],
+    ],
+)
+def test_well_formed_requests_that_are_not_served(fields: Fields, status: int) -> None:
+    rejection = read_request(fields).rejection
+    assert rejection is not None
+    assert rejection.reply().status == status
 
 
 def test_the_value_of_a_field() -> None:

@@ -8,7 +8,7 @@ from h2.errors import ErrorCodes
 from hyperframe.frame import DataFrame, PingFrame, SettingsFrame
 
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
-from proxy.http.h2.upstream import JOINED_BYTES, Part, ReplayBuffer, add_data
+from proxy.http.h2.exchange import JOINED_BYTES, Part, ReplayBuffer, add_data
 from proxy.mux.flow import MemoryBudget
 from tests.unit.proxy.http2.support_inbound import Setting, setting
 

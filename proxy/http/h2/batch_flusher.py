@@ -1,0 +1,43 @@
+"""Flushes HTTP/2 connections once for each batch of events.
+
+HTTP/1.1 responses arrive one by one, each on its own connection. Those for one client then leave in one TLS record
+and one system call.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from proxy.http.h2.exchange import ExchangeOwner
+from proxy.net.poller import Poller
+from proxy.net.protocol import TransportProtocol
+
+BUFFERED_BYTES_MAX: Final = 128 * 1024
+"""More is flushed at once: a connection learns that its client is slow only by writing."""
+
+
+class BatchFlusher(TransportProtocol):
+    """The connections that have output when the poller's current batch ends."""
+
+    def __init__(self, poller: Poller | None) -> None:
+        self._poller = poller
+        self._owners: set[ExchangeOwner] = set()
+        self._buffered = 0
+
+    def add(self, owner: ExchangeOwner, size: int) -> None:
+        """Flush a connection that has buffered ``size`` more bytes: after the batch, or now if there is none."""
+        poller = self._poller
+        if poller is None or not poller.inside:
+            owner.flush()
+            return
+        if not self._owners:
+            poller.flush_later(self)
+        self._owners.add(owner)
+        self._buffered += size
+        if self._buffered > BUFFERED_BYTES_MAX:
+            self.flush()
+
+    def flush(self) -> None:
+        owners, self._owners, self._buffered = self._owners, set(), 0
+        for owner in owners:
+            owner.flush()

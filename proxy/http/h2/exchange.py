@@ -1,0 +1,279 @@
+"""An exchange on HTTP/2 streams, and the interfaces of its two sides. Data moves at the pace of its receiver."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from h2.errors import ErrorCodes
+
+from proxy.http.client import Client
+from proxy.http.exchange import Exchange
+from proxy.http.h2.fields import FieldList
+from proxy.http.h2.request import Http2Request
+from proxy.http.pipeline import NO_FILTERS
+from proxy.http.timeouts import NEVER
+
+JOINED_BYTES: Final = 16 * 1024
+"""Small pieces are joined up to this size: thousands of single bytes would otherwise be as many objects."""
+
+
+class StreamPeer:
+    """One side of exchanges, as the other side sends to it. Data for a stream that has ended is dropped."""
+
+    def room(self, stream_id: int) -> int:
+        """Return how many bytes may be sent in one piece now; -1 if the stream has ended."""
+        raise NotImplementedError
+
+    def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> None:
+        """Send data for which there is :meth:`room`."""
+        raise NotImplementedError
+
+    def send_whole(self, stream_id: int, data: bytes, *, end: bool) -> bool:
+        """Send data if there is room for all of it; return whether it was sent."""
+        raise NotImplementedError
+
+    def send_trailers(self, stream_id: int, trailers: FieldList) -> None:
+        """End the message with trailers."""
+        raise NotImplementedError
+
+    def acknowledge(self, stream_id: int, size: int) -> None:
+        """Note that ``size`` bytes from this side were passed on. ``stream_id`` may be 0 after the message's end."""
+        raise NotImplementedError
+
+    def keeping_up(self, stream_id: int) -> None:
+        """Note that everything from this side was passed on, so its window may grow."""
+
+
+class Upstream(StreamPeer):
+    """The server's side of exchanges: an HTTP/2 connection, or the translation to HTTP/1.1."""
+
+    def open(self, exchange: StreamExchange) -> bool:
+        """Send the request's head and become the exchange's ``server``. Return False if that is not possible."""
+        raise NotImplementedError
+
+    def release(self, exchange: StreamExchange, code: ErrorCodes | int | None = None) -> None:
+        """Release an exchange. With ``code``, its stream is reset unless it has ended."""
+        raise NotImplementedError
+
+    def flush(self) -> None:
+        """Send what the calls above have buffered."""
+
+
+class ExchangeOwner:
+    """The downstream connection of an exchange, as its upstream connection calls it."""
+
+    now: float = 0.0
+    """The time of the current batch of events, by ``time.monotonic`` as all event loops have it."""
+
+    def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
+        """Take the head of a response, or of an informational one before it."""
+        raise NotImplementedError
+
+    def response_data(self, exchange: StreamExchange, data: bytes, flow: int, *, end: bool) -> None:
+        """Take a part of the response's body, which costs ``flow`` bytes of the upstream connection's window."""
+        raise NotImplementedError
+
+    def response_trailers(self, exchange: StreamExchange, trailers: FieldList) -> None:
+        """Take the trailers that end the response."""
+        raise NotImplementedError
+
+    def server_writable(self, exchange: StreamExchange) -> None:
+        """Send more of the request: the server takes more."""
+        raise NotImplementedError
+
+    def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
+        """Handle a reset by the server, whose connection has released the exchange."""
+        raise NotImplementedError
+
+    def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
+        """Handle a request that the server did not process (RFC 9113, sections 6.8 and 8.7), be it because it is
+        ``going_away``. The upstream connection has released the exchange."""
+        raise NotImplementedError
+
+    def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
+        """Handle the loss of the upstream connection, or a stream error, which ends this stream alone."""
+        raise NotImplementedError
+
+    def flush(self) -> None:
+        """Send what a batch of these calls produced."""
+        raise NotImplementedError
+
+
+class Part:
+    """A piece of a message that waits to be sent: data, or trailers. The last one has ``end`` set."""
+
+    __slots__ = ("data", "end", "flow", "trailers")
+
+    def __init__(self, data: bytes | bytearray, flow: int, *, end: bool, trailers: FieldList | None = None) -> None:
+        self.data = data
+        self.flow = flow
+        """Its cost in the sender's window, in bytes."""
+        self.end = end
+        self.trailers = trailers
+
+
+class StreamExchange(Exchange):
+    """An exchange on HTTP/2 streams. ``to_server`` and ``to_client`` hold what could not be sent on yet."""
+
+    def __init__(self, owner: ExchangeOwner, client: Client, client_stream_id: int) -> None:
+        super().__init__(client, "h2", owner.now)
+        self.pipeline = NO_FILTERS
+        self.owner = owner
+        self.client_stream_id = client_stream_id
+        self.over = False
+        """Whether the exchange has ended, one way or another."""
+        self.sent_fields: FieldList | None = None
+        """The request's fields for an HTTP/2 server, once they are known."""
+        self.no_body = False
+        """Whether the request consists of its head alone."""
+        self.head_bytes = 0
+        """Bytes of memory that the head takes."""
+        self.waiting_bytes = 0
+        """Bytes in ``to_server`` and ``to_client``."""
+        self.counted_bytes = 0
+        """Bytes of the exchange that the memory budget counts."""
+        self.deadline = NEVER
+        self.server: Upstream | None = None
+        self.server_stream_id = 0
+        self.request_ended = False
+        """Whether all of the request was sent on."""
+        self.replay: ReplayBuffer | None = None
+        """What was sent of the request's body, while the request may have to be sent again."""
+        self.stale_connection = False
+        """Whether the last attempt was sent on an idle connection that the server had closed already."""
+        self.not_processed_count = 0
+        """How often a server did not process the request."""
+        self.to_server: list[Part] = []
+        self.to_client: list[Part] = []
+
+    @property
+    def response_received(self) -> bool:
+        """Whether the server has sent all of its response, some of which waits for the client."""
+        return len(self.to_client) > 0 and self.to_client[-1].end
+
+    @property
+    def can_be_resent(self) -> bool:
+        """Whether the request can be sent again: all that was sent is stored, and no response has begun."""
+        if self.status:
+            return False
+        return self.no_body or (self.replay is not None and not self.replay.spent)
+
+    def request_fields(self) -> FieldList:
+        """Return the request's fields for an HTTP/2 server, as the filters have left them."""
+        if self.sent_fields is None:
+            head = self.received
+            assert isinstance(head, Http2Request)
+            self.sent_fields = head.field_list(self, self.scheme)
+        return self.sent_fields
+
+    def rewind(self) -> None:
+        """Make the request ready to be sent again."""
+        self.request_ended = False
+        if self.replay is not None:
+            self.waiting_bytes += self.replay.size
+            self.replay.rewind(self.to_server)
+
+
+def add_data(parts: list[Part], data: bytes | bytearray, flow: int, *, end: bool) -> None:
+    """Append data to the parts that wait."""
+    last = parts[-1] if parts else None
+    if last is None or last.end or (data and len(last.data) + len(data) > JOINED_BYTES):
+        parts.append(Part(data, flow, end=end))
+        return
+    if data:
+        if not isinstance(last.data, bytearray):
+            last.data = bytearray(last.data)
+        last.data += data
+    last.flow += flow
+    last.end = end
+
+
+class ReplayBuffer:
+    """The beginning of a request's body, stored up to a limit so that the request can be sent again."""
+
+    __slots__ = ("_limit", "parts", "size", "spent")
+
+    def __init__(self, limit: int) -> None:
+        self.parts: list[Part] = []
+        self.spent = False
+        """True once more was sent than is stored, or a response has begun: the request cannot be sent again."""
+        self.size = 0
+        """Bytes stored."""
+        self._limit = limit
+
+    def add(self, data: bytes | bytearray, *, end: bool, trailers: FieldList | None = None) -> None:
+        """Store a piece that was sent."""
+        if self.spent:
+            return
+        self.size += len(data)
+        if self.size > self._limit:
+            self.drop()
+        elif trailers is not None:
+            self.parts.append(Part(data, 0, end=end, trailers=trailers))
+        else:
+            add_data(self.parts, data, 0, end=end)  # 0: its window was given back when it was sent
+
+    def drop(self) -> None:
+        """Store nothing more: the request will not be sent again."""
+        self.spent = True
+        self.size = 0
+        if self.parts:
+            self.parts = []
+
+    def rewind(self, waiting: list[Part]) -> None:
+        """Put the stored parts before those that wait."""
+        waiting[:0] = self.parts
+        self.parts = []
+        self.size = 0
+
+
+def pump(
+    exchange: StreamExchange,
+    parts: list[Part],
+    source: StreamPeer | None,
+    source_id: int,
+    target: StreamPeer,
+    target_id: int,
+    replay: ReplayBuffer | None = None,
+) -> bool:
+    """Send the parts that the target's windows and channel take; return whether the message's end was sent.
+
+    What was sent is acknowledged to the source, unless that is None.
+    """
+    while parts:
+        part = parts[0]
+        if part.trailers is not None:
+            parts.pop(0)
+            exchange.waiting_bytes -= part.trailers.size
+            if replay is not None:
+                replay.add(b"", end=True, trailers=part.trailers)
+            target.send_trailers(target_id, part.trailers)
+            return True
+        size = len(part.data)
+        if size:
+            room = target.room(target_id)
+            if room == 0:
+                return False
+            if 0 < room < size:
+                piece = part.data[:room]
+                target.send_data(target_id, piece, end=False)
+                if replay is not None:
+                    replay.add(piece, end=False)
+                part.data = part.data[room:]
+                exchange.waiting_bytes -= room
+                given = room if room < part.flow else part.flow
+                part.flow -= given
+                if source is not None:
+                    source.acknowledge(source_id, given)
+                continue
+        parts.pop(0)
+        exchange.waiting_bytes -= size
+        if size or part.end:
+            target.send_data(target_id, part.data, end=part.end)
+            if replay is not None:
+                replay.add(part.data, end=part.end)
+        if source is not None:
+            source.acknowledge(source_id, part.flow)
+        if part.end:
+            return True
+    return False

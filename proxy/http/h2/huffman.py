@@ -1,0 +1,70 @@
+"""Decoding of HPACK's Huffman code (RFC 7541, section 5.2 and appendix B).
+
+Letters, digits and common punctuation have codes of up to eight bits, so the next eight bits of input determine the
+symbol. Longer codes are rare, and are found by binary search. The code itself comes from the ``hpack`` package.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from typing import Final
+
+from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
+from librt.strings import BytesWriter, read_i32_be
+from mypy_extensions import i64
+
+from proxy.http.h2.errors import compression_error
+
+_LONGEST: Final = 30
+"""Bits of the longest code."""
+_LONGEST_MASK: Final = (1 << _LONGEST) - 1
+_END_OF_STRING: Final = 256
+_PADDING: Final = b"\xff" * 8
+"""Appended to the input, so that a read never passes its end. Valid padding consists of ones, too."""
+_LENGTHS: Final[list[int]] = list(REQUEST_CODES_LENGTH)
+"""Bits of each symbol's code."""
+_ALIGNED: Final = [code << (_LONGEST - length) for code, length in zip(REQUEST_CODES, _LENGTHS, strict=True)]
+_SORTED_CODES: Final = sorted(_ALIGNED)
+_SORTED_SYMBOLS: Final = [_ALIGNED.index(code) for code in _SORTED_CODES]
+
+
+def _symbol_of(bits: int) -> int:
+    """Return the symbol whose code these 30 bits start with."""
+    return _SORTED_SYMBOLS[bisect_right(_SORTED_CODES, bits) - 1]
+
+
+_SHORT_SYMBOLS: Final = bytes([_symbol_of(octet << (_LONGEST - 8)) for octet in range(256)])
+_SHORT_LENGTHS: Final = bytes([_LENGTHS[symbol] if _LENGTHS[symbol] <= 8 else 0 for symbol in _SHORT_SYMBOLS])
+"""By the next eight bits: the length of the code that they start with, or 0 if it is longer."""
+
+
+def unhuffman(data: bytes) -> bytes:
+    """Return the decoded text. Raises :class:`~proxy.http.h2.errors.Http2Error`."""
+    padded, lengths, symbols = data + _PADDING, _SHORT_LENGTHS, _SHORT_SYMBOLS
+    out = BytesWriter()
+    left: i64 = len(data) * 8  # bits of the input that are not decoded yet
+    at: i64 = 0
+    buffer: i64 = 0
+    buffered: i64 = 0
+    while left > 0:
+        if buffered < _LONGEST:
+            word = i64(read_i32_be(padded, at))
+            buffer = (buffer & _LONGEST_MASK) << 32 | word & 0xFFFFFFFF
+            buffered += 32
+            at += 4
+        octet: i64 = buffer >> (buffered - 8) & 0xFF
+        length: i64 = lengths[octet]
+        symbol: i64 = symbols[octet]
+        if not length:
+            if octet == 0xFF and left < 8:
+                break  # padding
+            symbol = _symbol_of(buffer >> (buffered - _LONGEST) & _LONGEST_MASK)
+            if symbol == _END_OF_STRING:
+                raise compression_error("a Huffman string contains the EOS symbol, or too much padding")
+            length = _LENGTHS[symbol]
+        out.append(symbol)
+        buffered -= length
+        left -= length
+    if left < 0:
+        raise compression_error("a Huffman string ends within a code")
+    return out.getvalue()

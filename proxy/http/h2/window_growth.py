@@ -1,0 +1,55 @@
+"""Growth of the receive windows of an HTTP/2 connection.
+
+A stream carries at most one window for each round trip. Its window doubles while the receiver keeps up, to a size
+that depends on the peer's distance. Growth is taken from the process's memory budget, and returned with the stream.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from proxy.http.h2.core import Http2Core
+from proxy.mux.flow import MemoryBudget
+
+FAR_S: Final = 0.005
+"""Windows do not grow for a peer with a shorter round-trip time."""
+BYTES_PER_S: Final = 128 * 1024 * 1024
+"""The rate that a stream's window is to allow."""
+STREAM_WINDOW_BYTES_MAX: Final = 4 * 1024 * 1024
+CONNECTION_GROWTH_BYTES_MAX: Final = 8 * 1024 * 1024
+"""How much the windows of one connection may grow in total."""
+
+
+class WindowGrowth:
+    """The bytes by which the windows of one connection's streams have grown."""
+
+    def __init__(self, core: Http2Core, memory: MemoryBudget, round_trip_s: float) -> None:
+        self._core = core
+        self._memory = memory
+        self._window_max = min(STREAM_WINDOW_BYTES_MAX, int(round_trip_s * BYTES_PER_S))
+        self._left = CONNECTION_GROWTH_BYTES_MAX
+        self._grown: dict[int, int] = {}
+        """By stream id."""
+
+    def grow(self, stream_id: int) -> None:
+        """Double a stream's window if the peer has made use of it, as far as the limits allow."""
+        window = self._core.filled_window(stream_id)
+        extra = min(window, self._window_max - window, self._left, self._memory.growth_left)
+        if extra > 0 and not self._memory.scarce:
+            self._left -= extra
+            self._memory.growth_left -= extra
+            self._grown[stream_id] = self._grown.get(stream_id, 0) + extra
+            self._core.grow_window(stream_id, extra)
+
+    def release(self, stream_id: int) -> None:
+        """Return the growth of a stream that has ended."""
+        if stream_id in self._grown:
+            extra = self._grown.pop(stream_id)
+            self._left += extra
+            self._memory.growth_left += extra
+            self._core.shrink_window(extra)
+
+    def release_all(self) -> None:
+        """Return all growth: the connection has ended."""
+        for stream_id in list(self._grown):
+            self.release(stream_id)
