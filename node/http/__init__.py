@@ -1,2 +1,5 @@
-"""Consul's v1 HTTP API over a Backend and a LocalAgent: one module per endpoint family, rules shared by all of them
-in ``options`` (query parameters), ``respond`` (bodies and headers), ``errors`` and ``middleware``."""
+"""Consul's v1 HTTP API, on top of a Backend and a LocalAgent.
+
+There is one module per endpoint family. Shared rules are in ``options`` (query parameters), ``respond`` (bodies and
+headers), ``errors`` and ``middleware``.
+"""

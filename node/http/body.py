@@ -1,4 +1,4 @@
-"""A request's body: as it was received whole, and as a type. How a handler asks that its request be parked."""
+"""Buffered request bodies, and the exception with which a handler parks a blocking query."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from raftstate.model.wire import Wire
 
 
 class Body:
-    """A request's body, received whole, with the reading methods that handlers use, and the handler's note."""
+    """A buffered request body, with the read methods that handlers use and the query that they record."""
 
     __slots__ = ("_data", "holds", "noted", "waits")
 
     def __init__(self, data: bytes, *, waits: bool = True) -> None:
         self._data = data
         self.waits = waits
-        """False: the time of a blocking query is up, and the handler must answer with what there is."""
+        """False if a blocking query has timed out, so the handler must respond with the current data."""
         self.noted: tuple[str, Mapping[str, Any], Any] | None = None
         self.holds: Callable[[], bool] | None = None
-        """Whether the request's token still has the rights that it had for this answer."""
+        """Whether the request's token still has the permissions it had when this response was built."""
 
     def is_eof(self) -> bool:
         return not self._data
@@ -39,7 +39,7 @@ class Body:
 
 
 class ReadBack(Wire, frozen=True):
-    """Base of bodies that clients make of an answer: they send its indexes back, which say nothing."""
+    """Base class of bodies that clients copy from a response. The indexes that they send back are ignored."""
 
     create_index: int = 0
     modify_index: int = 0
@@ -52,11 +52,11 @@ class Parked(Exception):
         super().__init__(name)
         self.name, self.params, self.min_index, self.wait_s = name, params, min_index, wait_s
         self.stale = stale
-        """Whether it is a `?stale` read: then this node's own data tells whether it has to wait."""
+        """Whether it is a `?stale` read, for which this node's own data determines whether to wait."""
 
 
 def note(request: web.Request, name: str, params: Mapping[str, Any], raw: Any) -> None:
-    """Note on a stale read which query its answer follows from, and what the query found."""
+    """Record the query behind a stale read's response, and the query's result."""
     content: Any = request.content
     if isinstance(content, Body):
         content.noted = (name, params, raw)

@@ -22,7 +22,7 @@ from raftstate.acl import READ, WRITE
 from raftstate.model.catalog import Check
 
 LOCAL_NAMES = "*"
-"""Among the allowed hosts: every name without a dot, such as those that containers have in their network."""
+"""An entry in the allowed hosts that matches any name without a dot, such as a container's name."""
 
 
 @dataclass(frozen=True)
@@ -30,18 +30,18 @@ class HttpOptions:
     """How the API is served."""
 
     allowed_hosts: frozenset[str] = frozenset()
-    """Names (without port) that a request's Host may have besides loopback ones and addresses."""
+    """Hostnames (without port) accepted in the Host header, in addition to loopback names and IP addresses."""
     body_bytes_max: int = 1024 * 1024
     kv_value_bytes_max: int = 512 * 1024
     body_timeout_s: float = 30.0
-    """Time for a body to arrive; for a snapshot, time for its next part."""
+    """Timeout for receiving a body, or the next chunk of a snapshot."""
     session_ttl_min_s: float = 10.0
     fault_injection: bool = False
     lictor_version: str = LICTOR_VERSION
     on_leave: Callable[[], None] | None = None
     """Ends the process, when an operator asks the node to leave."""
     on_reload: Callable[[], Awaitable[Changes]] | None = None
-    """Reads the configuration file again."""
+    """Reloads the configuration file."""
 
 
 class Rendered:
@@ -84,13 +84,13 @@ class LocalReads(Protocol):
 
 @dataclass
 class Context:
-    """The state behind the API of one node, as a handler is given it for a request.
+    """The node state that a handler receives with each request.
 
-    ``backend``, ``local`` and ``mesh`` hold what the request's token may read: answers are made of these.
+    ``backend``, ``local`` and ``mesh`` are filtered by the request's token. Build responses from these.
     """
 
     whole: Backend
-    """Everything, whatever the token may read: for writes that are permitted, and for judging them."""
+    """The unfiltered backend, for validating and performing permitted writes."""
     agent: LocalAgent
     options: HttpOptions
     rendered: Rendered = field(default_factory=Rendered)
@@ -100,7 +100,7 @@ class Context:
     enforcer: Any = None
     """The middleware that enforces access control."""
     reader: Reader | None = None
-    """The rights of the request's token; None: it may read everything that its endpoint shows."""
+    """The permissions of the request's token; None if it may read everything that the endpoint returns."""
     backend: Reads = field(init=False)
     local: LocalReads = field(init=False)
     mesh: MeshView = field(init=False)
@@ -109,7 +109,7 @@ class Context:
         self.backend, self.local, self.mesh = self.whole, self.agent.local, MeshView(self.whole)
 
     def may_read(self, resource: str, name: str) -> bool:
-        """Whether the request's token may read a thing."""
+        """Whether the request's token may read a resource."""
         return self.reader is None or self.reader.may(resource, name)
 
 
@@ -118,47 +118,48 @@ CONTEXT: web.AppKey[Context] = web.AppKey("lictor", Context)
 REQUEST_BODY = web.RequestKey("lictor.body", bytes)
 """The JSON body that a handler has read, for the request log."""
 GIVEN = web.RequestKey("lictor.context", Context)
-"""The context that access control gives the handler of a request; without it, the application's."""
+"""The filtered context for a request. If it is absent, the handler gets the application's context."""
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
     """The permission that a token needs for an endpoint.
 
-    Source: the "ACL required" tables of Consul's API pages. Whatever it is, a handler finds only what the token may
+    Source: the "ACL required" tables of Consul's API pages. In every case, the handler sees only what the token may
     read (`node.http.acl.limited`).
     """
 
     kind: str
     needs: Callable[[Context, web.Request], Iterable[Need]] | None = None
     whole: bool = False
-    """Whether the needs, or none, are enough for everything that the handler reads."""
+    """Whether the required permissions, if any, cover everything that the handler reads."""
 
 
 OPEN = Access("open")
 OPEN_WHOLE = Access("open", whole=True)
-"""Open endpoints that find out themselves what they may tell, or tell of the servers alone."""
+"""Open endpoints that do their own filtering, or return only information about the servers."""
 COMMAND = Access("command")
-"""What the command needs that is written (`node.access.commands`)."""
+"""The permissions required by the command being written (`node.access.commands`)."""
 BODY = Access("body")
-"""The handler checks it by `node.http.permit.permit`, as it depends on the body."""
+"""The permissions depend on the body, so the handler checks them with `node.http.permit.permit`."""
 FILTER = Access("filter")
-"""Nothing but the permission to read the rows that are shown."""
+"""No permission is required, but results are filtered to what the token may read."""
 
 
 def by_path(needs: Callable[[Context, web.Request], Iterable[Need]], *, whole: bool = False) -> Access:
-    """Return the rule for an endpoint whose needs follow from path and query."""
+    """Return the rule for an endpoint whose required permissions depend on the path and query."""
     return Access("path", needs, whole)
 
 
 def to_read(resource: str, parameter: str = "") -> Access:
-    """Return the rule for an endpoint that takes the right to read what a parameter of its path names. That is called
-    as the resource, if nothing else is said."""
+    """Return the rule that requires read access to what a path parameter names. ``parameter`` defaults to
+    ``resource``.
+    """
     return by_path(lambda ctx, request: (Need(resource, READ, request.match_info[parameter or resource]),))
 
 
 def to_write(resource: str, parameter: str = "") -> Access:
-    """As `to_read`, for the right to write."""
+    """Like `to_read`, but for write access."""
     return by_path(lambda ctx, request: (Need(resource, WRITE, request.match_info[parameter or resource]),))
 
 
@@ -177,31 +178,31 @@ ACL_READ, ACL_WRITE = _fixed("acl", READ), _fixed("acl", WRITE)
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One endpoint. ``path`` is aiohttp's form; ``{x:.*}`` takes ids that hold slashes."""
+    """One endpoint. ``path`` uses aiohttp's syntax; ``{x:.*}`` matches IDs that contain slashes."""
 
     methods: tuple[str, ...]
     path: str
     handler: Handler
     family: str
     name: str
-    """With the family's, what the operation is called in the API's description."""
+    """Combined with the family, the operation's ID in the OpenAPI document."""
     summary: str
     access: Access | None = None
-    """None: it is refused to everyone."""
+    """None rejects all requests."""
     body: Any = None
-    """Type of the JSON body, for the API's description; None: any."""
+    """Type of the JSON request body, for the OpenAPI document; None: any."""
     answer: Any = None
-    """Type of the JSON in the answer; bytes: no JSON; None: an empty body; Never: the endpoint only refuses."""
+    """Type of the JSON response. ``bytes``: not JSON; None: empty body; Never: the endpoint only returns errors."""
     statuses: tuple[int, ...] = (200,)
-    """Status codes of the answer."""
+    """Status codes of the response."""
     text: str = ""
-    """Media type of the answer's alternative form, selected by a parameter."""
+    """Media type of the alternative response format, selected by a parameter."""
     streams: bool = False
-    """Whether the handler streams its answer or reads the body as a stream."""
+    """Whether the handler streams its response or the request body."""
 
 
 class Routes:
-    """A family's table, filled by decorators beside the handlers."""
+    """The route table of an endpoint family, filled by decorating handlers."""
 
     def __init__(
         self,
@@ -211,8 +212,10 @@ class Routes:
         read: Access | None = None,
         write: Access | None = None,
     ) -> None:
-        """``wrap``: applied to each handler. ``read`` and ``write``: what GET and the other methods need, where an
-        endpoint does not say otherwise."""
+        """``wrap`` is applied to each handler.
+
+        ``read`` and ``write``: default permissions for GET and other methods.
+        """
         self.family = family.replace(" ", "_")
         self.table: list[Route] = []
         self._wrap, self._read, self._write = wrap, read, write
@@ -231,11 +234,11 @@ class Routes:
         name: str = "",
         summary: str = "",
     ) -> Callable[[Handler], Handler]:
-        """Answer ``methods`` (separated by blanks) at ``path``, to tokens with the permission ``access``.
+        """Register a handler for ``methods`` (space-separated) at ``path``, requiring the permission ``access``.
 
-        ``body``, ``answer``, ``statuses`` and ``text`` are for the API's description; see `Route`. ``streams``: the
-        answer is a ``web.StreamResponse``, or the body may be too large to be held in memory. ``name`` and
-        ``summary`` are otherwise the handler's name and the first line of its docstring.
+        ``body``, ``answer``, ``statuses`` and ``text`` are for the OpenAPI document; see `Route`. Set ``streams`` if
+        the response is a ``web.StreamResponse`` or the body may be too large for memory. ``name`` and ``summary``
+        default to the handler's name and the first line of its docstring.
         """
 
         def register(handler: Handler) -> Handler:

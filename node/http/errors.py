@@ -1,4 +1,4 @@
-"""Exceptions that become error responses: a status code and a plain text, as Consul's."""
+"""Exceptions that become error responses: a status code and plain text, as in Consul."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class NotFound(HttpError):
 
 
 class NotSupported(HttpError):
-    """501: a feature of Consul's that Lictor does not have."""
+    """501: a Consul feature that Lictor does not support."""
 
     def __init__(self, what: str, instead: str = "") -> None:
         super().__init__(501, f"{what} is not supported by Lictor" + (f"; {instead}" if instead else ""))

@@ -1,6 +1,6 @@
-"""UUIDs of objects. The proposer makes those of new ones, because the state machine has to be deterministic.
+"""Object UUIDs. The proposer generates new ones, because the state machine must be deterministic.
 
-A retried request gets the same UUIDs: the state machine refuses another command under the same request id.
+A retried request gets the same UUIDs, because the state machine rejects a different command with the same request ID.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _NAMESPACE = uuid.UUID("8c5f2e1a-6c1d-4f6b-9a51-0f2b7d1f3c64")
 
 
 def uuid_of(given: str, what: str) -> str:
-    """Return a UUID in lower case. ``what`` names it for the BadRequest that is raised for another text."""
+    """Return a UUID in lowercase. Raises BadRequest, naming ``what``, if it is invalid."""
     try:
         return str(uuid.UUID(given))
     except ValueError:

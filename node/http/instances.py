@@ -1,6 +1,6 @@
-"""All instances of the catalog with their health, read in parts.
+"""Reads all instances in the catalog with their health, in batches.
 
-One read of everything would keep the event loop of the server that answers from raft's heartbeats.
+A single read would block the server's event loop long enough to delay Raft heartbeats.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ SERVICES_A_READ = 100
 
 
 class CatalogInstances:
-    """The instances of these services, in their order. Each part is as new as its own read."""
+    """The instances of these services, in order. Each batch is a separate read."""
 
     def __init__(self, ctx: Context, names: Iterable[str]) -> None:
         self._ctx, self._names = ctx, iter(names)
         self.filtered = False
-        """Whether one was left out that the request's token may not read."""
+        """Whether ACLs filtered any instance out."""
 
     async def __aiter__(self) -> AsyncIterator[InstanceHealth]:
         while part := list(islice(self._names, SERVICES_A_READ)):

@@ -1,4 +1,4 @@
-"""The addresses of a node's HTTP API: plain on loopback, a Unix socket and the containers' network; HTTPS beyond."""
+"""The HTTP API's listen addresses: HTTP on loopback, a Unix socket and the container network; HTTPS elsewhere."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ RETRY_S = 5.0
 
 
 async def start_sites(runner: web.AppRunner, node: NodeConfig, https: ssl.SSLContext | None) -> None:
-    """Start to serve at all configured addresses but the containers'. Raises OSError, PkiError."""
+    """Listen on all configured addresses except the container address. Raises OSError, PkiError."""
     if node.http_port:
         for address in (node.http_address, *node.http_more_addresses):
             await _site(runner, "http", address, node.http_port).start()
@@ -38,7 +38,7 @@ async def start_sites(runner: web.AppRunner, node: NodeConfig, https: ssl.SSLCon
 def _site(
     runner: web.AppRunner, kind: str, address: str, port: int, tls: ssl.SSLContext | None = None
 ) -> web.BaseSite:
-    """Return the site of an address, on the socket that the last agent has left there. Raises OSError."""
+    """Return the site for an address, reusing any socket inherited from the previous agent. Raises OSError."""
     if is_plain_ip(address):
         return web.SockSite(runner, LISTENERS.tcp(kind, address, port), ssl_context=tls, backlog=BACKLOG)
     return web.TCPSite(runner, address, port, ssl_context=tls, backlog=BACKLOG)  # a name may have several addresses
@@ -48,15 +48,15 @@ def _remove_old_socket(name: str) -> None:
     """Remove the socket of an earlier run; the lock on the data directory excludes a second agent."""
     path = Path(name)
     if path.exists() and not path.is_socket():
-        raise PkiError(f"http_socket {path} exists and is no socket: remove it, or name another path")
+        raise PkiError(f"http_socket {path} exists and is not a socket; remove it, or choose another path")
     path.unlink(missing_ok=True)
 
 
 async def serve_containers(runner: web.AppRunner, node: NodeConfig, networks: dict[str, Network]) -> None:
-    """Serve the containers of this host, once the address of their network exists: its daemon may start later.
+    """Serve this host's containers once their network's address exists, since the container daemon may start later.
 
-    ``networks`` gets the network, so that the listener refuses clients from elsewhere: a host answers at this address
-    on its other interfaces too.
+    The network is added to ``networks`` so that the listener rejects other clients: a host also accepts traffic for
+    this address on its other interfaces.
     """
     address, warned = node.container_address, False
     while True:
@@ -64,17 +64,19 @@ async def serve_containers(runner: web.AppRunner, node: NodeConfig, networks: di
         if network is not None:
             networks[address] = network
             await web.TCPSite(runner, address, node.http_port, backlog=BACKLOG).start()
-            log.info("http: containers in %s find the API at %s:%d", network, address, node.http_port)
+            log.info("http: serving the API to containers in %s at %s:%d", network, address, node.http_port)
             return
         if not warned:
             warned = True
-            log.warning("http: container_address %s is on no interface of this host yet; will keep looking", address)
+            log.warning(
+                "http: container_address %s is not assigned to any interface of this host yet; retrying", address
+            )
         await asyncio.sleep(RETRY_S)
 
 
 def network_of(address: str) -> Network | None:
     """Return the network of one of this host's addresses; None if no interface has it."""
-    import psutil  # here, since few agents have a container_address
+    import psutil  # imported late: few agents have a container_address
 
     for found in psutil.net_if_addrs().values():
         for one in found:

@@ -1,4 +1,4 @@
-"""The outermost middleware: protection against forged browser requests, and errors as Consul's plain texts."""
+"""The outermost middleware: blocks forged browser requests, and converts errors to plain-text responses."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _LOOPBACK_NAMES = frozenset({"localhost", "localhost.localdomain", "ip6-localhos
 
 
 def plain_text(status: int, text: str, headers: dict[str, str] | None = None) -> web.Response:
-    """Return an error's answer."""
+    """Return a plain-text error response."""
     return web.Response(
         text=text, status=status, headers=CIMultiDict(headers or {}), content_type="text/plain", charset="utf-8"
     )
@@ -95,14 +95,14 @@ async def _guarded(request: web.Request, handler: Next) -> web.StreamResponse:
         if refusal:
             return plain_text(403, refusal)
         if _CONTROLS.search(request.path):
-            return plain_text(400, "the path has a control character")
+            return plain_text(400, "the path contains a control character")
         if request.query:
             check_scope(request.query, ctx.agent.options.datacenter)
             if "filter" in request.query:
                 await _load_filter_parser()
             if request.query.get("peer"):
                 if not _lists_services(request):
-                    raise HttpError(400, 'Invalid query parameter: "peer" - there is no cluster peering')
+                    raise HttpError(400, 'Invalid query parameter: "peer" - cluster peering is not supported')
                 return json_response([], headers=query_headers(1, True, 0, "leader"))
         return await finish(request, await handler(request))
     except Parked:
@@ -124,8 +124,8 @@ async def _guarded(request: web.Request, handler: Next) -> web.StreamResponse:
     except (ConnectionError, TimeoutError):
         raise
     except msgspec.ValidationError as error:
-        log.exception("%s %s: an answer has an unexpected type", request.method, request.path)
-        return plain_text(500, f"an answer has an unexpected type: {error}; please report this")
+        log.exception("%s %s: a query result has an unexpected type", request.method, request.path)
+        return plain_text(500, f"a query result has an unexpected type: {error}; please report this bug")
     except Exception:
         # Any other exception is a bug: the client gets a short text, the log the traceback.
         log.exception("%s %s failed", request.method, request.path)
@@ -133,7 +133,7 @@ async def _guarded(request: web.Request, handler: Next) -> web.StreamResponse:
 
 
 async def _load_filter_parser() -> None:
-    """Build the parser in a thread, once: the event loop of a server has to send raft's heartbeats."""
+    """Build the parser once, in a thread, so that it does not delay Raft heartbeats."""
     global _parser_loaded
     if not _parser_loaded:
         await asyncio.to_thread(load_parser)
@@ -141,13 +141,13 @@ async def _load_filter_parser() -> None:
 
 
 def _lists_services(request: web.Request) -> bool:
-    """Whether a read's answer is a list that has nothing of a cluster peer, since there is none."""
+    """Whether the request is for a list that is simply empty for a cluster peer, since there are no peers."""
     lists = ("/v1/catalog/service/", "/v1/catalog/connect/", "/v1/catalog/nodes", "/v1/health/")
     return request.method == "GET" and request.path.startswith(lists)
 
 
 def node_error(error: NodeError) -> web.Response:
-    """Return the answer for a backend error."""
+    """Return the response for a backend error."""
     text = str(error)
     if isinstance(error, UnknownOutcome):
         again = f"A retry with the same {REQUEST_ID_HEADER} header is safe"
@@ -162,15 +162,16 @@ def node_error(error: NodeError) -> web.Response:
 
 
 def foreign(method: str, headers: Mapping[str, str], allowed: frozenset[str]) -> str:
-    """Return why a request is refused as possibly forged by a web page, or an empty text.
+    """Return why a request is rejected as possibly forged by a web page, or an empty string.
 
-    A page of another origin can make a browser send requests to loopback, which shows in Origin. A name under the
-    control of the page's owner may resolve to 127.0.0.1 (DNS rebinding), which shows in Host.
+    A cross-origin page can make a browser send requests to loopback; the Origin header reveals that. A name that the
+    page's owner controls may resolve to 127.0.0.1 (DNS rebinding); the Host header reveals that.
     """
     host = _name(headers.get("Host", ""))
     if host and not _trusted(host, allowed):
         return (
-            f"Host {host!r} is not a name of this API: use its address, or add the name to cluster.http_allowed_hosts"
+            f"Host {host!r} is not an allowed hostname for this API; use its IP address, or add the name to "
+            "cluster.http_allowed_hosts"
         )
     origin = headers.get("Origin", "")
     writes = method not in ("GET", "HEAD", "OPTIONS")
@@ -189,7 +190,7 @@ def _name(host: str) -> str:
 
 @lru_cache(maxsize=256)
 def _trusted(host: str, allowed: frozenset[str]) -> bool:
-    """Whether a Host is accepted: an address cannot be rebound, and a name without a dot belongs to the network."""
+    """Whether a Host is accepted. An IP address cannot be rebound, and a name without a dot is a local one."""
     own = LOCAL_NAMES in allowed and "." not in host.rstrip(".")
     return own or _known(host, allowed) or _address(host) is not None
 

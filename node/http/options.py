@@ -1,6 +1,6 @@
-"""What requests say in path and query, as far as endpoints share it: consistency, blocking, filter, near and others.
+"""Parses the path and query parameters that endpoints share: consistency, blocking, filter, near and others.
 
-Source of the rules: Consul's "Consistency Modes", "Blocking Queries" and "Filtering" pages, and the behaviour of
+The rules come from Consul's "Consistency Modes", "Blocking Queries" and "Filtering" pages, and from the behavior of
 its public clients.
 """
 
@@ -40,7 +40,7 @@ def parse_uint(text: str) -> int:
 
 
 def path_part(request: web.Request, name: str, what: str) -> str:
-    """Return a part of the path. ``what`` names it for the BadRequest that is raised if it is empty."""
+    """Return a path parameter. Raises BadRequest, naming ``what``, if it is empty."""
     value: str = request.match_info[name]
     if not value:
         raise BadRequest(f"Missing {what}")
@@ -53,13 +53,13 @@ def query_about(request: web.Request, part: str) -> dict[str, Any]:
 
 
 def about_instances(request: web.Request) -> dict[str, Any]:
-    """As `query_about`, for the instances of a service that have all of ``?tag=``."""
+    """Like `query_about`, for the instances of a service that have every ``?tag=``."""
     tags = request.query.getall("tag", [])
     return query_about(request, "service") | ({"tags": tags} if tags else {})
 
 
 def query_bool(request: web.Request, name: str) -> bool:
-    """Return a boolean of the query, False where it is not given. Raises BadRequest."""
+    """Return a boolean query parameter, or False if it is absent. Raises BadRequest."""
     given = request.query.get(name, "false")
     try:
         return parse_bool(given)
@@ -68,7 +68,7 @@ def query_bool(request: web.Request, name: str) -> bool:
 
 
 def query_uint(request: web.Request, name: str) -> int | None:
-    """Return a whole number of the query, None where it is not given. Raises BadRequest."""
+    """Return an unsigned integer query parameter, or None if it is absent. Raises BadRequest."""
     given = request.query.get(name)
     if given is None:
         return None
@@ -79,9 +79,9 @@ def query_uint(request: web.Request, name: str) -> int | None:
 
 
 def cas_index(request: web.Request) -> int | None:
-    """Return the ModifyIndex that ``?cas=`` asks for; None where it is not given."""
+    """Return the ModifyIndex in ``?cas=``, or None if it is absent."""
     given = query_uint(request, "cas")
-    return None if given is None else min(given, (1 << 63) - 1)  # no index is that high, so it fits none
+    return None if given is None else min(given, (1 << 63) - 1)  # no index is that high, so it never matches
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,27 +97,27 @@ class ReadOptions:
     near: str = ""
     node_meta: Mapping[str, str] = field(default_factory=dict)
     max_age_s: float | None = None
-    """A cached answer may be this old; 0: it may not be cached at all."""
+    """Maximum age of a cached response; 0 bypasses the cache."""
     stale_if_error_s: float | None = None
-    """An older one, up to this, will do when no newer can be had."""
+    """Maximum age of a cached response when a fresh one is unavailable."""
     max_stale_s: float | None = None
 
 
 _NEUTRAL = ("", "default")
 _SCOPES = {
-    "ns": "Namespaces are a Consul Enterprise feature; there is one here, 'default'",
-    "partition": "there is one partition, 'default'",
-    "ap": "there is one partition, 'default'",
-    "sg": "there are no sameness groups: a Lictor mesh is one datacenter",
-    "segment": "there is one network segment, without a name",
+    "ns": "Namespaces are a Consul Enterprise feature; only the 'default' namespace exists",
+    "partition": "only the 'default' partition exists",
+    "ap": "only the 'default' partition exists",
+    "sg": "sameness groups are not supported: a Lictor mesh has only one datacenter",
+    "segment": "network segments are not supported",
 }
-"""Parameters of Consul's that select a part of a cluster, each with the reason why there is no other one."""
+"""Consul's parameters that select part of a cluster, each with the reason why only the default is accepted."""
 _ALL = {"segment": ("_all",)}
-"""How Consul's clients ask for all of them; `consul members` does."""
+"""Values that select all parts. `consul members` sends one."""
 
 
 def check_scope(query: MultiMapping[str], datacenter: str) -> None:
-    """Refuse a request for another datacenter, in Consul's words, or another namespace. Raises HttpError."""
+    """Reject a request for another datacenter (with Consul's error) or another namespace. Raises HttpError."""
     wanted = query.get("dc", "")
     if wanted and wanted.lower() != datacenter.lower():
         raise HttpError(500, "No path to datacenter")

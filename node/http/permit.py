@@ -1,4 +1,4 @@
-"""The bearer and the needs of a request, and `permit`, which refuses requests that lack a right."""
+"""A request's token and required permissions, and `permit`, which rejects requests that lack a permission."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ from raftstate.acl import READ
 BEARER = web.RequestKey("lictor.acl.bearer", Bearer)
 """The request's token; not set if access control is off or the endpoint is open."""
 NEEDS = web.RequestKey("lictor.acl.needs", tuple[Need, ...])
-"""The needs that were checked for the request."""
+"""The permissions that were checked for the request."""
 COVERED = web.RequestKey("lictor.acl.covered", bool)
-"""Whether the endpoint's needs cover the command that it writes, which is then not checked again."""
+"""Whether the endpoint's permission check covers the command that it writes, so that it is not checked again."""
 WATCHED = web.RequestKey("lictor.acl.watched", bool)
 """Whether a streaming handler watches the token itself, and ends the stream when it is no longer valid."""
 
 
 def may_read(request: web.Request, resource: str, name: str) -> bool:
-    """Whether the request's token may read a thing."""
+    """Whether the request's token may read a resource."""
     bearer = request.get(BEARER)
     return bearer is None or bearer.authorizer.allows(resource, name, READ)
 
 
 def refuse_blind(request: web.Request, *resources: str) -> None:
-    """Raise Refused (403) if the request's token may read nothing of these kinds.
+    """Raise Refused (403) if the request's token may not read any resource of these kinds.
 
-    Call it before saying that something is not there: whoever may not read it is told the same.
+    Call it before returning "not found", so that such a token gets the same error whether or not the resource exists.
     """
     bearer = request.get(BEARER)
     if bearer is None:
@@ -39,9 +39,9 @@ def refuse_blind(request: web.Request, *resources: str) -> None:
 
 
 def permit(request: web.Request, *needs: Need) -> None:
-    """Raise Refused (403) unless the request's token meets all needs. Does nothing without access control.
+    """Raise Refused (403) unless the request's token has all these permissions. Does nothing if ACLs are disabled.
 
-    A streamed answer ends when the token no longer meets them.
+    A streamed response ends when the token loses one of them.
     """
     bearer = request.get(BEARER)
     if bearer is None:

@@ -1,11 +1,11 @@
-"""What only a service that speaks HTTP may have: splits, and intentions that judge requests.
+"""Validates that features which require HTTP, such as splits and L7 intentions, are not used on TCP services.
 
-Consul refuses both for the protocol ``tcp``. A sidecar would wait for a request from a caller that waits for the
-service to begin. One thing is more lenient than in Consul: where no protocol is declared, the permissions of an
-intention make the calls HTTP, so ``lictor intentions create -verb`` needs no configuration entry. Entries of the kind
-``service-intentions`` are judged as in Consul, whose users write the service's defaults first.
+Consul rejects both for the protocol ``tcp``: the sidecar would wait for a request while the caller waits for the
+service to speak first. Lictor is more lenient in one case. If no protocol is declared, an intention's permissions
+imply HTTP, so ``lictor intentions create -verb`` needs no configuration entry. ``service-intentions`` entries are
+validated as in Consul, whose users write the service's defaults first.
 
-Judged where writes arrive, so that what was stored before stays in force, and can be changed.
+Validation happens where writes arrive, so data that is already stored keeps working and can be changed.
 """
 
 from __future__ import annotations
@@ -26,15 +26,12 @@ from raftstate.state import commands as c
 
 DEFAULTS, GLOBAL, ROUTER = "service-defaults", "proxy-defaults", "service-router"
 GATEWAYS = {API_GATEWAY.name: "http", INGRESS_GATEWAY.name: "tcp"}
-"""Gateways for clients outside, with the protocol of a listener that names none."""
+"""The ingress gateway kinds, each with its default listener protocol."""
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 
 
 async def require_http(ctx: Context, *changes: Any) -> None:
-    """Refuse commands after which a service that does not speak HTTP would have what only HTTP can have.
-
-    Raises BadRequest.
-    """
+    """Reject commands that would leave an HTTP-only feature on a non-HTTP service. Raises BadRequest."""
     if not any(map(_bears, changes)):
         return
     stored = (await ctx.whole.query("config.list", {})).value
@@ -53,7 +50,7 @@ async def require_http(ctx: Context, *changes: Any) -> None:
 
 
 async def _apply(ctx: Context, change: Any, entries: dict[tuple[str, str], Any], judged: dict[str, str]) -> None:
-    """Make a change in the entries, and in the services whose intentions judge requests, by the intention's id."""
+    """Apply a change to ``entries`` and to ``judged``, which maps the IDs of L7 intentions to their services."""
     match change:
         case c.SetConfigEntry(kind=kind, name=name) if kind == INTENTIONS:
             for id in [id for id, service in judged.items() if service == name]:
@@ -73,18 +70,18 @@ async def _apply(ctx: Context, change: Any, entries: dict[tuple[str, str], Any],
 
 
 def faults(entries: Entries, judged: Iterable[str]) -> set[str]:
-    """Return what is wrong, each with what to do. ``judged``: services with intentions that judge requests. Pure."""
+    """Return an error message for each violation. ``judged``: the services that have L7 intentions. Pure."""
     found = set()
     for kind, name in entries:
         reason = KINDS[kind].needs_http if kind in KINDS else ""
         if kind == DEFAULTS and rate_limits(entries[kind, name]):
-            reason = "only requests are limited by RateLimits"
-        if not reason or (ROUTER, name) in entries:  # with a router the state itself refuses it
+            reason = "RateLimits apply only to HTTP requests"
+        if not reason or (ROUTER, name) in entries:  # with a router, the state machine rejects it
             continue
         if (listens := _listens(entries, name)) is not None:
             if listens == {"tcp"}:
-                text = f"{name!r} has listeners of the protocol 'tcp' alone, and {reason}"
-                found.add(f"{kind} {name!r}: {text}: give one the Protocol http first")
+                text = f"{name!r} has only 'tcp' listeners, and {reason}"
+                found.add(f"{kind} {name!r}: {text}: set Protocol http on a listener first")
             continue
         if (protocol := _protocol(entries, name) or "tcp") not in HTTP_PROTOCOLS:
             found.add(
@@ -105,7 +102,7 @@ def _untestable(entries: Entries, name: str, entry: Mapping[str, Any]) -> set[st
     """Return why a ``request-tests`` entry cannot be applied."""
     kind, copied_to = REQUEST_TESTS.name, list(REQUEST_TESTS.references(entry))
     if name in copied_to:
-        return {f"{kind} {name!r}: Mirrors: {name!r} gets these requests already: name another service"}
+        return {f"{kind} {name!r}: Mirrors: {name!r} cannot mirror requests to itself; specify another service"}
     is_gateway = _listens(entries, name) is not None
     parts = (*(entry.get("Faults") or ()), *(entry.get("Mirrors") or ()))
     if is_gateway and any(part.get("Callers") for part in parts):
@@ -127,7 +124,7 @@ def _no_requests(service: str, protocol: str) -> str:
 
 
 def _bears(change: Any) -> bool:
-    """Whether a command can make one of the faults."""
+    """Whether a command can cause a violation."""
     if isinstance(change, c.UpsertIntention):
         return _is_l7(change.intention)
     if isinstance(change, c.SetConfigEntry):
@@ -143,7 +140,7 @@ def _is_l7(row: Intention) -> bool:
 
 
 def _judges_requests(change: Any) -> bool:
-    """Whether a command writes a ``service-intentions`` entry with permissions, or one that asks for tokens."""
+    """Whether a command writes a ``service-intentions`` entry with permissions or a JWT requirement."""
     if not isinstance(change, c.SetConfigEntry) or change.kind != INTENTIONS:
         return False
     sources = change.entry.get("Sources") or ()
@@ -151,14 +148,14 @@ def _judges_requests(change: Any) -> bool:
 
 
 def _protocol(entries: Entries, service: str) -> str:
-    """Return the protocol that a service's defaults declare, else that of all services; empty: none is declared."""
+    """Return the protocol from the service's defaults or else the global defaults; empty if neither declares one."""
     own = _spelt(entries.get((DEFAULTS, service)), "protocol")
     said = own or _spelt(_spelt(entries.get((GLOBAL, "global")), "config"), "protocol")
     return said.lower() if isinstance(said, str) else ""
 
 
 def _listens(entries: Entries, name: str) -> set[str] | None:
-    """Return the protocols of a gateway's listeners; None for a service that is no gateway."""
+    """Return the protocols of a gateway's listeners; None if the service is not a gateway."""
     for kind, usual in GATEWAYS.items():
         if (entry := entries.get((kind, name))) is not None:
             return {(_spelt(one, "protocol") or usual).lower() for one in _spelt(entry, "listeners") or ()}
@@ -166,7 +163,7 @@ def _listens(entries: Entries, name: str) -> set[str] | None:
 
 
 def _spelt(entry: Any, name: str) -> Any:
-    """Return a field in any spelling of its letters' case."""
+    """Return a field, matching its name case-insensitively."""
     fields = entry if isinstance(entry, Mapping) else {}
     return next((value for key, value in fields.items() if key.lower() == name), "")
 

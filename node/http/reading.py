@@ -1,4 +1,4 @@
-"""Reading through the Backend or a local view, by the rules that all read endpoints share."""
+"""The read path shared by all read endpoints: queries the Backend or a local view."""
 
 from __future__ import annotations
 
@@ -28,15 +28,14 @@ CACHED_WAIT_S = 5.0
 
 @dataclass(slots=True)
 class Reading:
-    """A query's answer with its headers. ``raw`` holds model values or builtins."""
+    """A query's result with its response headers. ``raw`` holds model values or builtins."""
 
     raw: Any
     index: int
     headers: dict[str, str]
     options: ReadOptions
     query: tuple[str, dict[str, Any], Any] | None = None
-    """Set for a stale read that did not wait: name and parameters, under which it can be asked again, and what was
-    found before a token's rights were applied."""
+    """Set for a non-blocking stale read: the query's name and parameters, and its result before ACL filtering."""
 
     def decode(self, kind: type[T]) -> T:
         """Return the value as a model type."""
@@ -55,13 +54,13 @@ class Reading:
 async def read(
     ctx: Context, request: web.Request, name: str, params: dict[str, Any] | None = None, *, rows: bool = True
 ) -> Reading:
-    """Run a query as the request's parameters say. ``rows``: the value is a list that a view keeps as rows.
+    """Run a query with the request's read options. ``rows``: the value is a list that a view can cache.
 
-    A blocking query that has to wait raises :class:`Parked` where the listener can hold the request without a task
-    of its own; the handler runs again when there may be an answer.
+    A blocking query that has to wait raises :class:`Parked` if the listener can hold the request without a task. The
+    handler runs again when there may be a new result.
     """
     options = read_options(request.query, request.headers)
-    # Whether anything is hidden from a token must not depend on the tags that it asks for.
+    # Whether results are reported as filtered by ACLs must not depend on the requested tags.
     by_tags = ctx.reader is not None and "tags" in (params or ())
     if options.cached and rows and not by_tags and not (ctx.access is not None and name.startswith(TOKEN_QUERIES)):
         return await _read_view(ctx, name, params, options)
@@ -87,13 +86,13 @@ async def read(
 
 
 async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, options: ReadOptions) -> Reading:
-    """Answer from the view that this node keeps: current within the time that a change takes to reach it."""
+    """Read from this node's local view, which lags the servers only by the propagation delay."""
     known_before = False
     view = ctx.agent.views.acquire(name, params)
     try:
         known_before = view.known
         if not await view.ready(CACHED_WAIT_S):
-            raise NodeError("No cluster leader: nothing is known here yet; retry in a moment")
+            raise NodeError("No cluster leader: this agent has no cached result yet; retry in a moment")
         if options.min_index and view.index == options.min_index:
             await view.wait(options.min_index, options.wait_s)
         contact = ctx.backend.contact()
@@ -116,7 +115,7 @@ async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, opt
 
 
 def _too_old(age_s: float, options: ReadOptions) -> bool:
-    """Whether ``Cache-Control`` forbids an answer of this age."""
+    """Whether ``Cache-Control`` forbids a response of this age."""
     return options.max_age_s is not None and (options.max_age_s == 0 or age_s > options.max_age_s)
 
 
@@ -127,14 +126,14 @@ async def _read_anew(ctx: Context, name: str, params: dict[str, Any] | None, opt
 
 
 def headers_of(result: QueryResult) -> dict[str, str]:
-    """Return the headers of a query's answer."""
+    """Return the response headers for a query result."""
     consistency = consistency_name(result.consistency)
     headers = query_headers(result.index, result.known_leader, result.last_contact_ms, consistency)
     return headers | filtered_by_acls(result.filtered)
 
 
 def consistency_name(mode: str) -> str:
-    """Return what clients call a mode of reading."""
+    """Return the name that clients use for a consistency mode."""
     return "leader" if mode == "default" else mode
 
 
@@ -155,17 +154,17 @@ def filtered(rows: list[Any], options: ReadOptions, row: Any) -> list[Any]:
 
 
 async def near_place(ctx: Context, options: ReadOptions) -> Place | None:
-    """Return the place that ``?near=`` names."""
+    """Return the location that ``?near=`` refers to."""
     return await place_near(ctx.backend, options.near, ctx.agent.node_row(), "") if options.near else None
 
 
 def nearest(rows: list[T], here: Place | None, there: Callable[[T], Place]) -> list[T]:
-    """Apply ``?near=``: rows of that node first, then of its zone, its region, and the rest; equals stay in order."""
+    """Apply ``?near=`` as a stable sort: that node's rows first, then its zone, its region, and the rest."""
     return rows if here is None else sorted(rows, key=lambda row: distance(here, there(row)))
 
 
 def with_meta(rows: list[Any], options: ReadOptions, meta_of: Callable[[Any], dict[str, str]]) -> list[Any]:
-    """Apply ``?node-meta=``: rows whose node has all of it."""
+    """Apply ``?node-meta=``: keep the rows whose node has every pair."""
     return [row for row in rows if has_meta(meta_of(row), options)] if options.node_meta else rows
 
 
@@ -175,7 +174,7 @@ def has_meta(meta: Mapping[str, str], options: ReadOptions) -> bool:
 
 
 def answer(reading: Reading, value: Any) -> web.Response:
-    """Answer with a reading's headers."""
+    """Return a JSON response with the reading's headers."""
     return json_response(value, headers=reading.headers)
 
 
@@ -188,15 +187,15 @@ async def answer_rows(
     row: Any,
     change: Callable[[T], T] | None = None,
 ) -> web.Response:
-    """Answer with the rows' JSON, which is cached until the rows change.
+    """Return the rows as a JSON response, which is cached until the rows change.
 
-    ``row``: the type of their shape. ``change``: applied to each row first; what it adds may change without the rows,
-    so that nothing is cached.
+    ``row`` is the type that ``shape`` returns. ``change`` is applied to each row first. It disables caching, because
+    what it adds may change independently of the rows.
     """
     keep = filter_of(reading.options, row)
     if change is not None:
         return answer(reading, await json_list([change(one) for one in rows()], shape, keep))
-    # The order by another node's place depends on that node's row as well, so it is not cached.
+    # Sorting by distance from another node also depends on that node's row, so it is not cached.
     cached = reading.options.near in ("", "_agent")
     if cached and reading.query is not None:
         note(request, *reading.query)

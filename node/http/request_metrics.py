@@ -11,14 +11,14 @@ from raftstate.metrics import Counter, counter, timing
 
 _REQUESTS = counter(
     "lictor_api_requests_total",
-    "HTTP requests that this node answered, by method, path and status.",
+    "HTTP requests served by this node, by method, path and status.",
     "method",
     "path",
     "status",
 )
 _SECONDS = timing(
     "lictor_api_request_seconds",
-    "Time to answer HTTP requests, by method and path; blocking queries and streams are left out.",
+    "HTTP request duration, by method and path, excluding blocking queries and streams.",
     "method",
     "path",
     consul="consul.api.http",
@@ -28,22 +28,22 @@ UNKNOWN = "unknown"
 
 
 def answers(method: str, match: Any, status: str) -> Counter:
-    """Return the counter of a route's answers; ``match`` is the route as aiohttp's router found it."""
+    """Return a route's response counter. ``match`` is the result of aiohttp's router."""
     return _REQUESTS.labels(method, path_of(match), status)
 
 
 def count(method: str, match: Any, status: str) -> None:
-    """Count an answer."""
+    """Count a response."""
     answers(method, match, status).add()
 
 
 def count_path(method: str, path: str, status: str) -> None:
-    """Count an answer by its route's path."""
+    """Count a response by its route's path."""
     _REQUESTS.labels(method, path, status).add()
 
 
 def count_answer(request: web.Request, response: web.StreamResponse, began_s: float) -> None:
-    """Count an answer, and the time since ``began_s`` (monotonic) unless the request was there to wait."""
+    """Count a response, and record the time since ``began_s`` (monotonic) unless it is a blocking query or stream."""
     count(request.method, request.match_info, str(response.status))
     query = request.query_string
     if isinstance(response, web.Response) and not ("index=" in query or "hash=" in query or "wait=" in query):
@@ -51,7 +51,7 @@ def count_answer(request: web.Request, response: web.StreamResponse, began_s: fl
 
 
 def status_of(answer: bytes) -> str:
-    """Return the status of an answer's bytes, which begin ``HTTP/1.1 200``."""
+    """Return the status code of an encoded response, which starts like ``HTTP/1.1 200``."""
     return answer[9:12].decode("ascii", "replace")
 
 

@@ -1,6 +1,6 @@
-"""Responses in Consul's form: JSON, an empty 200, and the headers of a query.
+"""Builds responses in Consul's format: JSON, an empty 200, and query headers.
 
-Long lists are encoded in slices: in between, the event loop of a server serves raft.
+Long lists are encoded in slices, so that a server's event loop can run Raft in between.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftstate.model.wire import to_json
 
 JSON_TYPE = "application/json"
 SLICE_ROWS = 128
-"""A row takes some 20 to 50 us, so a slice stays far below a heartbeat."""
+"""A row takes about 20 to 50 us, so a slice takes far less than a heartbeat interval."""
 
 T = TypeVar("T")
 
@@ -33,8 +33,10 @@ FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
 
 
 def filtered_by_acls(hidden: bool) -> dict[str, str]:
-    """Return the header that says that the token may not read all there is. It must not depend on what a client
-    selects by: the client would learn what is hidden."""
+    """Return the header that reports results filtered by ACLs.
+
+    ``hidden`` must not depend on the client's own filters, or the client could use them to discover hidden data.
+    """
     return {FILTERED_HEADER: "true"} if hidden else {}
 
 
@@ -44,7 +46,7 @@ def empty(headers: dict[str, str] | None = None) -> web.Response:
 
 
 def freshness(contact: Contact, consistency: str, *, index: int = 0, filtered: bool = False) -> FreshnessRow:
-    """Return what some answers say in their body about how fresh they are."""
+    """Return the query metadata that some responses include in their body."""
     return {
         "Index": index,
         "LastContact": contact.last_contact_ms * 1_000_000,
@@ -57,7 +59,7 @@ def freshness(contact: Contact, consistency: str, *, index: int = 0, filtered: b
 
 
 def query_headers(index: int, known_leader: bool, last_contact_ms: int, consistency: str) -> dict[str, str]:
-    """Return the headers of a query's answer. The index is at least 1: 0 would not block."""
+    """Return a query's response headers. The index is at least 1, because a client that sends 0 does not block."""
     return {
         "X-Consul-Index": str(max(index, 1)),
         "X-Consul-KnownLeader": "true" if known_leader else "false",
@@ -67,7 +69,7 @@ def query_headers(index: int, known_leader: bool, last_contact_ms: int, consiste
 
 
 async def in_parts(rows: Sequence[T]) -> AsyncIterator[Sequence[T]]:
-    """Yield the rows in slices. In between, others are served."""
+    """Yield the rows in slices, letting other tasks run in between."""
     for start in range(0, len(rows), SLICE_ROWS):
         if start:
             await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""Forms of a JSON response that a client chooses: indented (``?pretty``), compressed (``Accept-Encoding``)."""
+"""JSON response formats that a client can request: indented (``?pretty``) or compressed (``Accept-Encoding``)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from aiohttp import web
 GZIP_BYTES_MIN = 1400
 """A smaller body fits in one packet as it is."""
 THREAD_BYTES_MIN = 64 * 1024
-"""A larger body is worked on in a thread: the event loop of a server has to send raft's heartbeats."""
+"""Larger bodies are processed in a thread, so that they do not delay Raft heartbeats."""
 
 
 async def finish(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
@@ -53,4 +53,4 @@ def _compress(body: bytes) -> bytes:
 
 
 _compress_cached = lru_cache(maxsize=64)(_compress)
-"""The same answer is often sent to many clients."""
+"""The same response is often sent to many clients."""

@@ -1,6 +1,6 @@
-"""Filter expressions over the rows of an endpoint, judged by the rows' type.
+"""Validates filter expressions against the type of an endpoint's rows.
 
-An expression that names another field would never match, and an empty answer looks like "there is none".
+An expression with an unknown field would never match, and its empty result would look like a valid one.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _BOOLEANS = frozenset({"true", "false", "1", "0", "t", "f"})
 _ANYTHING = (Any, object)
 
 _UNFILTERED = frozenset({"Definition"})
-"""Fields that Consul's filters do not know either: what they hold differs from row to row."""
+"""Fields that Consul's filters do not support either, because their content varies from row to row."""
 
 
 @lru_cache(maxsize=256)
@@ -31,7 +31,7 @@ def row_filter(expression: str, row: Any) -> Predicate:
 
 
 def _checked(comparison: Comparison, row: Any) -> tuple[tuple[str, ...], str] | None:
-    """Return a comparison's path with its type if rows leave the field out when it is zero. Raises BadFilter."""
+    """Validate a comparison. Return its path and type if the field is omitted when zero. Raises BadFilter."""
     kind, single = row, True
     for depth, part in enumerate(comparison.path):
         single = single and _has_fields(kind)
@@ -43,7 +43,7 @@ def _checked(comparison: Comparison, row: Any) -> tuple[tuple[str, ...], str] | 
 
 
 def _field(kind: Any, name: str) -> Any:
-    """Return the type of a field, None where there is none. A list stands for its elements."""
+    """Return the type of a field, or None if it does not exist. For a list, look in its element type."""
     if kind in _ANYTHING:
         return Any
     origin, arguments = get_origin(kind), get_args(kind)
@@ -74,7 +74,7 @@ def _plain(kind: Any) -> Any:
 
 
 def _check_value(comparison: Comparison, kind: Any) -> None:
-    """Refuse a comparison that no value of the type can satisfy."""
+    """Reject a comparison that no value of the type can satisfy."""
     path, operator, text = ".".join(comparison.path), comparison.operator, comparison.text
     if kind in _ANYTHING or operator == "empty":
         return
@@ -84,12 +84,14 @@ def _check_value(comparison: Comparison, kind: Any) -> None:
     if operator != "equal" or kind is str or get_origin(kind) is Literal:
         return
     if kind is bool and text.lower() not in _BOOLEANS:
-        raise BadFilter(f'Failed to coerce value "{text[:40]}" for selector "{path}": it is true or false')
+        raise BadFilter(f'Failed to coerce value "{text[:40]}" for selector "{path}": expected true or false')
     if kind in (int, float):
         try:
             kind(text)
         except ValueError:
-            raise BadFilter(f'Failed to coerce value "{text[:40]}" for selector "{path}": it is a number') from None
+            raise BadFilter(
+                f'Failed to coerce value "{text[:40]}" for selector "{path}": expected a number'
+            ) from None
 
 
 _SPELLED = {"equal": "Equal", "matches": "Matches"}

@@ -1,6 +1,6 @@
-"""Catalog rows as Consul's answers have them.
+"""Converts catalog rows to Consul's response format.
 
-Where there is nothing, Consul has ``null`` in some fields and leaves others out; clients that compare rows notice.
+Consul returns ``null`` for some empty fields and omits others. Clients that compare rows depend on this.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ from raftstate.model.wire import made_from
 
 _NOTHING: dict[str, Any] = {"mesh_gateway": {}, "expose": ExposeRow()}
 _NO_PROXY = ProxyRow(mode="", **_NOTHING)
-"""What Consul shows for services that are no proxies."""
+"""What Consul returns for services that are not proxies."""
 _NATIVE, _NOT_NATIVE = ConnectRow(native=True), ConnectRow()
 
 
 def _node_meta(meta: dict[str, str]) -> dict[str, str] | None:
-    """Return a node's metadata without what its agent says of itself."""
+    """Return a node's metadata without the agent's internal keys."""
     return {name: value for name, value in meta.items() if name not in (VERSION_META, OFFER_META)} or None
 
 
@@ -82,7 +82,7 @@ def service_shape(row: ServiceInstance) -> ServiceRow:
 
 
 def is_maintenance(row: Check) -> bool:
-    """Whether a check stands for the maintenance mode of a service or node."""
+    """Whether a check represents the maintenance mode of a service or node."""
     return row.check_id == "_node_maintenance" or row.check_id.startswith("_service_maintenance:")
 
 

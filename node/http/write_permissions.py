@@ -23,7 +23,7 @@ async def permit_command(ctx: Context, request: web.Request, command: Any) -> No
     """
     bearer = request.get(BEARER)
     if bearer is None:  # an open endpoint must not write
-        raise Refused("Permission denied: an open endpoint tried to write: please report this", http_status=403)
+        raise Refused("Permission denied: an open endpoint tried to write; please report this bug", http_status=403)
     if bearer.authorizer.everything or request.get(COVERED):
         return
     permit(request, *await needs_of(command, _asker(ctx)))
@@ -43,7 +43,7 @@ async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.Txn
 
 
 def _refusal(bearer: Bearer, op: c.TxnOp, lacking: Need) -> str:
-    """Return why an operation is refused. What the token may not read is not there for it."""
+    """Return why an operation is denied. A row that the token may not read is reported as missing."""
     given = lacking.hidden_as
     if given is None or isinstance(op, c.TxnKV) or op.verb != "get" or not is_hidden(bearer, lacking):
         return lacks(bearer, lacking)
@@ -51,7 +51,7 @@ def _refusal(bearer: Bearer, op: c.TxnOp, lacking: Need) -> str:
 
 
 def _asker(ctx: Context) -> Ask:
-    """Return a function that runs queries, and caches their answers for this request."""
+    """Return a function that runs queries, and caches their results for this request."""
     answers: dict[str, Any] = {}
 
     async def ask(query: str, params: dict[str, Any]) -> Any:

@@ -24,19 +24,21 @@ REQUEST_ID_HEADER = "X-Lictor-Request-Id"
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:-]{8,128}")
 
 _CHARSET = re.compile(r"us-ascii|utf-?(?:16|32).*|iso-8859-[0-9]{1,2}|windows-125[0-8]", re.IGNORECASE)
-"""Encodings in which a body may be, beside UTF-8. Python has others that cost more than they are worth."""
+"""Charsets accepted in addition to UTF-8. Python's other codecs are not worth their cost."""
 
 
 def request_id(request: web.Request) -> str | None:
     """Return the client's id of this write. Retries under the same id are applied once."""
     given = request.headers.get(REQUEST_ID_HEADER)
     if given is not None and not _REQUEST_ID.fullmatch(given):
-        raise BadRequest(f"Invalid {REQUEST_ID_HEADER}: 8 to 128 characters out of letters, digits and . _ : -")
+        raise BadRequest(
+            f"Invalid {REQUEST_ID_HEADER}: must be 8 to 128 characters, using only letters, digits and . _ : -"
+        )
     return given
 
 
 async def write(ctx: Context, request: web.Request, command: Any) -> Any:
-    """Apply a command and return its value. Raises the refusal, or the backend's errors; 403 without permission."""
+    """Apply a command and return its value. Raises Refused (403 without permission), or the backend's errors."""
     if ctx.access is not None:
         await permit_command(ctx, request, command)
     await require_within_limits(ctx, command)
@@ -48,8 +50,8 @@ async def write(ctx: Context, request: web.Request, command: Any) -> Any:
 async def read_body(request: web.Request, limit: int) -> bytes:
     """Return the body, decompressed.
 
-    Raises HttpError: 413 above ``limit`` bytes, 408 when it does not arrive in time, 400 or 415 when it is not what
-    its ``Content-Encoding`` says.
+    Raises HttpError: 413 above ``limit`` bytes, 408 on a timeout, and 400 or 415 for an invalid or unsupported
+    ``Content-Encoding``.
     """
     if request.content_length is not None and request.content_length > limit:
         raise _too_large(limit)
@@ -70,7 +72,7 @@ async def read_body(request: web.Request, limit: int) -> bytes:
 
 def body_timeout() -> HttpError:
     """Return the error for a body that does not arrive in time."""
-    return HttpError(408, "The request's body did not arrive in time", {"Connection": "close"})
+    return HttpError(408, "Timed out waiting for the request body", {"Connection": "close"})
 
 
 def _too_large(limit: int) -> HttpError:
@@ -92,7 +94,7 @@ def _in_unicode(data: bytes, request: web.Request) -> bytes:
     try:
         return data.decode(charset).encode()
     except (LookupError, UnicodeError) as error:
-        raise BadRequest(f"The body is not in {charset}, as its Content-Type says: {error}") from None
+        raise BadRequest(f"The body is not valid {charset}, the charset in its Content-Type: {error}") from None
 
 
 def _is_utf8(data: bytes) -> bool:
@@ -106,7 +108,7 @@ def _is_utf8(data: bytes) -> bool:
 async def body_as(ctx: Context, request: web.Request, kind: type[T], *, optional: bool = False) -> T:
     """Return the JSON body as ``kind``. Raises BadRequest, which names the field.
 
-    ``optional``: the body may be empty, and then says nothing.
+    ``optional``: the body may be empty, in which case all fields have their defaults.
     """
     data = request[REQUEST_BODY] = await read_body(request, ctx.options.body_bytes_max)
     try:
@@ -147,10 +149,12 @@ def _decompressed(data: bytes, coding: str, limit: int) -> bytes:
         try:
             found += part.decompress(data, limit + 1 - len(found))
         except zlib.error as error:
-            raise BadRequest(f"The body is not {coding}, as its Content-Encoding says: {error}") from None
+            raise BadRequest(
+                f"The body is not valid {coding}, which its Content-Encoding declares: {error}"
+            ) from None
         if len(found) > limit:
             raise _too_large(limit)
         if not part.eof:
-            raise BadRequest(f"The body is cut off: its {coding} has no end")
+            raise BadRequest(f"The body is truncated: its {coding} stream is incomplete")
         data = part.unused_data
     return found

@@ -1,1 +1,1 @@
-"""Live traffic of the mesh: from sidecars by their agents to the servers, and to whoever asks any node."""
+"""Live mesh traffic: sidecars report to agents, agents report to servers, and any node serves the result."""

@@ -25,7 +25,7 @@ def exposed_keys(exposed: Sequence[ExposedKey], entries: Entries) -> Iterator[Ad
     public_keys = {key for one in exposed for key in one.public_keys}
     if not public_keys:
         return
-    from node.tls import fingerprints  # it loads `cryptography`, which client agents otherwise do without
+    from node.tls import fingerprints  # imports `cryptography`, which client agents do not otherwise need
 
     for (kind, name), entry in sorted(entries.items()):
         texts = "\n".join(text for _, text in certificate_fields(kind, entry))

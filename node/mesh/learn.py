@@ -1,4 +1,4 @@
-"""The smallest set of intentions that allows the calls which were seen. Pure."""
+"""Derives the smallest set of intentions that allows the observed calls. Pure."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from raftstate.state.intention_tables import IntentionKey, intention_key
 from raftstate.state.intentions import PERMISSIONS_MAX
 
 REPORTED_S = 60.0
-"""How much later than a request its call may be counted."""
+"""Maximum delay between a request and the time its call is counted."""
 
 
 def learnt(seen: Mapping[str, Any], held: Iterable[Intention], since: float) -> list[Intention]:
-    """Return the intentions that allow every call since ``since``, seconds since the epoch, and nothing else.
+    """Return the intentions that allow every call since ``since`` (Unix time) and nothing else.
 
-    ``seen``: the body of ``/v1/mesh/seen``; ``held``: the intentions that there are. Of these the ones that deny
-    stay, those whose permissions have covered all calls, and those for services whose calls are not counted.
-    A learned intention keeps the denials and JWT requirements of the one that decides its calls now.
+    ``seen`` is the body of ``/v1/mesh/seen``, and ``held`` the existing intentions. An existing intention is kept if
+    it denies, if its permissions covered all calls, or if calls to its destination are not counted. A learned
+    intention keeps the denials and JWT requirements of the intention that currently applies to its calls.
     """
     stored = {intention_key(one): one for one in held}
     shared_jwts = _shared_jwts(stored.values())
@@ -57,7 +57,7 @@ def _deciding(stored: Mapping[IntentionKey, Intention], source: str, destination
 
 
 def _shared_jwts(intentions: Iterable[Intention]) -> dict[str, JwtRequirement | None]:
-    """Return by destination the JWT that all of its allowed sources need, where they agree."""
+    """Return, by destination, the JWT requirement that all of its allowed sources share, if there is one."""
     required: dict[str, set[JwtRequirement | None]] = {}
     for one in intentions:
         if not _denies(one):
@@ -66,9 +66,9 @@ def _shared_jwts(intentions: Iterable[Intention]) -> dict[str, JwtRequirement | 
 
 
 def _merged(held: tuple[Permission, ...], pair: Mapping[str, Any], since: float) -> tuple[Permission, ...]:
-    """Return the permissions of a learned intention. ``held``: those that decide its requests now.
+    """Return the permissions of a learned intention. ``held`` are the permissions that currently apply.
 
-    They are replaced only if they all simply allow, and every request is known. Otherwise they stay in front.
+    They are replaced only if all of them are plain allows and every request is known. Otherwise they stay first.
     """
     learned = _permissions(pair, since)
     if not held or (learned and all(one.action == ALLOW and one.jwt is None for one in held)):
@@ -78,7 +78,7 @@ def _merged(held: tuple[Permission, ...], pair: Mapping[str, Any], since: float)
 
 
 def _covers(destination: str, services: Set[str]) -> bool:
-    """Whether an intention for ``destination`` counts for one of these services."""
+    """Whether an intention for ``destination`` applies to any of these services."""
     return destination in services or (destination == WILDCARD and bool(services))
 
 
@@ -87,17 +87,17 @@ def _denies(intention: Intention) -> bool:
 
 
 def is_recent(pair: Mapping[str, Any], since: float) -> bool:
-    """Whether a pair has called since then, or has a connection open."""
+    """Whether a pair has made a call since ``since`` or has an open connection."""
     return bool(pair["Active"]) or (bool(pair["Calls"]) and pair["LastCall"] >= time_text(since))
 
 
 def _permissions(pair: Mapping[str, Any], since: float) -> tuple[Permission, ...]:
-    """Return permissions for exactly the requests that were seen; none where not all of them are known."""
+    """Return permissions that match exactly the observed requests, or none if some requests are unknown."""
     after = time_text(since - REPORTED_S)
     methods: dict[str, set[str]] = {}
     for request in pair["Requests"]:
         method, path = request["Method"], request["Path"]
-        # A request that began long ago may still be under way.
+        # A request that started long ago may still be in flight.
         if request["LastSeen"] < after and not (pair["Active"] and path):
             continue
         if method not in METHODS or not path.startswith("/"):

@@ -1,6 +1,6 @@
-"""An agent's memory of calls between services, from the reports of its sidecars. Pure: times are arguments.
+"""An agent's record of calls between services, built from its sidecars' reports. Pure: times are arguments.
 
-It remembers pairs for a week, also those whose sidecar has ended, so that intentions can be learnt from them.
+Pairs are kept for a week, even after their sidecar has stopped, so that intentions can be learned from them.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from raftstate.model.traffic import (
 from raftstate.model.wire import made_from
 
 WINDOW_S = 10.0
-"""Rates and latencies are of the last so many seconds."""
+"""The window over which rates and latencies are computed."""
 MINUTES_S = 150.0
-"""Calls of the last minutes are those of this time, and of once more as much at most."""
+"""Recent calls are counted over one to two periods of this length."""
 KEEP_S = 7 * 24 * 3600.0
 """How long a pair is remembered after its last call."""
 ENDED_MAX = 1000
-"""Sidecars whose stream has ended and whose counters are kept, so that those that return are not counted twice."""
+"""How many disconnected sidecars keep their counters, so that calls are not counted twice after a reconnect."""
 
 
 @dataclass(slots=True)
@@ -40,18 +40,18 @@ class _Part:
 
     counts: CallerCounts
     samples: deque[tuple[float, CallerCounts]] = field(default_factory=deque)
-    """Counts at moments of the last seconds, and one that is older."""
+    """Timestamped counts within the window, plus one older sample."""
 
     def sample(self, now: float) -> None:
         samples = self.samples
         if len(samples) > 1 and samples[-2][1] is samples[-1][1] is self.counts:
-            samples.pop()  # nothing has happened for long: the ends of that time say it all
+            samples.pop()  # during an idle period, only its first and last samples are needed
         samples.append((now, self.counts))
         while len(samples) > 2 and samples[1][0] <= now - WINDOW_S:
             samples.popleft()
 
     def rates(self) -> tuple[float, float, float]:
-        """Return calls, errors and refusals per second."""
+        """Return calls, errors and rejections per second."""
         if len(self.samples) < 2:
             return 0.0, 0.0, 0.0
         (first_at, first), (next_at, after) = self.samples[0], self.samples[1]
@@ -67,7 +67,7 @@ class _Part:
         return rate("calls"), rate("errors"), rate("refusals")
 
     def latency(self) -> tuple[int, ...]:
-        """Return the histogram of the last seconds."""
+        """Return the latency histogram for the window."""
         last = self.counts.latency
         if not last or len(self.samples) < 2:
             return last
@@ -82,14 +82,14 @@ class _Sidecar:
     live: bool = True
     reported_at: float = 0.0
     fails: bool = False
-    """Whether calls failed or were refused in the last report."""
+    """Whether the last report included failed or rejected calls."""
     parts: dict[tuple[str, str], _Part] = field(default_factory=dict)
     """By caller and callee."""
 
 
 @dataclass(slots=True)
 class _Minutes:
-    """Calls and errors of the last minutes: of the time that runs, and of as long a time before."""
+    """Recent calls and errors, for the current period and the previous one."""
 
     since: float = 0.0
     calls: int = 0
@@ -97,7 +97,7 @@ class _Minutes:
     before: tuple[int, int] = (0, 0)
 
     def add(self, calls: int, errors: int, now: float) -> None:
-        """Add calls that were made lately."""
+        """Add recent calls."""
         if now >= self.since + MINUTES_S:
             self.before = (self.calls, self.errors) if now < self.since + 2 * MINUTES_S else (0, 0)
             self.since, self.calls, self.errors = now, 0, 0
@@ -111,7 +111,7 @@ class _Minutes:
 
 
 class _Pair(msgspec.Struct):
-    """What holds also when the sidecars that counted it are gone."""
+    """A pair's totals, which outlive the sidecars that counted them."""
 
     protocol: str = "tcp"
     calls: int = 0
@@ -137,7 +137,7 @@ _NOTHING = CallerCounts("")
 
 
 class Ledger:
-    """Calls by pair of services. ``now`` is a monotonic time, ``at`` the wall clock's."""
+    """Calls by pair of services. ``now`` is monotonic time and ``at`` is wall-clock time."""
 
     def __init__(self) -> None:
         self._pairs: dict[tuple[str, str], _Pair] = {}
@@ -146,7 +146,7 @@ class Ledger:
         """When the last report came."""
 
     def take(self, sidecar_id: str, service: str, report: SidecarTraffic, now: float) -> bool:
-        """Take the report of a sidecar of ``service``; return whether calls begin to fail, or to be refused."""
+        """Record a report from a sidecar of ``service``. Return whether calls have started to fail or be rejected."""
         self._now = now
         known = self._sidecars.get(sidecar_id)
         if known is None or known.since != report.since or known.service != service:
@@ -161,7 +161,7 @@ class Ledger:
             before = part.counts if part is not None else _NOTHING
             if part is None:
                 part = known.parts[key] = _Part(counts)
-                if known.reported_at:  # it has not called before
+                if known.reported_at:  # this is a new caller
                     part.samples.append((known.reported_at, CallerCounts(counts.source)))
             part.counts = counts
             self._add(key, counts, before)
@@ -196,12 +196,12 @@ class Ledger:
             pair.requests = joined_requests((pair.requests, counts.requests))
 
     def _make_room(self) -> None:
-        """Forget the tenth of the pairs that was quiet for longest."""
+        """Drop the 10% of pairs that have been idle longest."""
         for key in sorted(self._pairs, key=lambda each: self._pairs[each].last)[: PAIRS_MAX // 10]:
             del self._pairs[key]
 
     def end(self, sidecar_id: str) -> None:
-        """Note that a sidecar's stream has ended. It may come back with the same counters."""
+        """Record that a sidecar's stream has ended. It may reconnect with the same counters."""
         if (known := self._sidecars.get(sidecar_id)) is not None:
             known.live, known.reported_at = False, 0.0
             for part in known.parts.values():

@@ -1,11 +1,11 @@
-"""Shares of a rate limit for all gateways or instances at which it holds. Pure: times are arguments.
+"""Divides a rate limit among the gateways or instances that enforce it. Pure: times are arguments.
 
-Each place, a gateway or a sidecar, admits requests by itself, from its share of the limit. It reports which clients,
-callers or header values ask for much, and the leader gives each place a share by what is asked for there. A
-client below its limit has no shares: each place then admits as much as the whole limit.
+Each proxy (a gateway or a sidecar) admits requests locally, from its share of the limit. It reports the clients,
+callers or header values with high demand, and the leader assigns shares in proportion to the demand at each proxy. A
+client below its limit has no shares: every proxy then admits up to the full limit.
 
-Until the shares are known, a client may get the whole limit at each place. What it got beyond the limit is taken off
-its later requests, so that over a longer time it has what one place alone would admit.
+Until the shares are known, a client may get the full limit at every proxy. The excess is deducted from its later
+requests, so over time it gets what a single proxy would admit.
 """
 
 from __future__ import annotations
@@ -16,38 +16,37 @@ from dataclasses import dataclass, field
 from raftstate.model.request_limits import Demand, LimitShare
 
 FRESH_S = 5.0
-"""How long a place's demand counts."""
+"""How long a proxy's reported demand stays valid."""
 KEYS_MAX = 50_000
-"""Clients, callers and values of all limits that are followed at a time."""
+"""Maximum number of clients, callers and header values tracked across all limits."""
 PACE = 0.92
-"""Share of the limit that is admitted until the excess is made up for."""
+"""Fraction of the limit that is admitted until the excess has been paid back."""
 SPARE = 0.02
-"""Share of what is asked for in all that a place counts for where nothing is asked for: clients come and go."""
+"""Fraction of total demand reserved for proxies with no demand, because clients move between proxies."""
 
 
 @dataclass(slots=True)
 class _Key:
-    """What is asked for by one client, caller or value."""
+    """The demand of one client, caller or header value."""
 
     asked: dict[str, tuple[float, float]] = field(default_factory=dict)
-    """By place: how many times the limit, and when that was reported."""
+    """By proxy: the demand as a multiple of the limit, and when it was reported."""
     ahead_s: float = 0.0
-    """In how many seconds the limit would allow what was admitted."""
+    """Seconds that the limit would need to allow the requests already admitted."""
     burst_s: float = 0.0
-    """How much of that may come at once."""
+    """The part of ``ahead_s`` that is allowed as a burst."""
     at: float = 0.0
     exceeded: bool = False
-    """Whether more was admitted than the limit allows, and what is left of that."""
+    """Whether more was admitted than the limit allows, and the excess has not been paid back yet."""
 
     def total(self, reported: Mapping[str, float]) -> float:
-        """Return how many times the limit all places are asked for, by their last reports. ``reported``: when these
-        came."""
+        """Return the total demand as a multiple of the limit. ``reported``: the time of each proxy's last report."""
         for place in [place for place, (_, at) in self.asked.items() if reported.get(place) != at]:
             del self.asked[place]
         return sum(asked for asked, _ in self.asked.values())
 
     def debt_s(self, now: float) -> float:
-        """Return the excess that was admitted, in seconds of the limit; below 0 there is room for a burst."""
+        """Return the admitted excess, in seconds of the limit. A negative value means there is room for a burst."""
         return max(0.0, self.ahead_s - (now - self.at)) - self.burst_s
 
 
@@ -58,11 +57,11 @@ class LimitShares:
         self._limits: dict[str, dict[str, _Key]] = {}
         """By limit, and by client, caller or value."""
         self._places: dict[str, dict[str, float]] = {}
-        """By limit: at which places it holds, with the time of their last report."""
+        """By limit: the proxies that enforce it, each with the time of its last report."""
         self._count = 0
 
     def take(self, place: str, limits: Iterable[str], demands: Iterable[Demand], now: float) -> None:
-        """Take a place's report: the shared limits that hold there, and what is asked for since its last one."""
+        """Record a proxy's report: the shared limits that it enforces, and the demand since its last report."""
         for limit in limits:
             self._places.setdefault(limit, {})[place] = now
         for demand in demands:
@@ -78,7 +77,7 @@ class LimitShares:
             key.burst_s, key.at = demand.burst_s, now
 
     def of(self, place: str, limits: Iterable[str], now: float) -> tuple[LimitShare, ...]:
-        """Return a place's shares of the limits that are exceeded."""
+        """Return a proxy's shares of the limits that are exceeded."""
         found = []
         for limit in limits:
             places = self._places.get(limit, {})
@@ -96,7 +95,7 @@ class LimitShares:
         return tuple(found)
 
     def forget(self, now: float) -> None:
-        """Forget what nobody asks for any more, and places that are gone."""
+        """Drop keys that have no demand, and proxies that have stopped reporting."""
         for limit, places in list(self._places.items()):
             for place in [place for place, at in places.items() if at < now - 2 * FRESH_S]:
                 del places[place]

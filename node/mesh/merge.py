@@ -1,4 +1,4 @@
-"""The traffic of the mesh from the reports of all agents, as the API shows it. Pure."""
+"""Merges the reports of all agents into the mesh traffic that the API returns. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from raftstate.model.traffic import LATENCY_BOUNDS_S, joined_requests
 
 
 def traffic_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
-    """Return the body of ``/v1/mesh/traffic``. ``reports``: by node; ``silent``: nodes without a recent one."""
+    """Return the body of ``/v1/mesh/traffic``.
+
+    ``reports`` is by node; ``silent`` lists nodes with no recent report.
+    """
     pairs: dict[tuple[str, str], list[PairTraffic]] = {}
     sidecars = []
     for node, report in reports:
@@ -57,7 +60,7 @@ def _outside(one: OutsideState) -> dict[str, Any]:
 
 
 def seen_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
-    """Return the body of ``/v1/mesh/seen``: who has called whom, for as long as each agent remembers."""
+    """Return the body of ``/v1/mesh/seen``: the calls between services, as far back as each agent's records go."""
     pairs: dict[tuple[str, str], list[PairTraffic]] = {}
     since = {}
     uncounted: set[str] = set()
@@ -119,7 +122,7 @@ def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
 
 
 def quantile_ms(buckets: Sequence[int], share: float) -> float:
-    """Return a quantile of a histogram, interpolated within its bucket; 0 without any request."""
+    """Return a quantile of a histogram, interpolated within its bucket, or 0 if the histogram is empty."""
     total = sum(buckets)
     if not total:
         return 0.0
@@ -133,5 +136,5 @@ def quantile_ms(buckets: Sequence[int], share: float) -> float:
 
 
 def time_text(at: float) -> str:
-    """Return seconds since the epoch by RFC 3339; empty for 0."""
+    """Format a Unix time as RFC 3339. Return an empty string for 0."""
     return datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z") if at else ""

@@ -1,4 +1,4 @@
-"""What configuration entries ask for, and sidecars of an older release do not do."""
+"""Finds settings in configuration entries that sidecars of an older release do not apply."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 
 
 def older_sidecars(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
-    """Yield node and instance of each sidecar that does not say which configuration it has."""
+    """Yield the node and instance of each sidecar that does not report its configuration state."""
     return ((one["Node"], one["Instance"]) for one in sidecars if one["Ready"] and one.get("Configuration") == "")
 
 
 def not_in_force(sidecars: Iterable[Mapping[str, Any]], entries: Entries) -> Iterator[tuple[str, str, str]]:
-    """Yield service and node of each sidecar that does not limit or test requests as entries ask, and what to say.
+    """Yield service, node and a message for each sidecar that ignores configured rate limits or request tests.
 
-    Only agents of an older release cannot tell which configuration their sidecars have; newer ones report by
-    themselves what an older sidecar does not do.
+    Only agents of an older release fail to report their sidecars' configuration state. Newer agents report the
+    settings that an older sidecar ignores.
     """
     for one in sidecars:
         is_older = one.get("Configuration") == "" and one["Ready"] and not one["Trouble"]
         if is_older and (asked := " and ".join(_asked(one["Service"], entries))):
             where = f"{one['Instance']} on {one['Node']}, which runs an older release of Lictor"
-            yield one["Service"], one["Node"], f"{asked}: not in force at {where}"
+            yield one["Service"], one["Node"], f"{asked}: not applied by {where}"
 
 
 def _asked(service: str, entries: Entries) -> Iterator[str]:

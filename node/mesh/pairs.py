@@ -1,6 +1,6 @@
-"""What a pair of ``/v1/mesh/traffic`` says of its calls at this moment. Pure.
+"""The current failure rates of a pair in ``/v1/mesh/traffic``. Pure.
 
-Its rates are of the last ten seconds, so they go on for a while after the last call that failed.
+The reported rates cover the last ten seconds, so they stay above zero for a while after the last failed call.
 """
 
 from __future__ import annotations
@@ -10,25 +10,26 @@ from datetime import datetime
 from typing import Any
 
 SETTLED_S = 4.0
-"""Calls work again if the last one came so long after the last failure: two reports of a sidecar."""
+"""Calls have recovered if the last call came this long after the last failure (two sidecar reports)."""
 GAPS = 3.0
-"""The same for rare failures: as often as this the usual time between two of them."""
+"""For rare failures, recovery takes this multiple of the average time between two failures."""
 SETTLED_S_MAX = 8.0
-"""The same at the latest: when many failures leave the ten seconds, the last few of them look like rare ones."""
+"""Upper bound on the recovery time. As a burst of failures leaves the window, its last few look like rare failures.
+"""
 
 
 def errors_per_s(pair: Mapping[str, Any]) -> float:
-    """Return how many of the calls that were let through fail now."""
+    """Return the current rate of admitted calls that fail."""
     return _unless_over(float(pair["ErrorsPerSecond"]), pair["LastError"], pair["LastCall"])
 
 
 def refusals_per_s(pair: Mapping[str, Any]) -> float:
-    """Return how many calls are refused now."""
+    """Return the current rate of rejected calls."""
     return _unless_over(float(pair["RefusalsPerSecond"]), pair["LastRefusal"], pair["LastCall"])
 
 
 def failing_per_s(pair: Mapping[str, Any]) -> float:
-    """Return how many calls end in errors or are refused now."""
+    """Return the current rate of calls that fail or are rejected."""
     return errors_per_s(pair) + refusals_per_s(pair)
 
 

@@ -1,4 +1,4 @@
-"""An instance as its callers find it: what keeps its agent, its sidecar or its app from taking calls. Pure."""
+"""Diagnoses one instance: problems with its agent, sidecar or application that prevent calls. Pure."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ NODE_MAINTENANCE, SERVICE_MAINTENANCE = "_node_maintenance", "_service_maintenan
 
 
 class Reason(Wire, frozen=True):
-    """The first thing that stands in the way."""
+    """The first problem that blocks a call."""
 
     cause: str
     text: str
-    """A sentence that names it."""
+    """A sentence that describes the problem."""
     remedy: str = ""
     """What to do, often a command."""
 
@@ -30,31 +30,31 @@ class Party(Wire, frozen=True):
     id: str
     node: str
     agent: str = ""
-    """What its node's check says if the agent is missing."""
+    """The output of the node's health check, if the agent is down."""
     sidecar: str = ""
     """Why it has no working sidecar."""
     restart: str = ""
-    """The command that starts its sidecar as it is registered; empty if none is."""
+    """The command that restarts its sidecar with the existing registration; empty if none is registered."""
     acl_token: str = ""
     """Why its sidecar's ACL token was rejected."""
     failing: str = ""
     """The first critical check of the app, with its output."""
     maintenance: Check | None = None
-    """The check that says that somebody has taken the instance or its node out of service."""
+    """The maintenance check, if the instance or its node is in maintenance mode."""
     clock: str = ""
-    """The node's warning of its clock."""
+    """The node's clock skew warning."""
     revoked: str = ""
     left_out: str = ""
-    """Of a callee: why the caller's sidecar sends it no calls for a while."""
+    """Callees only: why the caller's sidecar has ejected it."""
     tokens: str = ""
-    """Of a callee: why its sidecar refuses requests with a token that the intentions ask for."""
+    """Callees only: why its sidecar cannot verify the JWTs that the intentions require."""
     tried: Tried | None = None
-    """Of a callee: the outcome of a trial call; None if there was none."""
+    """Callees only: the result of the probe; None if it was not probed."""
     outside: bool = False
-    """Whether it is on a node outside of the mesh, and no gateway that runs leads there."""
+    """Whether it is on an external node that no running terminating gateway serves."""
 
     external: bool = False
-    """Whether its node has no agent, so that other agents make its checks."""
+    """Whether its node has no agent, so that other agents run its health checks."""
 
     @property
     def named(self) -> str:
@@ -63,18 +63,20 @@ class Party(Wire, frozen=True):
 
 
 def hindrances(one: Party, service: str) -> Iterator[Reason]:
-    """Yield what keeps an instance from calling or being called, whatever the other side."""
+    """Yield the problems that prevent an instance from making or receiving calls, regardless of the peer."""
     if one.agent:
         yield Reason(
             "agent",
-            f"the agent of {one.node}, on which {one.id} runs, is missing: {one.agent}",
-            f"start the agent on {one.node}; if it runs, see its log, and port 8300 between it and the servers",
+            f"{one.id} runs on {one.node}, whose agent is not responding: {one.agent}",
+            f"start the agent on {one.node}; if it is running, check its log and that it can reach the servers "
+            "on port 8300",
         )
     if one.outside:
         yield Reason(
             "outside",
-            f"{service} is outside of the mesh, and no terminating gateway that runs leads there",
-            f"add {service} to a terminating-gateway entry and start it with lictor gateway: docs/tasks/egress.md",
+            f"{service} is an external service, and no running terminating gateway serves it",
+            f"add {service} to a terminating-gateway entry and start the gateway with lictor gateway; see "
+            "docs/tasks/egress.md",
         )
     if one.acl_token:
         yield token_reason(f"the sidecar of {one.named}", one.node, one.acl_token)
@@ -97,34 +99,38 @@ def token_reason(whose: str, node: str, error: str) -> Reason:
     """Return the reason for a sidecar or gateway whose ACL token was rejected."""
     return Reason(
         "sidecar",
-        f"{whose} gets no more configuration: {error}",
-        f"on {node}: restart it with a valid ACL token, or restore the permissions of this one",
+        f"{whose} no longer receives configuration: {error}",
+        f"on {node}: restart it with a valid ACL token, or restore its current token's permissions",
     )
 
 
 def token_error(checks: Iterable[Check]) -> str:
-    """Return why a sidecar's ACL token was rejected, by its checks; empty if it was not."""
+    """Return why a sidecar's ACL token was rejected, according to its checks; empty if it was accepted."""
     rejected = (one for one in checks if one.status == CRITICAL and one.check_id.endswith(TOKEN_CHECK_SUFFIX))
     return next(map(_said, rejected), "")
 
 
 def unfitness(one: Party, service: str) -> Reason | None:
-    """Return what the checks of an instance say against calling it."""
+    """Return why an instance is unhealthy, according to its checks, or None."""
     if one.maintenance is not None:
         whose = "" if one.maintenance.check_id == NODE_MAINTENANCE else f" -service {one.id}"
-        why = " ".join(one.maintenance.notes.split()) or "no reason is given"
+        why = " ".join(one.maintenance.notes.split()) or "no reason given"
         text = f"{one.named} is in maintenance mode: {why}"
-        return Reason("unhealthy", text, f"when that is over, on {one.node}: lictor maint -disable{whose}")
+        return Reason("unhealthy", text, f"when maintenance is finished, on {one.node}: lictor maint -disable{whose}")
     if one.failing:
-        text = f"{one.named} fails its check {one.failing}"
+        text = f"{one.named} is failing health check {one.failing}"
         if one.external:
-            return Reason("unhealthy", text, f"see to {one.id} there; which agent checks it: lictor catalog external")
-        return Reason("unhealthy", text, f"mend the app, or its check: lictor health {service}")
+            return Reason(
+                "unhealthy",
+                text,
+                f"check {one.id} on its host; to see which agent runs the health check: lictor catalog external",
+            )
+        return Reason("unhealthy", text, f"fix the application or its health check: lictor health {service}")
     return None
 
 
 def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str = "", revoked: str = "") -> Party:
-    """Return an instance with what is wrong with it. ``proxies``: sidecars, among which are its own."""
+    """Return an instance with its problems. ``proxies`` may include the sidecars of other instances."""
     node, service = app.node.node, app.service
     own = [row for row in proxies if row.node.node == node and stands_for(row) == service.id]
     external = is_set(app.node.meta, EXTERNAL_NODE)
@@ -148,12 +154,12 @@ def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str 
 
 
 def stands_for(row: InstanceHealth) -> str:
-    """Return the instance that a sidecar stands for; one that speaks for itself stands for itself."""
+    """Return the ID of the instance that a sidecar proxies. For a Connect-native instance, return its own ID."""
     return row.service.proxy.destination_service_id if row.service.proxy is not None else row.service.id
 
 
 def gateways_among(proxies: Iterable[InstanceHealth], service: str) -> list[str]:
-    """Return the terminating gateways that answer for a service outside of the mesh; none for one with sidecars."""
+    """Return the terminating gateways that serve an external service; none for a service with sidecars."""
     answering = {
         row.service.proxy.destination_service_name if row.service.proxy is not None else row.service.service
         for row in proxies
@@ -166,7 +172,7 @@ def _sidecar_trouble(own: Sequence[InstanceHealth]) -> str:
         return "none is registered"
     for row in own:
         critical = [check for check in row.checks if check.status == CRITICAL and check.service_id == row.service.id]
-        if not (found := [check for check in critical if check.type != "alias"]):  # that is about the app
+        if not (found := [check for check in critical if check.type != "alias"]):  # alias checks reflect the app
             return ""
     return _said(found[0])
 

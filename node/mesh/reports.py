@@ -14,28 +14,28 @@ from raftstate.model.sidecar import Tried
 from raftstate.model.traffic import LeftOut, Refusal, SeenRequest, Tap, TappedCall
 
 REPORT = "mesh.report"
-"""The verb by which an agent reports; the answer is a :class:`Wanted`, and comes when the next report is due."""
+"""The RPC verb for an agent's report. The reply is a :class:`Wanted`, sent when the next report is due."""
 TRAFFIC = "mesh.traffic"
-"""The verb by which a node asks for the traffic of the whole mesh."""
+"""The RPC verb that returns the traffic of the whole mesh."""
 SEEN = "mesh.seen"
-"""The verb by which a node asks for all calls that are remembered, with method and path where these are known."""
+"""The RPC verb that returns all recorded calls, with method and path where known."""
 CALLS = "mesh.calls"
-"""The verb by which an agent passes on calls that somebody wants to see."""
+"""The RPC verb with which an agent forwards tapped calls."""
 TAP = "mesh.tap"
-"""The verb by which a node asks for the calls that a tap matches, and keeps the tap in force."""
+"""The RPC verb that returns the calls matching a tap, and keeps the tap active."""
 TRY = "mesh.try"
-"""The verb by which a node has the agent of another make trial calls."""
+"""The RPC verb that asks another node's agent to run probes."""
 TRIED = "mesh.tried"
-"""The verb by which an agent gives their outcome."""
+"""The RPC verb with which an agent returns probe results."""
 CALLS_MAX = 2000
-"""Calls that wait to be passed on or read; then the oldest are dropped."""
+"""Maximum number of calls waiting to be forwarded or read. Beyond it, the oldest are dropped."""
 PAIRS_MAX = 5000
-"""Pairs of services in one agent's report, and in its memory."""
+"""Maximum number of service pairs that one agent keeps and reports."""
 REQUESTS_MAX = 5000
-"""Different requests in one agent's report."""
+"""Maximum number of distinct requests in one agent's report."""
 TROUBLE_MAX = 300
 LEFT_OUT_MAX = OUTSIDE_MAX = 100
-"""Of one sidecar: characters of a text, and members of a list."""
+"""Per-sidecar limits: characters in a message, and items in a list."""
 
 
 class _Row(msgspec.Struct, frozen=True, array_like=True):
@@ -43,7 +43,7 @@ class _Row(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PairTraffic(_Row, frozen=True):
-    """Calls from one service to another, by all sidecars of a host. Later fields may be added at the end."""
+    """Calls from one service to another, summed over a host's sidecars. New fields must be added at the end."""
 
     source: str
     destination: str
@@ -56,22 +56,22 @@ class PairTraffic(_Row, frozen=True):
     errors_per_s: float = 0.0
     refusals_per_s: float = 0.0
     latency: tuple[int, ...] = ()
-    """Requests of the last seconds by bucket of their duration."""
+    """Latency histogram of the last few seconds."""
     last_call: float = 0.0
     """Seconds since the epoch; 0: never."""
     last_refusal: float = 0.0
     refused_by: Refusal = Refusal()
     audited: int = 0
-    """Calls that audit mode let through; they count among ``calls`` as well."""
+    """Calls that only audit mode allowed. They are also counted in ``calls``."""
     last_audited: float = 0.0
     audited_by: Refusal = Refusal()
     requests: tuple[SeenRequest, ...] = ()
     recent_calls: int = 0
-    """Calls of the last minutes."""
+    """Calls in the last few minutes."""
     recent_errors: int = 0
     last_error: float = 0.0
     failed_by: str = ""
-    """How the last calls failed that did."""
+    """A description of the most recent failure."""
 
 
 class SidecarState(_Row, frozen=True):
@@ -84,19 +84,19 @@ class SidecarState(_Row, frozen=True):
     """RFC 3339; empty while there is none."""
     trouble: str = ""
     mode: str = ENFORCE
-    """How it takes its intentions, one of ``raftstate.model.intention.MODES``."""
+    """How it applies intentions: one of ``raftstate.model.intention.MODES``."""
     counts: bool = True
-    """Whether the agent has learnt from it of calls that it admitted."""
+    """Whether it has reported admitted calls to the agent."""
     configuration: str = ""
-    """``present``: it has the present configuration; ``old``: not yet; empty: it does not say."""
+    """``present``: its configuration is current; ``old``: it is out of date; empty: not reported."""
     left_out: tuple[LeftOut, ...] = ()
-    """Instances to which it sends no calls for a while, because they failed."""
+    """Instances that it has ejected because calls to them failed."""
     tested: str = ""
-    """What it does to requests on purpose, in words."""
+    """A description of its active fault injection and mirroring."""
     copied: tuple[CopyCounts, ...] = ()
-    """What became of the copies that it has made of requests."""
+    """The results of its mirrored requests."""
     outside: tuple[OutsideState, ...] = ()
-    """Of a terminating gateway: the services outside to which it leads calls."""
+    """Terminating gateways only: the external services that it serves."""
 
 
 class AgentTraffic(_Row, frozen=True):
@@ -105,40 +105,40 @@ class AgentTraffic(_Row, frozen=True):
     pairs: tuple[PairTraffic, ...] = ()
     sidecars: tuple[SidecarState, ...] = ()
     since: float = 0.0
-    """When the agent began to remember, seconds since the epoch."""
+    """When the agent started recording, as Unix time."""
 
 
 class TrialRequest(_Row, frozen=True):
-    """Asks the agent of a node for trial calls from one of its instances."""
+    """Asks a node's agent to send probes from one of its instances."""
 
     node: str
     service: str
     instance: str
-    """The caller; empty: only connections are made, by the agent."""
+    """The caller. If empty, the agent itself opens plain connections."""
     callees: tuple[tuple[str, str, str], ...]
     """Service, node and instance of each."""
     id: str = ""
-    """Made by the server that passes it on."""
+    """Assigned by the server that forwards the request."""
     own: bool = False
-    """Whether only this server's agents are meant."""
+    """Whether the request is only for the agents connected to this server."""
 
 
 class TrialReply(_Row, frozen=True):
-    """The outcome of trial calls, in the order of the callees; empty if no agent could make them."""
+    """Probe results, in the order of the callees; empty if no agent could run the probes."""
 
     id: str = ""
     tried: tuple[Tried, ...] = ()
 
 
 class Wanted(_Row, frozen=True):
-    """A server's answer to a report: what is wanted from now on."""
+    """A server's reply to a report: instructions for the agent."""
 
     every_s: float
-    """How often the agent is to hear of its sidecars."""
+    """How often the agent's sidecars should report."""
     taps: tuple[Tap, ...] = ()
-    """Calls that are passed on as they happen."""
+    """Active taps, whose matching calls are forwarded as they happen."""
     trials: tuple[TrialRequest, ...] = ()
-    """Trial calls that the agent is to make now."""
+    """Probes that the agent should run now."""
 
 
 class TapRequest(_Row, frozen=True):
@@ -148,11 +148,11 @@ class TapRequest(_Row, frozen=True):
     after: dict[str, int] = {}
     """By server: the number of the last call that was received from it."""
     own: bool = False
-    """Whether only the calls are wanted that this server's agents have passed on."""
+    """Whether to return only the calls forwarded by this server's agents."""
 
 
 class TapReply(_Row, frozen=True):
-    """The calls since then, and where to go on."""
+    """The new calls, and the position to continue from."""
 
     calls: tuple[TappedCall, ...] = ()
     after: dict[str, int] = {}
@@ -165,12 +165,12 @@ def read_report(data: Any) -> AgentTraffic:
     """Parse an agent's report. Raises BadRequest."""
     report = read(data, AgentTraffic)
     if len(report.pairs) > PAIRS_MAX:
-        raise BadRequest(f"a traffic report has {len(report.pairs)} pairs; {PAIRS_MAX} are the most")
+        raise BadRequest(f"the traffic report has {len(report.pairs)} pairs; the maximum is {PAIRS_MAX}")
     return report
 
 
 def read(data: Any, kind: type[T]) -> T:
-    """Parse a verb's parameter that is MessagePack in bytes. Raises BadRequest."""
+    """Decode an RPC parameter from MessagePack. Raises BadRequest."""
     try:
         return msgspec.msgpack.decode(data, type=kind)
     except (TypeError, msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:

@@ -1,4 +1,4 @@
-"""How to start an instance's sidecar or gateway again without changing what is registered. Pure."""
+"""Builds the command that restarts an instance's sidecar or gateway without changing its registration. Pure."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ def restart_command(app: ServiceInstance, proxies: Sequence[InstanceHealth]) -> 
     if not proxies:
         return ""
     row = proxies[0]
-    # Only Envoy runs under another id than the usual one.
+    # Only Envoy runs with a non-default ID.
     if row.service.id != app.id + SIDECAR_SUFFIX or any(check.notes == ENVOY_NOTE for check in row.checks):
         return shlex.join(("lictor", "connect", "envoy", "-proxy-id", row.service.id))
     return shlex.join(("lictor", "connect", "-sidecar-for", app.id))
 
 
 def _gateway_words(gateway: ServiceInstance, proxies: Sequence[InstanceHealth]) -> list[str]:
-    """Return name and flags. Address and port are kept from the registration."""
+    """Return the gateway's name and flags. The registration supplies the address and port."""
     words = [gateway.service, *(("-id", gateway.id) if gateway.id != gateway.service else ())]
     proxy = proxies[0].service.proxy if proxies else None
     if proxy is not None and (address := settings_of(proxy.config).get("bind_address")):

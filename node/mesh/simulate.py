@@ -1,7 +1,7 @@
-"""Which of the calls that were seen a change of intentions would cut or allow. Pure.
+"""Predicts which observed calls a change of intentions would block or allow. Pure.
 
-It decides as sidecars do, by the same policy. Traffic is known by service, and of requests by method and path where
-the sidecars note them: what depends on more than that is said to depend.
+It uses the same policy code as the sidecars. Traffic is recorded by service, and by method and path where sidecars
+record them. A decision that needs more information than that is reported as ``depends``.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ CUT, ALLOWED, DEPENDS = "cut", "allowed", "depends"
 
 
 class Effect(Wire, frozen=True):
-    """What a change of intentions does to calls that were seen."""
+    """The effect of a change of intentions on observed calls."""
 
     source: str
     destination: str
@@ -56,7 +56,13 @@ def simulated(
         if pair["Calls"] or pair["Refusals"] or pair["Active"]:
             found += (_row(pair, *effect) for effect in _effects(pair, old, new))
             if any(_covers(one, pair) for one in instances):
-                found.append(_row(pair, DEPENDS, "intentions on single instances change; calls are known by service"))
+                found.append(
+                    _row(
+                        pair,
+                        DEPENDS,
+                        "the change affects intentions for individual instances, but calls are recorded per service",
+                    )
+                )
     return found
 
 
@@ -87,7 +93,7 @@ def _effects(pair: Mapping[str, Any], old: Policy, new: Policy) -> Iterator[tupl
     if (was.allowed, was.permissions) == (will.allowed, will.permissions):
         return
     if not will.permissions:
-        # What was refused by its request until now passes from now on; what had passed is cut.
+        # Without permissions, all of the pair's requests are either allowed or blocked.
         if will.allowed and (not was.allowed or pair["Refusals"]):
             yield ALLOWED, _reason(will)
         elif not will.allowed and (pair["Calls"] or pair["Active"]):
@@ -101,13 +107,13 @@ def _effects(pair: Mapping[str, Any], old: Policy, new: Policy) -> Iterator[tupl
         if first.allowed != then.allowed:
             yield ALLOWED if then.allowed else CUT, _reason(then), request["Method"], request["Path"]
     if _has_headers(was) or _has_headers(will):
-        yield DEPENDS, "permissions judge headers, which are not known"
+        yield DEPENDS, "the permissions match on headers, which are not recorded"
     elif len(known) < len(pair["Requests"]) or not known:
-        yield DEPENDS, "permissions judge each request, and not all methods and paths are known"
+        yield DEPENDS, "the permissions apply to each request, and some methods and paths were not recorded"
 
 
 def _reason(decision: Decision) -> str:
-    """Return what decides, in words."""
+    """Return a description of what made the decision."""
     if decision.intention is None:
         return decision.reason
     verdict = "allows it" if decision.allowed else "denies it"

@@ -1,6 +1,6 @@
-"""What is wrong in the whole mesh, worst first: one trouble for one cause, and what to do. Pure.
+"""Finds the problems in the mesh for ``lictor status``: one per root cause, worst first, each with a fix. Pure.
 
-A dead database makes its callers fail, and their callers too: these calls are counted to the database's trouble.
+When a database is down, its callers fail, and so do theirs. All of those failures are attributed to the database.
 """
 
 from __future__ import annotations
@@ -33,24 +33,24 @@ from raftstate.model.request_tests import CopyCounts, joined_copies
 from raftstate.model.wire import Wire
 
 STOPPED, REFUSED, WEAKENED, NOTED = range(4)
-"""How bad it is: calls fail or nothing can be changed; calls are not allowed; it could become worse; the rest."""
+"""Severity: calls or writes fail; calls are denied; degraded; informational."""
 ERRORS_MIN, ERRORS_MANY = 0.01, 0.2
-"""Share of a service's calls that end in errors: below the first it is no trouble, from the second on they fail."""
+"""Error-rate thresholds for a service: below the first it is ignored, and from the second it counts as failing."""
 CAUSED_MIN = 0.5
-"""A service's errors are the fault of what it calls if so many of its own calls fail for each error."""
+"""A service's errors are attributed to an upstream if at least this many calls to the upstream fail per error."""
 RECENT_S = 900.0
-"""How long the refusal of a call that was not repeated is shown, if it would be refused again."""
+"""How long a denied call that was not retried is reported, provided it would be denied again."""
 REPORTED_S = 15.0
-"""How long after a call its sidecar may report it."""
+"""Maximum delay between a call and its sidecar's report."""
 SOON_S = 7 * 86400.0
-"""How long before its end the certificate of a service outside is named."""
+"""How long before an external service's certificate expires to warn about it."""
 NAMED_MAX = 3
 OLDER_REVOKED = "our own identity is revoked"
 """How sidecars before 0.4.0 report the reason ``revoked``."""
 
 
 class Trouble(Wire, frozen=True):
-    """Something that is wrong, with its cause."""
+    """A problem in the mesh, with its cause."""
 
     cause: str
     """From `node.mesh.why.CAUSES`, or ``quorum``, ``server``, ``left-out``, ``silent``, ``warning``, ``audited``,
@@ -60,50 +60,50 @@ class Trouble(Wire, frozen=True):
     remedy: str = ""
     """What to do, often a command."""
     service: str = ""
-    """The service that cannot be called, or not by all."""
+    """The service that some or all callers cannot reach."""
     source: str = ""
-    """The service whose calls are refused, where it is one."""
+    """The service whose calls are rejected, if there is only one."""
     node: str = ""
     callers: tuple[str, ...] = ()
-    """Services whose calls fail for it."""
+    """Services whose calls fail because of this problem."""
     failing_per_second: float = 0.0
 
 
 @dataclass(frozen=True)
 class Mesh:
-    """What is known of the mesh."""
+    """The state of the mesh that the diagnosis is based on."""
 
     traffic: Mapping[str, Any]
-    """The answer of ``/v1/mesh/traffic``."""
+    """The response of ``/v1/mesh/traffic``."""
     is_local: bool = False
-    """Whether all of it runs on this machine, as `lictor cluster up` starts it."""
+    """Whether the whole cluster runs on this machine, as with `lictor cluster up`."""
     lost_quorum: str = ""
-    """Which servers are down, if the others can elect no leader."""
+    """Which servers are down, if the rest cannot elect a leader."""
     servers: frozenset[str] = frozenset()
-    """Their nodes."""
+    """The node names of all servers."""
     silent_servers: frozenset[str] = frozenset()
-    """Those that the leader has not heard of for some seconds."""
+    """Servers that the leader has not heard from for several seconds."""
     checks: Sequence[Check] = ()
-    """Those that are critical, and the warnings of nodes."""
+    """Critical checks and node warnings."""
     instances: Sequence[InstanceHealth] = ()
-    """All instances and sidecars of the services of which one is critical."""
+    """All instances and sidecars of each service that has a critical instance."""
     unchecked: Mapping[str, str] = field(default_factory=dict)
     """By external node: why no agent checks it."""
     allowed: frozenset[tuple[str, str]] = frozenset()
-    """Pairs whose calls were refused, and which the intentions allow now."""
+    """Pairs whose calls were denied but which the intentions now allow."""
     certificates: Sequence[CertificateStatus] = ()
-    """Those of gateways that servers order."""
+    """Gateway certificates that the servers obtain through ACME."""
     now: float = 0.0
     """Seconds since the epoch."""
     entries: Entries = field(default_factory=dict)
     by_request: frozenset[tuple[str, str]] = frozenset()
-    """Pairs whose calls were refused, and whose intention has permissions that decide each request."""
+    """Pairs whose calls were denied and whose intention has per-request permissions."""
     exposed_keys: Sequence[ExposedKey] | None = None
     """None if the caller may not read certificates and JWT providers."""
 
 
 def troubles(mesh: Mesh) -> list[Trouble]:
-    """Return what is wrong, worst first."""
+    """Return the problems in the mesh, worst first."""
     found = {**_of_nodes(mesh), **_of_services(mesh), **_of_gateways(mesh)}
     blamed = _Blame(mesh, found)
     for pair in mesh.traffic["Pairs"]:
@@ -113,7 +113,7 @@ def troubles(mesh: Mesh) -> list[Trouble]:
 
 
 Key = tuple[str, ...]
-"""Names a cause: ``("node", name)``, ``("service", name)``, ``("denied", …)``."""
+"""Identifies a cause: ``("node", name)``, ``("service", name)``, ``("denied", …)``."""
 
 
 def _start(mesh: Mesh, node: str) -> str:
@@ -127,7 +127,8 @@ def _of_nodes(mesh: Mesh) -> dict[Key, Trouble]:
         found["quorum",] = Trouble(
             "quorum",
             STOPPED,
-            f"{mesh.lost_quorum}. Nothing can be changed until more than half of the servers run; calls go on",
+            f"{mesh.lost_quorum}. Writes will fail until a majority of the servers is running; mesh traffic is "
+            "not affected",
             f"{_start(mesh, 'each of them')}; if their disks are lost: lictor operator raft recover -help",
         )
     silent = {
@@ -135,18 +136,23 @@ def _of_nodes(mesh: Mesh) -> dict[Key, Trouble]:
     }
     for server in () if mesh.lost_quorum else sorted(mesh.silent_servers | (silent.keys() & mesh.servers)):
         needed = f"{len(mesh.servers) // 2 + 1} of {len(mesh.servers)} servers"
-        text = f"server {server} is down; the others go on, and need {needed}"
+        text = f"server {server} is down; the cluster is still available, and needs {needed} for quorum"
         found["node", server] = Trouble("server", WEAKENED, text, _start(mesh, server), node=server)
     for check in silent.values():
         if check.node not in mesh.servers:
-            text = f"the agent of {check.node} is silent, so its services count as failing: {_words(check.output)}"
-            remedy = f"{_start(mesh, check.node)}; if it runs, see its log, and port 8300"
+            text = (
+                f"the agent on {check.node} is not responding, so its services are marked critical: "
+                f"{_words(check.output)}"
+            )
+            remedy = f"{_start(mesh, check.node)}; if it is running, check its log and port 8300"
             found["node", check.node] = Trouble("agent", WEAKENED, text, remedy, node=check.node)
     return found
 
 
 def _of_services(mesh: Mesh) -> dict[Key, Trouble]:
-    """Return the troubles of services by their instances; those whose agents are silent have their node's."""
+    """Return the problems of services with failing instances. Those caused by an agent are later merged into its
+    node's.
+    """
     apps: dict[str, list[InstanceHealth]] = {}
     proxies: dict[str, list[InstanceHealth]] = {}
     for row in mesh.instances:
@@ -173,7 +179,9 @@ def _of_gateways(mesh: Mesh) -> dict[Key, Trouble]:
         kind = kinds.get((node, stands_for(row)))
         if proxy is not None and kind in ALL_GATEWAYS and (error := token_error(row.checks)):
             reason = token_reason(f"the gateway {stands_for(row)} on {node}", node, error)
-            level, effect = (WEAKENED, "serves its last routes") if kind in GATEWAYS else (STOPPED, "rejects calls")
+            level, effect = (
+                (WEAKENED, "keeps serving its last known routes") if kind in GATEWAYS else (STOPPED, "rejects calls")
+            )
             name = proxy.destination_service_name
             text = f"{reason.text}. It {effect}"
             found["service", name] = Trouble(reason.cause, level, text, reason.remedy, name, node=node)
@@ -183,14 +191,14 @@ def _of_gateways(mesh: Mesh) -> dict[Key, Trouble]:
 def _party(app: InstanceHealth, proxies: Sequence[InstanceHealth]) -> Party:
     found = party_of(app, proxies)
     has_sidecar = any(row.node.node == app.node.node and stands_for(row) == app.service.id for row in proxies)
-    return found if has_sidecar else msgspec.structs.replace(found, sidecar="")  # it takes no part in the mesh
+    return found if has_sidecar else msgspec.structs.replace(found, sidecar="")  # it is not part of the mesh
 
 
 def _of_service(service: str, ill: Sequence[Party], count: int, has_port: bool) -> Trouble:
     first = min(ill, key=lambda one: (bool(one.agent), not one.failing, one.node, one.id))
     reason = next(hindrances(first, service), None)
     if first.agent:
-        cause, why, remedy = "agent", f"the agent of {first.node} is silent", reason.remedy if reason else ""
+        cause, why, remedy = "agent", f"the agent on {first.node} is not responding", reason.remedy if reason else ""
     elif first.acl_token and reason is not None:
         cause, why, remedy = reason.cause, reason.text, reason.remedy
     elif (unfit := unfitness(first, service)) is not None:
@@ -199,14 +207,14 @@ def _of_service(service: str, ill: Sequence[Party], count: int, has_port: bool) 
         cause, why = "sidecar", f"the sidecar of {first.named} is down: {first.sidecar}"
         remedy = reason.remedy if reason else ""
     if len(ill) < count:
-        level, text = WEAKENED, f"{len(ill)} of {count} instances of {service} take no calls: {why}"
+        level, text = WEAKENED, f"{len(ill)} of {count} instances of {service} are unavailable: {why}"
     else:
         more = f" (and {len(ill) - 1} more with a problem)" if len(ill) > 1 else ""
         lost = f"nobody can call {service}"
         if cause == "unhealthy":
-            lost = f"no instance of {service} is healthy"  # sidecars call them all the same
+            lost = f"no instance of {service} is healthy"  # sidecars still call them
         elif cause == "sidecar" and not has_port:
-            lost = f"{service} can call nobody"
+            lost = f"{service} cannot reach its upstreams"
         level, text = STOPPED, f"{lost}: {why}{more}"
     return Trouble(cause, level, text, remedy, service, node=first.node)
 
@@ -214,8 +222,11 @@ def _of_service(service: str, ill: Sequence[Party], count: int, has_port: bool) 
 def _allow_remedy(mesh: Mesh, source: str, destination: str) -> str:
     """Return how to allow a pair's calls. A plain intention would override permissions and open every path."""
     if (source, destination) in mesh.by_request:
-        return f"if it should, add a permission to the intention that applies: lictor intentions match {destination}"
-    return f"if it should: lictor intentions create {source} {destination}"
+        return (
+            "to allow these calls, add a permission to the intention that applies: lictor intentions match "
+            f"{destination}"
+        )
+    return f"to allow these calls: lictor intentions create {source} {destination}"
 
 
 def _is_denied(pair: Mapping[str, Any]) -> bool:
@@ -228,7 +239,7 @@ def _lacks_tokens(pair: Mapping[str, Any]) -> bool:
 
 @dataclass
 class _Blame:
-    """Finds the cause of each call that fails."""
+    """Attributes failed calls to their root causes."""
 
     mesh: Mesh
     known: dict[Key, Trouble]
@@ -244,7 +255,7 @@ class _Blame:
                 self._from.setdefault(pair["Source"], []).append(pair)
 
     def add(self, pair: Mapping[str, Any]) -> None:
-        """Count a pair's failing calls to their cause."""
+        """Attribute a pair's failing calls to their cause."""
         if self._is_refused(pair):
             self._count(self._refused(pair), pair, refusals_per_s(pair))
         if errors_per_s(pair) >= ERRORS_MIN * pair["CallsPerSecond"] > 0:
@@ -255,10 +266,10 @@ class _Blame:
         self.callers.setdefault(key, set()).add(pair["Source"])
 
     def _is_refused(self, pair: Mapping[str, Any]) -> bool:
-        """Whether calls are refused, now or when they are made again."""
+        """Whether calls are being rejected, or would be rejected if retried."""
         if _is_denied(pair) and (pair["Source"], pair["Destination"]) in self.mesh.allowed:
             return False
-        if _lacks_tokens(pair):  # now and then one expires
+        if _lacks_tokens(pair):  # an occasional expired JWT is normal
             return bool(refusals_per_s(pair) > pair["CallsPerSecond"])
         if refusals_per_s(pair) > 0:
             return True
@@ -268,10 +279,10 @@ class _Blame:
         return self.mesh.now - datetime.fromisoformat(time).timestamp() < RECENT_S
 
     def _refused(self, pair: Mapping[str, Any]) -> Key:
-        """Return why a pair's calls are refused."""
+        """Return why a pair's calls are rejected."""
         source, destination, reason = pair["Source"], pair["Destination"], pair["RefusedBy"]
         text, look = reason["Text"], f"lictor why {source} {destination}"
-        if reason["Reason"] == "limited":  # somebody has wanted it
+        if reason["Reason"] == "limited":  # rate limiting is intentional
             text = text.rstrip(".")
             key: Key = ("limited", text)
             trouble = Trouble("limited", NOTED, text, limit_remedy(text), destination, source)
@@ -281,15 +292,18 @@ class _Blame:
         elif _is_denied(pair):
             key = ("denied", destination, reason["IntentionID"] or source)
             remedy = _allow_remedy(self.mesh, source, destination)
-            trouble = Trouble("denied", REFUSED, text or "these calls are refused", remedy, destination, source)
+            trouble = Trouble("denied", REFUSED, text or "these calls are denied", remedy, destination, source)
         elif (known := self._service(destination)) is not None:
             return known
         else:
             why = text.rpartition("no instance: ")[2].rstrip(".")
-            key = ("unavailable", why)  # what keeps a service from calling one service may keep it from all
-            text, service = f"calls from {source} reach no instance of {destination}: {why}", destination
+            key = ("unavailable", why)  # one cause may affect all of the source's upstreams
+            text, service = f"calls from {source} cannot reach any instance of {destination}: {why}", destination
             if reason["Reason"] == "revoked" or why.startswith(OLDER_REVOKED):
-                text, service = f"{source} can call nobody: its identity is revoked: {why.partition(': ')[2]}", source
+                text, service = (
+                    f"{source} cannot reach its upstreams: its identity is revoked: {why.partition(': ')[2]}",
+                    source,
+                )
             trouble = Trouble("unclear", STOPPED, text, look, service)
         self.known.setdefault(key, trouble)
         return key
@@ -298,7 +312,7 @@ class _Blame:
         return ("service", service) if ("service", service) in self.known else None
 
     def _cause_of(self, pair: Mapping[str, Any], seen: frozenset[str]) -> Key:
-        """Return the cause of a pair's errors: the destination, or what it calls itself."""
+        """Return the cause of a pair's errors: the destination, or one of its upstreams."""
         service = pair["Destination"]
         if (key := self._service(service)) is not None and self.known[key].level == STOPPED:
             return key
@@ -317,30 +331,35 @@ class _Blame:
         into = [pair for pair in self.mesh.traffic["Pairs"] if pair["Destination"] == service]
         calls, errors = sum(pair["CallsPerSecond"] for pair in into), sum(map(errors_per_s, into))
         share = errors / calls if calls else 1.0
-        text = f"{_percent(share)} of the calls to {service} end in errors"
+        text = f"{_percent(share)} of the calls to {service} are failing"
         last = max(into, key=lambda pair: str(pair["LastError"]))
         if "took no connection" in last["FailedBy"] and service in self._outside:
             remedy = f"lictor why {last['Source']} {service}"
         elif "on purpose" in last["FailedBy"]:
             remedy = tests_remedy(service)
         elif "took no connection" in last["FailedBy"]:
-            remedy = f"start it, and compare its port with the registered one: lictor catalog instances {service}"
+            remedy = (
+                "start the application, and check that it listens on the registered port: lictor catalog instances "
+                f"{service}"
+            )
         elif " answered 5" in last["FailedBy"]:
-            remedy = f"see its log, and the requests that fail: lictor tap {service} -status 5xx"
+            remedy = f"check the application's log, and watch the failing requests: lictor tap {service} -status 5xx"
         elif "gave no whole answer" in last["FailedBy"] or "did not answer" in last["FailedBy"]:
-            remedy = f"it may hang: see its log, or restart it; its calls as they end: lictor tap {service}"
+            remedy = (
+                f"the application may be hung: check its log or restart it; to watch its calls: lictor tap {service}"
+            )
         else:
-            remedy = f"see its log, and its calls as they end: lictor tap {service}"
-        text += f"; the last one: {last['FailedBy']}" if last["FailedBy"] else ""
+            remedy = f"check the application's log, and watch its calls: lictor tap {service}"
+        text += f"; last error: {last['FailedBy']}" if last["FailedBy"] else ""
         return Trouble("errors", STOPPED if share >= ERRORS_MANY else WEAKENED, text, remedy, service)
 
     def troubles(self) -> Iterator[Trouble]:
-        """Yield all troubles, with the calls that fail for them."""
+        """Yield all problems, each with the calls that fail because of it."""
         lost: dict[Key, list[str]] = {}
         for key, trouble in tuple(self.known.items()):
             node = ("node", trouble.node)
             if key[0] == "service" and trouble.cause == "agent" and node in self.known:
-                del self.known[key]  # the cause is the node's
+                del self.known[key]  # the node is the root cause
                 self.failing[node] = self.failing.get(node, 0.0) + self.failing.pop(key, 0.0)
                 self.callers.setdefault(node, set()).update(self.callers.pop(key, ()))
                 if trouble.level == STOPPED:
@@ -352,11 +371,13 @@ class _Blame:
         callers = tuple(sorted(self.callers.get(key, ())))
         text = trouble.text
         if trouble.cause == "denied":
-            text = f"{named(callers)} may not call {trouble.service}: {text}"
+            text = f"calls from {named(callers)} to {trouble.service} are denied: {text}"
         elif lost:
-            text += f". Nobody can call {named(lost)}"
+            text += f". Unreachable as a result: {named(lost)}"
         if callers and trouble.cause not in ("denied", "limited"):
-            text += f". {'Calls' if trouble.level == STOPPED or lost else 'Some calls'} of {named(callers)} fail"
+            text += (
+                f". {'Calls' if trouble.level == STOPPED or lost else 'Some calls'} from {named(callers)} are failing"
+            )
         return msgspec.structs.replace(
             trouble,
             level=STOPPED if lost else trouble.level,
@@ -367,7 +388,7 @@ class _Blame:
 
 
 def _left_out(mesh: Mesh, found: Mapping[Key, Trouble]) -> Iterator[Trouble]:
-    """Yield the instances that callers leave out for a while, where nothing else says why their calls failed."""
+    """Yield the instances that callers have ejected, unless another problem already explains the failures."""
     callers: dict[tuple[str, str, str], set[str]] = {}
     for sidecar in mesh.traffic["Sidecars"]:
         for one in sidecar["LeftOut"]:
@@ -377,13 +398,16 @@ def _left_out(mesh: Mesh, found: Mapping[Key, Trouble]) -> Iterator[Trouble]:
             ):
                 callers.setdefault((service, one["Instance"], one["Reason"]), set()).add(sidecar["Service"])
     for (service, instance, reason), sources in callers.items():
-        text = f"{instance} {reason}: {named(sorted(sources))} will not call it for a while, but the other instances"
-        remedy = f"see its log, and the requests that fail: lictor tap {service} -status 5xx"
+        text = (
+            f"{instance} {reason}: it is temporarily ejected by {named(sorted(sources))}, and calls go to the other "
+            "instances"
+        )
+        remedy = f"check the application's log, and watch the failing requests: lictor tap {service} -status 5xx"
         yield Trouble("left-out", WEAKENED, text, remedy, service)
 
 
 def _notes(mesh: Mesh, found: Mapping[Key, Trouble]) -> Iterator[Trouble]:
-    """Yield what makes no call fail, or is known only by a report."""
+    """Yield warnings: problems that cause no failed calls, or that are known only from a status report."""
     for status in mesh.certificates:
         if status.problem or not status.shown:
             level = NOTED if not status.problem else WEAKENED if status.shown else STOPPED
@@ -400,14 +424,16 @@ def _notes(mesh: Mesh, found: Mapping[Key, Trouble]) -> Iterator[Trouble]:
             yield Trouble("warning", NOTED, f"{check.node}: {_words(check.output)}", remedy, node=check.node)
     for why in sorted(set(mesh.unchecked.values())):
         nodes = sorted(node for node, reason in mesh.unchecked.items() if reason == why)
-        remedy = 'in cluster.toml, for an agent: external_checks = "on"; then on its host: lictor reload'
-        yield Trouble("warning", NOTED, f"nobody checks {named(nodes)}: {why}", remedy, node=nodes[0])
+        remedy = 'set external_checks = "on" for an agent in cluster.toml, then on its host: lictor reload'
+        yield Trouble(
+            "warning", NOTED, f"no agent runs the health checks of {named(nodes)}: {why}", remedy, node=nodes[0]
+        )
     for one in mesh.traffic["Sidecars"]:
         service, node, trouble = one["Service"], one["Node"], _words(one["Trouble"])
         if ("service", service) in found or ("node", node) in found or (one["Ready"] and not trouble):
             continue
         text = f"the sidecar of {one['Instance']} on {node}: {trouble or 'it is not ready'}"
-        yield Trouble("sidecar", NOTED, text, f"see its log on {node}", service, node=node)
+        yield Trouble("sidecar", NOTED, text, f"check its log on {node}", service, node=node)
     for service, node, text in not_in_force(mesh.traffic["Sidecars"], mesh.entries):
         yield Trouble("older", NOTED, text, "upgrade that host, and restart its sidecars", service, node=node)
     yield from _tested(mesh.traffic["Sidecars"])
@@ -415,33 +441,41 @@ def _notes(mesh: Mesh, found: Mapping[Key, Trouble]) -> Iterator[Trouble]:
     down = {check.node for check in mesh.checks if check.check_id == SERF_HEALTH}
     for node in mesh.traffic["Silent"]:
         if node not in down and node not in mesh.lost_quorum:
-            text = f"the agent of {node} has not reported lately: what its sidecars do is not seen"
-            yield Trouble("silent", NOTED, text, f"see its log on {node}", node=node)
+            text = f"the agent on {node} has not reported recently, so the traffic of its sidecars is unknown"
+            yield Trouble("silent", NOTED, text, f"check its log on {node}", node=node)
     for pair in mesh.traffic["Pairs"]:
         if _is_audited(pair, mesh):
             source, destination = pair["Source"], pair["Destination"]
-            text = f"only audit mode lets {source} call {destination}: {pair['AuditedBy']['Text']}"
+            text = f"calls from {source} to {destination} are allowed only by audit mode: {pair['AuditedBy']['Text']}"
             remedy = _allow_remedy(mesh, source, destination)
             yield Trouble("audited", NOTED, text, remedy, destination, source)
 
 
 def _outside(mesh: Mesh) -> Iterator[Trouble]:
-    """Yield which services outside of the mesh are not reached, and whose certificates end soon."""
+    """Yield the external services that are unreachable or whose certificates expire soon."""
     gateways: dict[tuple[str, str, int], set[str]] = {}
     for sidecar in mesh.traffic["Sidecars"]:
         for one in sidecar.get("Outside", ()):
             text, level, ends = one["Trouble"], WEAKENED, one["CertificateExpires"]
             if not text and ends and datetime.fromisoformat(ends).timestamp() < mesh.now + SOON_S:
-                text, level = f"its certificate ends on {ends[:10]}", NOTED
+                text, level = f"its certificate expires on {ends[:10]}", NOTED
             if text:
                 gateways.setdefault((one["Service"], text, level), set()).add(sidecar["Instance"])
     for (service, text, level), names in gateways.items():
-        remedy = "see to it there, or to its part of the terminating-gateway entry: docs/tasks/egress.md"
-        yield Trouble("outside", level, f"{service}, as {named(sorted(names))} finds it: {text}", remedy, service)
+        remedy = (
+            "check the external service and its settings in the terminating-gateway entry; see docs/tasks/egress.md"
+        )
+        yield Trouble(
+            "outside",
+            level,
+            f"external service {service} (reported by {named(sorted(names))}): {text}",
+            remedy,
+            service,
+        )
 
 
 def _tested(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Trouble]:
-    """Yield what is done to requests on purpose, with how copies compare."""
+    """Yield active fault injection and mirroring, with the results of the mirrored requests."""
     found: dict[str, tuple[str, list[CopyCounts]]] = {}
     for one in sidecars:
         if tested := one.get("Tested", ""):
@@ -451,13 +485,13 @@ def _tested(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Trouble]:
         joined = joined_copies(copied)
         text = "; ".join((f"{service}: {tested}", *(one.words for one in joined)))
         vain = [one.service for one in joined if one.lost and not (one.same or one.other)]
-        entry = tested.rpartition("request-tests ")[2].strip("'")  # a gateway has those of services outside
+        entry = tested.rpartition("request-tests ")[2].strip("'")  # a gateway applies its external services' entries
         remedy = f"lictor why {service} {vain[0]}" if vain else tests_remedy(entry)
         yield Trouble("tested", NOTED, text, remedy, service)
 
 
 def _is_audited(pair: Mapping[str, Any], mesh: Mesh) -> bool:
-    """Whether audit mode let the last calls pass, and would have to again. A call is counted some seconds later."""
+    """Whether the latest calls passed only because of audit mode, and still would. Calls are counted with a delay."""
     if not pair["LastAudited"] or (pair["Source"], pair["Destination"]) in mesh.allowed:
         return False
     last, audited = (datetime.fromisoformat(pair[name]).timestamp() for name in ("LastCall", "LastAudited"))
@@ -465,7 +499,7 @@ def _is_audited(pair: Mapping[str, Any], mesh: Mesh) -> bool:
 
 
 def named(names: Iterable[str]) -> str:
-    """Return names as a part of a sentence: the first few, and how many more there are."""
+    """Join names for use in a sentence: the first few, followed by the number of others."""
     rows = list(names)
     if len(rows) > NAMED_MAX:
         return f"{', '.join(rows[:NAMED_MAX])} and {len(rows) - NAMED_MAX} more"

@@ -1,4 +1,4 @@
-"""The traffic of the mesh as one node shows it: asked for once for all its readers, with an index to block on."""
+"""A node's view of mesh traffic: fetched once for all readers, with an index for blocking queries."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from node.mesh.reports import TRAFFIC
 
 ASK_EVERY_S = 1.0
 LOOKED_S = 12.0
-"""How long after a question sidecars go on to report every two seconds; it is some seconds more."""
+"""Sidecars keep reporting every two seconds for at least this long after a read."""
 FRESH_S = 3.0
-"""How long it takes until all sidecars have reported after nobody has asked for long."""
+"""Time until all sidecars have reported, after a long period without readers."""
 NEWS_S = 1.5
-"""How long it takes until calls that begin to fail are reported while somebody asks."""
+"""Time until newly failing calls are reported, while there are readers."""
 
 
 class MeshView:
-    """The last known traffic. Nothing is asked while nobody reads."""
+    """The last known traffic. Nothing is fetched while there are no readers."""
 
     filtered = False
-    """Whether something was left out that a token may not read."""
+    """Whether ACLs filtered anything out."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -32,10 +32,9 @@ class MeshView:
         self._asking = asyncio.Lock()
 
     async def read(self, min_index: int = 0, wait_s: float = 0.0) -> tuple[int, dict[str, Any]]:
-        """Return the index and the traffic, once the index exceeds ``min_index`` or the time is up.
+        """Return the index and the traffic, once the index exceeds ``min_index`` or the wait times out.
 
-        An index is the time of its change, so that it also serves a reader that turns to another node. Raises
-        NodeError.
+        The index is the time of the last change, so it stays valid if the reader switches nodes. Raises NodeError.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_s
@@ -51,11 +50,11 @@ class MeshView:
 
     @property
     def is_fresh(self) -> bool:
-        """Whether sidecars report every two seconds, as somebody has asked lately."""
+        """Whether sidecars are reporting every two seconds because of a recent read."""
         return asyncio.get_running_loop().time() < self._asked_at + LOOKED_S
 
     async def refresh(self) -> None:
-        """Have all sidecars report, and wait until what they have seen up to now is here. Raises NodeError."""
+        """Make all sidecars report, and wait until their traffic up to now has arrived. Raises NodeError."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (NEWS_S if self.is_fresh else FRESH_S)
         index, _ = await self.read()

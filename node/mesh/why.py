@@ -1,7 +1,7 @@
-"""Why calls from one service to another fail: the first thing that stands in the way, in words. Pure.
+"""Explains why calls from one service to another fail, for ``lictor why``. Pure.
 
-The facts come from the catalog, the checks, the configuration entries, the intentions and the revocations, and from a
-trial call by the caller's sidecar (`proxy.clusters.probe`).
+The facts come from the catalog, health checks, configuration entries, intentions and revocations, and from a probe
+sent by the caller's sidecar (`proxy.clusters.probe`).
 """
 
 from __future__ import annotations
@@ -36,25 +36,25 @@ CAUSES = {
     "outside": 25,
     "token": 26,
 }
-"""The causes in the order in which they are looked for, with the exit status of ``lictor why``."""
+"""The causes in the order they are checked, each with its exit status for ``lictor why``."""
 
-CLOCK_REMEDY = "set that host's clock, best by NTP"
+CLOCK_REMEDY = "correct that host's clock, preferably with NTP"
 ERRORS_MIN = 0.01
-"""Share of the calls that must fail to be named."""
+"""The lowest error rate that is reported."""
 
 
 class Share(Wire, frozen=True):
-    """A share of the calls."""
+    """One part of a traffic split."""
 
     percent: float
     where: str
-    """The target in words."""
+    """A description of the target."""
     callees: frozenset[tuple[str, str]] = frozenset()
     """Node and id of the instances that these calls may go to."""
 
 
 class Verdict(Wire, frozen=True):
-    """What the intentions say of the call."""
+    """The intentions' decision on the call."""
 
     allowed: bool = True
     intention: str = ""
@@ -63,29 +63,29 @@ class Verdict(Wire, frozen=True):
     """Whether permissions decide each request."""
     reason: str = ""
     needs_token: bool = False
-    """Whether it asks for a token, which sidecars of an older release refuse."""
+    """Whether it requires a JWT. Sidecars of an older release reject such requests."""
     audited: bool = False
-    """Whether the service is in audit mode, which lets through what the intentions deny."""
+    """Whether the service is in audit mode, which allows calls that the intentions deny."""
 
 
 class Met(Wire, frozen=True):
-    """What the calls met lately that were let through to a service."""
+    """The recent results of calls to a service."""
 
     service: str
     calls: float = 0.0
     errors: float = 0.0
     past: bool = False
-    """Whether there are none now, and these are of the last minutes."""
+    """Whether there are no calls now, so that the counts cover the last few minutes."""
     how: str = ""
-    """How the last ones failed that did: ``api-1 answered 500``."""
+    """A description of the most recent failure, such as ``api-1 answered 500``."""
     limited: str = ""
-    """The limit by which requests are refused now, in a sentence."""
+    """A description of the rate limit that is currently rejecting requests."""
     token: str = ""
-    """Why the last request was refused, if that was for its token."""
+    """Why the last request was rejected, if its JWT was the reason."""
 
 
 class Facts(Wire, frozen=True):
-    """All that is known of the calls from one service to another."""
+    """Everything known about the calls from one service to another."""
 
     source: str
     destination: str
@@ -93,42 +93,42 @@ class Facts(Wire, frozen=True):
     """Names in the catalog."""
     callers: tuple[Party, ...] = ()
     is_gateway: bool = False
-    """Whether the caller is a gateway, which calls for clients outside of the mesh."""
+    """Whether the caller is an API gateway, which calls on behalf of clients outside the mesh."""
     has_upstream: bool = True
-    """Whether a sidecar of the caller has an upstream that leads to the destination; of a gateway a listener."""
+    """Whether the caller has an upstream (or, for a gateway, a listener) that routes to the destination."""
     way_error: str = ""
-    """Why configuration entries leave calls without a way."""
+    """Why the configuration entries produce no route for the calls."""
     led_to: tuple[str, ...] = ()
-    """Services that the calls arrive at, if these are not the destination alone."""
+    """The services that the calls are routed to, unless that is only the destination."""
     led_by: str = ""
-    """The entry that leads them there."""
+    """The entry that routes them there."""
     subset: str = ""
-    """The subset that calls go to, if it is one."""
+    """The subset that calls go to, if there is exactly one."""
     callees: tuple[Party, ...] = ()
     """Instances that calls may go to."""
     is_outside: bool = False
-    """Whether these are terminating gateways, which lead to a service outside of the mesh."""
+    """Whether the callees are terminating gateways for an external service."""
     shares: tuple[Share, ...] = ()
-    """How the calls are split; empty if a single instance was asked about."""
+    """How the calls are split; empty if the query names a single instance."""
     verdict: Verdict = Verdict()
     met: tuple[Met, ...] = ()
     tested: str = ""
-    """What the callee's sidecars do to requests on purpose, in words."""
+    """A description of the fault injection and mirroring at the callee's sidecars."""
     request: str = ""
     """``GET /x``; empty: a connection."""
 
 
 def explain(facts: Facts) -> Reason:
-    """Return the first thing that stands in the way of the calls, from the caller to the app."""
+    """Return the first problem that blocks the calls, on the path from the caller to the application."""
     return next(_reasons(facts), Reason(NOTHING, _fine(facts)))
 
 
 def _fine(facts: Facts) -> str:
     tried = sum(one.tried is not None for one in facts.callees)
     proof = (
-        f"{tried} of {len(facts.callees)} instances were tried" if tried else "no instance could be tried from here"
+        f"{tried} of {len(facts.callees)} instances were probed" if tried else "no instance could be probed from here"
     )
-    text = f"nothing stands in the way of calls from {facts.source} to {facts.destination}: {proof}"
+    text = f"nothing is blocking calls from {facts.source} to {facts.destination}: {proof}"
     if facts.tested:
         text += f". But {facts.tested}"
     if not facts.verdict.audited:
@@ -138,7 +138,7 @@ def _fine(facts: Facts) -> str:
 
 def _reasons(facts: Facts) -> Iterator[Reason]:
     if not facts.callers and facts.is_gateway:
-        text = f"the gateway {facts.source} does not run"
+        text = f"the gateway {facts.source} is not running"
         yield Reason("not-registered", text, f"on its host: lictor gateway {facts.source}")
     if not facts.callers:
         yield _unregistered(facts.source, facts.services)
@@ -146,7 +146,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
     if facts.way_error:
         yield Reason(
             "route",
-            f"the configuration entries leave calls to {facts.destination} without a way: {facts.way_error}",
+            f"the configuration entries produce no route to {facts.destination}: {facts.way_error}",
             f"lictor config chain {facts.destination}",
         )
     if not facts.callees and not facts.led_to and not facts.subset:
@@ -154,22 +154,22 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
     if not facts.has_upstream and facts.is_gateway:
         yield Reason(
             "route",
-            f"no route of the gateway {facts.source} leads to {facts.destination}",
-            "write an http-route or a tcp-route: docs/tasks/ingress.md",
+            f"the gateway {facts.source} has no route to {facts.destination}",
+            "write an http-route or tcp-route entry; see docs/tasks/ingress.md",
         )
     if not facts.has_upstream:
         yield Reason(
             "upstream",
-            f"the sidecar of {facts.source} has no upstream that leads to {facts.destination}",
-            f"start it with -upstreams {facts.destination} in addition to the upstreams that it has (or add it to its"
-            " registration), and let the app call the address that `lictor connect env"
-            f" -service-id {facts.callers[0].id}` prints",
+            f"the sidecar of {facts.source} has no upstream for {facts.destination}",
+            f"restart it with -upstreams {facts.destination} in addition to its current upstreams (or add the "
+            "upstream to its registration), and point the application at the address printed by `lictor connect "
+            f"env -service-id {facts.callers[0].id}`",
         )
     if not facts.callees:
         where = f"subset {facts.subset} of {facts.destination}" if facts.subset else " and ".join(facts.led_to)
         yield Reason(
             "route",
-            f"calls to {facts.destination} are led to {where}, which has no instance",
+            f"calls to {facts.destination} are routed to {where}, which has no instances",
             f"lictor config chain {facts.destination}",
         )
     yield from _none_usable(facts, facts.callees)
@@ -186,15 +186,15 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
     if facts.led_to:
         yield Reason(
             "route",
-            f"calls to {facts.destination} arrive, but at {' and '.join(facts.led_to)}: {facts.led_by} leads them"
-            " there",
+            f"calls to {facts.destination} succeed, but go to {' and '.join(facts.led_to)}: {facts.led_by} routes "
+            "them there",
             f"lictor config chain {facts.destination}",
         )
 
 
 def _unregistered(service: str, services: Sequence[str]) -> Reason:
     near = most_similar(service, services)
-    hint = f"did you mean {near}? Else " if near else ""
+    hint = f"did you mean {near}? Otherwise, " if near else ""
     return Reason(
         "not-registered",
         f"{service} is not registered: the catalog has no instance of it",
@@ -203,57 +203,59 @@ def _unregistered(service: str, services: Sequence[str]) -> Reason:
 
 
 def _none_can_call(facts: Facts) -> Iterator[Reason]:
-    """The first caller's problem, if all have one."""
+    """Yield the first caller's problem, if every caller has one."""
     found = [next(hindrances(one, facts.source), None) for one in facts.callers]
     yield from _counted([reason for reason in found if reason is not None] if None not in found else [])
 
 
 def _lost_share(facts: Facts) -> Iterator[Reason]:
-    """The first share of the calls that fails, such as that of a canary."""
+    """Yield the problems of each failing part of a traffic split, such as a canary."""
     for share in facts.shares if len(facts.shares) > 1 else ():
         callees = [one for one in facts.callees if (one.node, one.id) in share.callees]
-        led = f"{share.percent:g} % of the calls to {facts.destination} are led to {share.where}"
+        led = f"{share.percent:g} % of the calls to {facts.destination} are routed to {share.where}"
         if not callees:
-            yield Reason("route", f"{led}, which has no instance", f"lictor config chain {facts.destination}")
+            yield Reason("route", f"{led}, which has no instances", f"lictor config chain {facts.destination}")
         for reason in (*_none_usable(facts, callees), *_failed_trials(facts, callees)):
             yield Reason(reason.cause, f"{led}: {reason.text}", reason.remedy)
 
 
 def _errors(facts: Facts) -> Iterator[Reason]:
-    """The calls that failed lately although they were let through, which trial calls do not show."""
+    """Yield recent failures of real calls, which probes do not reveal."""
     for met in facts.met:
         if met.token:
-            text = f"{met.service} refuses requests of {facts.source}: {met.token.rstrip('.')}"
-            yield Reason("token", text, "send a valid token with each request: docs/tasks/jwt.md")
+            text = f"{met.service} rejects requests from {facts.source}: {met.token.rstrip('.')}"
+            yield Reason("token", text, "send a valid JWT with each request; see docs/tasks/jwt.md")
         if met.errors >= ERRORS_MIN * met.calls > 0:
             share = f"{100 * met.errors / met.calls:.0f} %"
-            remedy = f"see its log, and the requests that fail: lictor tap {met.service} -status 5xx"
+            remedy = (
+                f"check the application's log, and watch the failing requests: lictor tap {met.service} -status 5xx"
+            )
             yield Reason(
                 "errors",
-                f"{share} of the calls from {facts.source} to {met.service}"
-                f" {'ended in errors in the last minutes' if met.past else 'end in errors'}; the last one: {met.how}",
+                f"{share} of the calls from {facts.source} to {met.service} "
+                f"{'failed in the last few minutes' if met.past else 'are failing'}; last error: {met.how}",
                 tests_remedy(met.service) if "on purpose" in met.how else remedy,
             )
 
 
 def tests_remedy(service: str) -> str:
-    """Return how to end what is done to a service's requests on purpose."""
-    return f"to end it sooner: lictor config delete -kind request-tests -name {service}"
+    """Return how to stop fault injection and mirroring for a service."""
+    return f"to stop the test early: lictor config delete -kind request-tests -name {service}"
 
 
 def limit_remedy(text: str) -> str:
-    """Return how to see the entry that a limit's sentence ends with."""
+    """Return how to read the entry named at the end of a rate limit message."""
     kind, _, name = text.rstrip(".").rpartition(", by ")[2].partition(" ")
     return f"if the limit is too low, raise it: lictor config read -kind {kind} -name {name.strip(chr(39))}"
 
 
 def _none_usable(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
-    """The first callee's problem, if all have one that keeps callers away."""
+    """Yield the first callee's problem, if every callee has one that prevents calls."""
     found = []
     for one in callees:
         reason = next(hindrances(one, (facts.led_to or (facts.destination,))[0]), None)
         if reason is None and (reason := unfitness(one, facts.destination)) is not None:
-            text = f"{facts.destination} has no healthy instance, so calls go to all: {reason.text}"
+            text = f"{facts.destination} has no healthy instance, so calls go to the unhealthy ones: {reason.text}"
             reason = msgspec.structs.replace(reason, text=text)
         if reason is None:
             return
@@ -274,28 +276,28 @@ def _denied(facts: Facts) -> Reason:
     if not verdict.intention:
         return Reason(
             "denied",
-            f"refused, as no intention allows {source} to call {destination}",
+            f"denied: no intention allows {source} to call {destination}",
             f"lictor intentions create -from {source} -to {destination}",
         )
     if verdict.by_request:
         return Reason(
             "denied",
-            f"{facts.request or 'the call'} is refused by the permissions of intention {verdict.intention}:"
-            f" {verdict.reason}",
+            f"{facts.request or 'the call'} is denied by the permissions of intention {verdict.intention}: "
+            f"{verdict.reason}",
             f"add a permission to it: lictor intentions get {verdict.intention.replace(' => ', ' ')}",
         )
     same = verdict.intention == f"{source} => {destination}"
     return Reason(
         "denied",
-        f"refused by intention {verdict.intention}",
+        f"denied by intention {verdict.intention}",
         f"lictor intentions create -from {source} -to {destination}{' -replace' if same else ''}",
     )
 
 
 def _unchecked_tokens(facts: Facts) -> Iterator[Reason]:
-    """The first callee that can't check tokens, if none can."""
+    """Yield the first callee that cannot verify JWTs, if none of them can."""
     if all(one.tokens for one in facts.callees):
-        asked = f"refuses requests that need a token, as intention {facts.verdict.intention} asks for one"
+        asked = f"rejects requests because intention {facts.verdict.intention} requires a JWT"
         remedy = "upgrade Lictor on {}, and restart the sidecar"
         yield from _counted(
             [Reason("denied", f"{one.named} {asked}: {one.tokens}", remedy.format(one.node)) for one in facts.callees]
@@ -303,7 +305,7 @@ def _unchecked_tokens(facts: Facts) -> Iterator[Reason]:
 
 
 def _failed_trials(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
-    """The first failed trial call, if none has succeeded with an instance that calls go to."""
+    """Yield the first failed probe, if no probe of a usable instance succeeded."""
     tried = [one for one in callees if one.tried is not None and not (one.failing or one.revoked)]
     if not tried or any(one.tried is not None and not one.tried.cause for one in tried):
         return
@@ -320,7 +322,7 @@ _CERTIFICATE = frozenset(
         "peer-rejects-us",
     )
 )
-_WAY_OUT = "see the service's part of the terminating-gateway entry: docs/tasks/egress.md"
+_WAY_OUT = "check the service's settings in the terminating-gateway entry; see docs/tasks/egress.md"
 _PORT = frozenset(("refused", "timeout", "closed", "lost", "plain-text", "tls", "tls-version", "wrong-identity"))
 
 
@@ -331,16 +333,18 @@ def _of_trial(facts: Facts, one: Party, tried: Tried) -> Reason:
     if tried.cause in _CERTIFICATE:
         return Reason(
             "certificate",
-            f"the certificates of {facts.source} and {one.named} do not fit: {tried.text}",
-            "see that both agents reach a server, which renews them, and compare the clocks: lictor check",
+            f"certificate verification failed between {facts.source} and {one.named}: {tried.text}",
+            "check that both agents can reach a server to renew certificates, and that their clocks agree: "
+            "lictor check",
         )
     if tried.cause == "revoked":
-        return Reason("revoked", f"{one.named} does not take the call: {tried.text}", "lictor identity list")
+        return Reason("revoked", f"{one.named} does not accept the call: {tried.text}", "lictor identity list")
     if tried.cause in _PORT:
         return Reason(
             "port",
             f"the sidecar of {one.named} cannot be reached at {tried.address}: {tried.text}",
-            f"open {tried.address} for the hosts of {facts.source}, and see that nothing else listens there",
+            f"allow traffic to {tried.address} from the hosts of {facts.source}, and check that no other "
+            "process listens there",
         )
     if tried.cause == "app-down" and facts.is_outside:
         return Reason(
@@ -351,31 +355,31 @@ def _of_trial(facts: Facts, one: Party, tried: Tried) -> Reason:
     if tried.cause == "app-down":
         return Reason(
             "app",
-            f"the app of {one.named} takes no connection: {tried.text}",
-            "start it, and compare its port with the registered one: lictor catalog instances "
+            f"the application {one.named} is not accepting connections: {tried.text}",
+            "start the application, and check that it listens on the registered port: lictor catalog instances "
             f"{(facts.led_to or (facts.destination,))[0]}",
         )
     if tried.cause == "unusable-answer" and facts.is_outside:
-        return Reason("outside", f"{facts.destination} is reached, and {tried.text}", _WAY_OUT)
+        return Reason("outside", f"{facts.destination} is reachable, but {tried.text}", _WAY_OUT)
     if tried.cause == "unusable-answer":
         service = (facts.led_to or (facts.destination,))[0]
         return Reason(
             "app",
-            f"the app of {one.named} gave {facts.source} no usable answer: {tried.text}",
-            f"see the app's log, and whether it speaks what is declared: lictor config read -kind service-defaults"
-            f" -name {service}",
+            f"the application {one.named} sent {facts.source} no valid response: {tried.text}",
+            "check the application's log, and that it uses the declared protocol: lictor config read -kind "
+            f"service-defaults -name {service}",
         )
     if tried.cause == "denied":
         return Reason(
-            "denied", f"refused by {one.named}: {tried.text}", f"lictor intentions match {facts.destination}"
+            "denied", f"denied by {one.named}: {tried.text}", f"lictor intentions match {facts.destination}"
         )
-    return Reason("unclear", f"{one.named} does not take the call: {tried.text}", "see the log of its sidecar")
+    return Reason("unclear", f"{one.named} does not accept the call: {tried.text}", "check the log of its sidecar")
 
 
 def trouble_of(parties: Iterable[Party], cause: str) -> list[str]:
-    """Return what is wrong with single instances, also where others can be called.
+    """Return the problems of individual instances, even if other instances are usable.
 
-    ``cause``: what is named already; a trial call that failed for it says nothing more.
+    ``cause`` has already been reported, so probes that failed for that cause are omitted.
     """
     found = []
     for one in parties:

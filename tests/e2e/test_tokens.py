@@ -49,7 +49,7 @@ async def test_callers_show_tokens_whose_keys_change(
             await stand.register("api", app)
             async with stand.sidecar("api", app), stand.sidecar("web", upstreams="api") as web:
                 port = web.ports.upstreams["api"]
-                await stand.expect("nothing", "nothing stands in the way", "web", "api")
+                await stand.expect("nothing", "nothing is blocking calls", "web", "api")
 
                 async def expect(token: str, status: int, words: str) -> None:
                     found = (0, "")
@@ -74,7 +74,7 @@ async def test_callers_show_tokens_whose_keys_change(
                     status, body = await curl(port, token)
                     assert (status, said in json.loads(body)["error"]) == (401, True), body
                 asked = "The intention from web to api asks GET /orders for a token"
-                await stand.expect("token", f"api refuses requests of web: {asked}, and {said}", "web", "api")
+                await stand.expect("token", f"api rejects requests from web: {asked}, and {said}", "web", "api")
                 login.signer = Signer()
                 await expect(signed(login.signer), 200, '"x-user": "jo"')
                 assert (await curl(port, signed(first)))[0] == 401
@@ -83,4 +83,4 @@ async def test_callers_show_tokens_whose_keys_change(
         async with stand.sidecar("api", app), stand.sidecar("web", upstreams="api") as web:
             port = web.ports.upstreams["api"]
             await expect(kept, 200, '"x-user": "jo"')  # the provider is away, and its keys are known
-            await stand.expect("nothing", "nothing stands in the way", "web", "api")
+            await stand.expect("nothing", "nothing is blocking calls", "web", "api")

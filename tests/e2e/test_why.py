@@ -132,7 +132,9 @@ async def test_the_first_line_names_the_cause(stand: Stand) -> None:
         async with stand.sidecar("api", app.port):
             await _with_both_sidecars(stand)
             await app.stop()
-            await stand.expect("app", "the app of api-1 on n1 takes no connection: Connection refused", "web", "api")
+            await stand.expect(
+                "app", "the application api-1 on n1 is not accepting connections: Connection refused", "web", "api"
+            )
         await _on_other_hosts(stand)
 
 
@@ -142,27 +144,27 @@ async def _with_both_sidecars(stand: Stand) -> None:
     assert "lictor intentions create -from web -to api" in rest
     between = "/v1/connect/intentions/exact?source=web-1&destination=api-1"
     await put(between, {"Action": "allow"})  # what the README's walkthrough makes: one instance may call one
-    await stand.expect("nothing", "nothing stands in the way", "web", "api")
+    await stand.expect("nothing", "nothing is blocking calls", "web", "api")
     async with stand.node.http.delete(stand.node.url + between) as done:
         assert done.status == 200
     await stand.allow("api", Action="deny")
-    await stand.expect("denied", "refused by intention web => api", "web", "api")
+    await stand.expect("denied", "denied by intention web => api", "web", "api")
     audit = {"Kind": "service-defaults", "Name": "api", "Meta": {"lictor-intentions": "audit"}}
     await put("/v1/config", audit)
-    await stand.expect("nothing", "Audit mode is on; without it: refused by intention web => api", "web", "api")
+    await stand.expect("nothing", "Audit mode is on; without it: denied by intention web => api", "web", "api")
 
     for name in ("api", "old"):
         await put("/v1/config", {"Kind": "service-defaults", "Name": name, "Protocol": "http"})
     reading = {"Action": "allow", "HTTP": {"Methods": ["GET"], "PathPrefix": "/v1/"}}
     await stand.allow("api", Permissions=[reading])
     asked = ("web", "api", "-method", "DELETE", "-path", "/v1/x")
-    await stand.expect("denied", "DELETE /v1/x is refused by the permissions of intention web => api", *asked)
-    await stand.expect("nothing", "nothing stands in the way", "web", "api", "-path", "/v1/x")
+    await stand.expect("denied", "DELETE /v1/x is denied by the permissions of intention web => api", *asked)
+    await stand.expect("nothing", "nothing is blocking calls", "web", "api", "-path", "/v1/x")
 
     await _with_an_older_callee(stand, [{**reading, "JWT": {"Providers": [{"Name": "login"}]}}])
 
     await put("/v1/agent/check/update/up", {"Status": "critical", "Output": "503 from the database"})
-    await stand.expect("unhealthy", "api-1 on n1 fails its check 'up': 503 from the database", "web", "api")
+    await stand.expect("unhealthy", "api-1 on n1 is failing health check 'up': 503 from the database", "web", "api")
     await put("/v1/agent/check/update/up", {"Status": "passing"})
 
     await put("/v1/connect/revocations", {"Kind": "instance", "Value": "web-1"})
@@ -172,21 +174,21 @@ async def _with_both_sidecars(stand: Stand) -> None:
 
     await stand.register("cron")
     async with stand.sidecar("cron"):
-        await stand.expect("upstream", "the sidecar of cron has no upstream that leads to api", "cron", "api")
+        await stand.expect("upstream", "the sidecar of cron has no upstream for api", "cron", "api")
 
     await put("/v1/config", {"Kind": "service-resolver", "Name": "old", "Redirect": {"Service": "api"}})
     await stand.allow("api")
-    await stand.expect("route", "arrive, but at api: service-resolver old leads them there", "web", "old")
+    await stand.expect("route", "succeed, but go to api: service-resolver old routes them there", "web", "old")
     failover = {"Kind": "service-resolver", "Name": "api", "Failover": {"*": {"Service": "backup"}}}
     await put("/v1/config", {"Kind": "service-defaults", "Name": "backup", "Protocol": "http"})
     await put("/v1/config", failover)
-    await stand.expect("nothing", "1 of 1 instances were tried", "web", "api")
+    await stand.expect("nothing", "1 of 1 instances were probed", "web", "api")
     subsets = {"v1": {"Filter": "Service.Meta.version != v2"}, "v2": {"Filter": "Service.Meta.version == v2"}}
     await put("/v1/config", {"Kind": "service-resolver", "Name": "api", "DefaultSubset": "v1", "Subsets": subsets})
     canary = [{"Weight": 95, "ServiceSubset": "v1"}, {"Weight": 5, "ServiceSubset": "v2"}]
     await put("/v1/config", {"Kind": "service-splitter", "Name": "api", "Splits": canary})
     await stand.expect(
-        "route", "5 % of the calls to api are led to subset v2 of api, which has no instance", "web", "api"
+        "route", "5 % of the calls to api are routed to subset v2 of api, which has no instance", "web", "api"
     )
     async with stand.node.http.delete(f"{stand.node.url}/v1/config/service-splitter/api") as done:
         assert done.status == 200
@@ -197,7 +199,7 @@ async def _with_an_older_callee(stand: Stand, asking: list[dict[str, Any]]) -> N
     keys = {"Remote": {"URI": "https://login.example.com/keys"}}
     await stand.node.put("/v1/config", {"Kind": "jwt-provider", "Name": "login", "JSONWebKeySet": keys})
     await stand.allow("api", Permissions=asking)
-    await stand.expect("nothing", "nothing stands in the way", "web", "api", "-path", "/v1/x")
+    await stand.expect("nothing", "nothing is blocking calls", "web", "api", "-path", "/v1/x")
     row = traffic_of([("n1", AgentTraffic(sidecars=(SidecarState("api", "api-1", ready=True),)))], ())
 
     async def read(self: MeshView, *_: float) -> tuple[int, dict[str, Any]]:
@@ -205,7 +207,7 @@ async def _with_an_older_callee(stand: Stand, asking: list[dict[str, Any]]) -> N
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(MeshView, "read", read)
-        refuses = "api-1 on n1 refuses requests that need a token, as intention web => api asks for one"
+        refuses = "api-1 on n1 rejects requests because intention web => api requires a JWT"
         await stand.expect("denied", refuses, "web", "api")
         await stand.expect("denied", refuses, "web", "api", "-path", "/v1/x")
     await stand.allow("api", Permissions=[{**asking[0], "JWT": None}])
@@ -228,10 +230,10 @@ async def _on_other_hosts(stand: Stand) -> None:
     await stand.expect("clock", clock, "web", "late")
 
     await stand.elsewhere("down", closed, node="n5", failing="Connection refused")
-    await stand.expect("unhealthy", "down-1 on n5 fails its check 'http': Connection refused", "web", "down")
+    await stand.expect("unhealthy", "down-1 on n5 is failing health check 'http': Connection refused", "web", "down")
 
     await stand.elsewhere("lost", closed, node="n4", serf="critical")
-    await stand.expect("agent", "the agent of n4, on which lost-1 runs, is missing: no heartbeat", "web", "lost")
+    await stand.expect("agent", "lost-1 runs on n4, whose agent is not responding: no heartbeat", "web", "lost")
 
 
 async def test_the_callers_sidecar_tries_whoever_is_asked(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -252,4 +254,4 @@ async def test_the_callers_sidecar_tries_whoever_is_asked(tmp_path: Path, capsys
         async with first.sidecar("web", upstreams="api"), second.sidecar("api", app.port):
             await second.expect("denied", "no intention allows web to call api", "web", "api")
             await second.allow("api")
-            await second.expect("nothing", "1 of 1 instances were tried", "web", "api")
+            await second.expect("nothing", "1 of 1 instances were probed", "web", "api")

@@ -30,7 +30,7 @@ async def test_a_refused_call_is_seen_explained_and_allowed(shop: Node, page: Pa
     assert made["Action"] == "allow"
     backend_of(shop).traffic = meshes.traffic([meshes.pair("reports", "ledger", 1.2)])
     await expect(needs.get_by_role("listitem")).to_have_count(1)
-    await expect(needs).to_contain_text("1 of 3 instances of catalog take no calls")
+    await expect(needs).to_contain_text("1 of 3 instances of catalog are unavailable")
 
 
 EXACT = "/v1/connect/intentions/exact?destination=api&source="
@@ -72,7 +72,7 @@ async def test_what_only_audit_mode_lets_pass_is_shown(empty: Node, page: Page) 
     await page.goto("/ui/mesh")
     needs = page.get_by_role("region", name="Needs attention")
     await expect(needs.get_by_role("listitem")).to_have_count(1)
-    await expect(needs).to_contain_text(f"only audit mode lets web call api: {meshes.DENIED}")
+    await expect(needs).to_contain_text(f"calls from web to api are allowed only by audit mode: {meshes.DENIED}")
     await needs.get_by_role("button", name="Allow web to call api").click()
     await expect(needs).to_be_hidden()
 
@@ -356,7 +356,7 @@ async def test_a_service_tells_who_outside_reaches_it_and_why_not(shop: Node, pa
     await page.goto("/ui/services/checkout")
     way = page.get_by_role("listitem").filter(has_text="http://pay.example:8080/*")
     await expect(way).to_contain_text("Gateway edge, listener web, http-route pay")
-    await expect(way).to_contain_text("the gateway edge does not run")
+    await expect(way).to_contain_text("the gateway edge is not running")
 
 
 async def test_a_service_outside_shows_where_it_is_and_its_certificate(shop: Node, page: Page) -> None:

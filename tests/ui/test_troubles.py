@@ -79,7 +79,9 @@ async def test_one_card_for_one_cause_with_its_cure_until_it_is_gone(empty: Node
     await page.goto("/ui/mesh")
     needs = page.get_by_role("region", name="Needs attention")
     await expect(needs.get_by_role("listitem")).to_have_count(1)
-    await expect(needs).to_contain_text("no instance of db is healthy: db-1 on client-1 fails its check 'tcp'")
+    await expect(needs).to_contain_text(
+        "no instance of db is healthy: db-1 on client-1 is failing health check 'tcp'"
+    )
     await expect(needs).to_contain_text("Calls of api and web fail")
     await expect(needs.locator("code")).to_have_text("lictor health db")
     await expect(page.get_by_role("link", name="1 problem")).to_be_visible()
@@ -104,7 +106,7 @@ async def test_a_refusal_is_gone_with_the_intention_that_allows_it(empty: Node, 
     backend_of(empty).traffic = meshes.traffic([meshes.refused("web", "api", 0.0)])
     await page.goto("/ui/mesh")
     needs = page.get_by_role("region", name="Needs attention")
-    await expect(needs).to_contain_text("web may not call api")
+    await expect(needs).to_contain_text("calls from web to api are denied")
     path = "/v1/connect/intentions/exact?source=web&destination=api"
     await empty.put(path, {"Action": "allow"})
     await expect(needs).to_be_hidden()

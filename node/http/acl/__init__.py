@@ -1,1 +1,1 @@
-"""Access control of the HTTP API: what each request needs, and what its token may read."""
+"""ACL enforcement for the HTTP API: the permissions that each request needs, and result filtering."""

@@ -1,4 +1,4 @@
-"""What handlers are given for a request whose token may not read everything: the same context, cut to its rights."""
+"""The handler context for a token that cannot read everything: the same data, filtered by its permissions."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ T = TypeVar("T", bound=LocalService | LocalCheck)
 
 
 def limited(ctx: Context, reader: Reader) -> Context:
-    """Return a context in which a handler finds only what the request's token may read."""
+    """Return a context that exposes only what the request's token may read."""
     made = copy(ctx)
     made.reader = reader
     made.backend = ReadableBackend(ctx.whole, reader)

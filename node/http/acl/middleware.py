@@ -1,5 +1,4 @@
-"""The access control middleware: finds the request's token, checks its permissions, and gives the handler what the
-token may read."""
+"""The ACL middleware: resolves the request's token, checks its permissions, and filters what the handler can read."""
 
 from __future__ import annotations
 
@@ -30,16 +29,16 @@ log = logging.getLogger("lictor.acl")
 Next = Callable[[web.Request], Awaitable[web.StreamResponse]]
 DEFAULT_POLICY_HEADER = "X-Consul-Default-ACL-Policy"
 _BLOCKING = ("index", "hash")
-_UNKNOWN = "this endpoint does not say what it needs: please report this"
+_UNKNOWN = "this endpoint declares no required permissions; please report this bug"
 
 
 def shown_token(request: web.Request) -> str:
-    """Return the token's secret in a request, or an empty text."""
+    """Return the token secret sent with a request, or an empty string."""
     return bearer_token(request.headers, request.query.get("token", ""))
 
 
 def make_enforcer(ctx: Context, control: AccessControl, routes: Mapping[str, Route]) -> Middleware:
-    """Return the middleware, to be placed inside the one that turns errors into answers.
+    """Return the middleware. It must run inside the one that converts errors to responses.
 
     ``routes``: see `routes_by_name`.
     """

@@ -1,6 +1,6 @@
-"""The permissions for registering, changing and withdrawing services and checks of the agent.
+"""The permissions required to register, update and deregister an agent's services and checks.
 
-They are those of the catalog, by which one could register them as well, and those for what an alias check repeats.
+They match the catalog API's, which can register the same things, plus read access to the target of an alias check.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from raftstate.acl import READ
 
 
 def registration_needs(agent: LocalAgent, definition: ServiceDefinition) -> list[Need]:
-    """Return what registering a service takes: its own name, its sidecar's, and what its id stands for now.
+    """Return the permissions needed to register a service: for its name, its sidecar, and any service it replaces.
 
-    What a gateway's process registers beside the gateway takes the gateway's permission alone.
+    Anything that a gateway's process registers alongside the gateway needs only the gateway's permission.
     """
     held = agent.local.services.get(definition.service_id())
     row = definition.to_row(agent.options.node)
@@ -38,7 +38,7 @@ def registration_needs(agent: LocalAgent, definition: ServiceDefinition) -> list
 
 
 def check_needs(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
-    """Return what registering a check takes: one of a service that service, one of the node the node."""
+    """Return the permissions needed to register a check: write access to its service, or to the node."""
     service = agent.local.services.get(definition.service_id)
     needs = [service_write(service.row.service).known_as(service_write(definition.service_id))] if service else []
     if not definition.service_id:
@@ -47,7 +47,7 @@ def check_needs(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
 
 
 def _replaced(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
-    """The permission for the check that a check replaces."""
+    """Return the permission needed to replace an existing check."""
     id = definition.check_id or definition.name
     if (held := agent.local.checks.get(id)) is None:
         return []
@@ -57,7 +57,7 @@ def _replaced(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
 
 
 def _told(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
-    """The permissions for what an alias check repeats of another service or node."""
+    """Return the permissions needed to read the service or node that an alias check mirrors."""
     id, node = definition.alias_service, definition.alias_node
     if node and node != agent.options.node:
         return [Need("node", READ, node), *([Need("service", READ, id)] if id else [])]
@@ -93,5 +93,6 @@ def _of_check(ctx: Context, request: web.Request) -> Iterable[Need]:
 
 
 OF_SERVICE, OF_CHECK = by_path(_of_service), by_path(_of_check)
-"""To change the service or check of this agent whose id is in the path. The handler refuses an unknown one, and one
-that is hidden is unknown."""
+"""Permission to change the local service or check whose ID is in the path. The handler rejects an unknown ID, and an
+ID hidden by ACLs is treated as unknown.
+"""

@@ -1,5 +1,5 @@
-"""Consul's JSON forms of answers, where they are no model type as it stands. `/v1/openapi.json` is made from these.
+"""Consul's JSON response types, where they differ from the model types. `/v1/openapi.json` is generated from them.
 
-A field that is only there sometimes is `NotRequired`; one that is not named here is not sent. The functions that make
-the answers are typed with them, so that neither can change without the other.
+Optional fields are `NotRequired`, and fields that are not declared here are not sent. The functions that build
+responses are annotated with these types, which keeps the two in sync.
 """

@@ -22,11 +22,11 @@ class LinkRow(Answer, frozen=True, kw_only=True):
 
 
 class ServiceIdentityRow(ServiceIdentity, frozen=True, omit_defaults=True):
-    """What a service of this name may do."""
+    """A service identity, which grants the standard permissions for the named service."""
 
 
 class TemplatedPolicyRow(TemplatedPolicy, frozen=True, omit_defaults=True):
-    """A policy template, filled in."""
+    """A policy template with its variables."""
 
 
 class PolicyTemplateRow(Answer, frozen=True, kw_only=True):
@@ -39,7 +39,7 @@ class PolicyTemplateRow(Answer, frozen=True, kw_only=True):
 
 
 class PolicyRow(Answer, frozen=True, kw_only=True):
-    """A policy; in a list without its rules."""
+    """A policy. Lists omit the rules."""
 
     id: str
     name: str
@@ -67,7 +67,7 @@ class RoleRow(Answer, frozen=True, kw_only=True):
 
 
 class TokenRow(Answer, frozen=True, kw_only=True):
-    """A token. Its secret is for those who may write tokens; the last four fields come with ``?expanded``."""
+    """A token. The secret is shown only with ``acl:write``; the last four fields require ``?expanded``."""
 
     accessor_id: str
     secret_id: str
@@ -91,7 +91,7 @@ class TokenRow(Answer, frozen=True, kw_only=True):
 
 
 class Replication(Wire, frozen=True):
-    """``/v1/acl/replication``: off, as there is one datacenter."""
+    """``/v1/acl/replication``: always disabled, because there is only one datacenter."""
 
     enabled: bool = False
     running: bool = False
@@ -106,7 +106,7 @@ class Replication(Wire, frozen=True):
 
 
 class AuthMethodRow(Answer, frozen=True, kw_only=True):
-    """An auth method. ``Config`` has the fields that were given; in a list it is left out."""
+    """An auth method. ``Config`` contains the fields that were set, and is omitted in lists."""
 
     name: str
     type: str
@@ -126,6 +126,6 @@ class BindingRuleRow(BindingRule, frozen=True, kw_only=True):
 
 
 class AuthUrlRow(TypedDict):
-    """Where a browser logs in."""
+    """The URL at which the browser logs in."""
 
     AuthURL: str

@@ -1,4 +1,4 @@
-"""What an agent says of itself, of the members and their coordinates."""
+"""Response types for the agent's own state, cluster members and network coordinates."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class MemberRow(Wire, frozen=True, kw_only=True):
 
 
 class Coordinate(Wire, frozen=True):
-    """A point of the network's coordinate system; distances are seconds of round-trip time."""
+    """A network coordinate. Distances are round-trip times in seconds."""
 
     vec: tuple[float, ...] = (0,) * DIMENSIONS
     error: float = 1.5
@@ -65,7 +65,7 @@ class AgentConfig(TypedDict):
 
 
 class AgentDebugConfig(TypedDict):
-    """More of it."""
+    """Further details of the agent's configuration."""
 
     Datacenter: str
     NodeName: str
@@ -79,21 +79,21 @@ class AgentDebugConfig(TypedDict):
     DataDir: str
     GRPCPort: int
     GRPCTLSPort: int
-    """-1: Envoys are served without TLS, over loopback."""
+    """Always -1: xDS is served over loopback without TLS."""
     SerfAdvertiseAddrLAN: str
-    """Where others join this node; clients hand it to ``/v1/agent/join``."""
+    """The address at which other nodes join this one. Clients pass it to ``/v1/agent/join``."""
     OpenFilesMax: int
 
 
 class XdsPorts(TypedDict):
-    """Where Envoys are served."""
+    """The xDS ports."""
 
     Plaintext: int
     TLS: int
 
 
 class XdsRow(TypedDict):
-    """What Envoys are served."""
+    """The agent's xDS support."""
 
     SupportedProxies: dict[str, list[str]]
     Port: int
@@ -146,7 +146,7 @@ class AgentVersion(TypedDict):
 
 
 class GaugeRow(TypedDict):
-    """One figure."""
+    """A gauge."""
 
     Name: str
     Value: float

@@ -1,6 +1,6 @@
-"""Rows of nodes, services, checks and instances: catalog, health, discovery, and the local agent.
+"""Response types for nodes, services, checks and instances in the catalog, health, discovery and agent endpoints.
 
-A type that is based on the model's has only the fields that differ.
+A type derived from a model type declares only the fields that differ.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ class UpstreamRow(Answer, frozen=True, kw_only=True):
 
 
 class ExposeRow(Answer, frozen=True, kw_only=True):
-    """What a sidecar exposes; only its agent shows it."""
+    """The paths that a sidecar exposes. Only its own agent returns them."""
 
     paths: tuple[ExposedPath, ...] = ()
 
 
 class ProxyRow(Answer, frozen=True, kw_only=True):
-    """The Proxy part of a service; nearly empty for one that is no proxy."""
+    """The Proxy field of a service; almost empty if the service is not a proxy."""
 
     mode: str
     mesh_gateway: Empty
@@ -59,7 +59,7 @@ class ProxyRow(Answer, frozen=True, kw_only=True):
 
 
 class ConnectRow(Answer, frozen=True, kw_only=True):
-    """Whether a service speaks for itself in the mesh."""
+    """Whether a service is Connect-native."""
 
     native: bool = False
 
@@ -107,7 +107,7 @@ class HealthRow(TypedDict):
 
 
 class CheckDefinitionRow(Wire, frozen=True):
-    """How a check is made, with all fields of Consul's Go client."""
+    """A check's definition, with all the fields of Consul's Go client."""
 
     http: str = ""
     header: dict[str, list[str]] | None = None
@@ -126,7 +126,7 @@ class CheckDefinitionRow(Wire, frozen=True):
 
 
 class AgentHealthCheckRow(Answer, frozen=True, kw_only=True):
-    """A check as ``/v1/agent/health/service/…`` shows it: what was found, and nothing of how, as in Consul."""
+    """A check in ``/v1/agent/health/service/…``: its result without its definition, as in Consul."""
 
     node: str
     check_id: str

@@ -18,7 +18,7 @@ class ChainResolver(TypedDict):
 
 
 class ChainBalancer(TypedDict):
-    """How one of the instances is chosen."""
+    """The load balancing policy."""
 
     Policy: str
     RingHashConfig: NotRequired[dict[str, int]]
@@ -34,7 +34,7 @@ class ChainRoute(TypedDict):
 
 
 class ChainSplit(TypedDict):
-    """A share of the calls."""
+    """One part of a traffic split."""
 
     Definition: dict[str, Any]
     Weight: float
@@ -81,7 +81,7 @@ class Chain(TypedDict):
     Nodes: dict[str, ChainNode]
     Targets: dict[str, ChainTarget]
     CustomizationHash: NotRequired[str]
-    """Told when a request overrides something; of other overrides it is another."""
+    """Set when the request has overrides. Different overrides give different hashes."""
     Error: NotRequired[str]
 
 

@@ -1,7 +1,7 @@
-"""What answers are made of, and answers of many endpoints.
+"""Base types for responses, and responses shared by several endpoints.
 
-An answer that has other fields than the model's row, or leaves fields out, has a type here. Its fields are named as
-the model's; `raftstate.model.wire.made_from` takes their values from a row.
+A response has its own type if its fields differ from the model's row. Fields have the same names as in the model, so
+`raftstate.model.wire.made_from` can copy their values from a row.
 """
 
 from __future__ import annotations
@@ -16,7 +16,10 @@ from raftstate.model.wire import consul_name
 class Answer(
     msgspec.Struct, frozen=True, kw_only=True, rename=consul_name, omit_defaults=True, forbid_unknown_fields=True
 ):
-    """Base of answers: Consul's names outside. A field that has a default is left out where it has that value."""
+    """Base class of responses.
+
+    Fields use Consul's names in JSON, and are omitted when they have their default value.
+    """
 
 
 class Empty(TypedDict):
@@ -24,13 +27,13 @@ class Empty(TypedDict):
 
 
 class Created(TypedDict):
-    """The id of what was made."""
+    """The ID of the created object."""
 
     ID: str
 
 
 class FreshnessRow(TypedDict):
-    """How fresh the answer is, in the answer itself; the headers say it too."""
+    """Query metadata in the response body. The headers carry the same information."""
 
     Index: int
     LastContact: int

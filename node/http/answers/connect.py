@@ -1,4 +1,4 @@
-"""The trust bundle, the authority, intentions."""
+"""Response types for the trust bundle, the CA and intentions."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ class SidecarStartup(Answer, frozen=True, kw_only=True):
     """``/v1/agent/connect/startup``."""
 
     reserved_ports: list[int]
-    """Ports that other services and sidecars of this node are registered with, whether they run or not."""
+    """Ports registered by the node's other services and sidecars, whether or not they are running."""
     declared: bool
-    """Whether the sidecar was registered by somebody else than its own process."""
+    """Whether the sidecar was registered by something other than its own process."""
     gateway_kind: str
     """The kind that a gateway last ran as; empty if that is not known."""
     proxy_defaults: dict[str, Any] | None
@@ -66,13 +66,13 @@ class HeaderMatchRow(HeaderMatch, frozen=True, omit_defaults=True):
 
 
 class HttpMatchRow(HTTPMatch, frozen=True, omit_defaults=True):
-    """What of a request a permission covers."""
+    """The requests that a permission matches."""
 
     header: tuple[HeaderMatchRow, ...] = ()
 
 
 class PermissionRow(Answer, frozen=True, kw_only=True):
-    """One rule on requests."""
+    """One rule for HTTP requests."""
 
     action: str
     http: HttpMatchRow
@@ -80,8 +80,10 @@ class PermissionRow(Answer, frozen=True, kw_only=True):
 
 
 class IntentionRow(Answer, frozen=True, kw_only=True):
-    """An intention: either with an action, or with permissions. Lictor's service of an instance is there if it has
-    one."""
+    """An intention, with either an action or permissions.
+
+    An instance's service (a Lictor field) is included if set.
+    """
 
     source_name: str
     destination_name: str

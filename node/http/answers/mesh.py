@@ -40,7 +40,7 @@ class PairTraffic(TypedDict):
 
 
 class LeftOut(TypedDict):
-    """An instance that gets none of a service's calls for a while, because they failed there."""
+    """An instance that a caller has temporarily ejected because calls to it failed."""
 
     Service: str
     Instance: str
@@ -49,7 +49,7 @@ class LeftOut(TypedDict):
 
 
 class OutsideState(TypedDict):
-    """A service outside of the mesh, as a terminating gateway knows it."""
+    """An external service, as reported by a terminating gateway."""
 
     Service: str
     Places: list[str]
@@ -60,7 +60,7 @@ class OutsideState(TypedDict):
 
 
 class SidecarState(TypedDict):
-    """A sidecar and what is wrong with it."""
+    """A sidecar and its problems."""
 
     Service: str
     Instance: str
@@ -85,7 +85,7 @@ class MeshTraffic(TypedDict):
 
 
 class MeshStatus(TypedDict):
-    """``/v1/mesh/status``: how many there are of each, and what is wrong, worst first."""
+    """``/v1/mesh/status``: counts of the mesh's members, and its problems, worst first."""
 
     Servers: int
     Agents: int
@@ -96,14 +96,14 @@ class MeshStatus(TypedDict):
 
 
 class Trial(Tried, frozen=True, kw_only=True):
-    """A trial call to one instance; without a cause the call would be taken."""
+    """A probe of one instance. An empty cause means that a call would be accepted."""
 
     instance: str
     node: str
 
 
 class Why(Reason, frozen=True, kw_only=True):
-    """``/v1/mesh/why``: the first thing that stands in the way of calls."""
+    """``/v1/mesh/why``: the first problem that blocks calls."""
 
     status: int
     tried: tuple[Trial, ...]
@@ -111,7 +111,7 @@ class Why(Reason, frozen=True, kw_only=True):
 
 
 class OutsideWay(WayIn, frozen=True, kw_only=True):
-    """``/v1/mesh/outside``: a way from outside to a service, and what hinders calls."""
+    """``/v1/mesh/outside``: an ingress route to a service, and any problem that blocks it."""
 
     cause: str
     text: str
@@ -120,7 +120,7 @@ class OutsideWay(WayIn, frozen=True, kw_only=True):
 
 
 class PortTrial(TypedDict):
-    """A connection from another host to a sidecar; without a cause it was made."""
+    """A test connection from another host to a sidecar. An empty cause means that it succeeded."""
 
     From: str
     Service: str
@@ -131,7 +131,7 @@ class PortTrial(TypedDict):
 
 
 class SeenRequest(TypedDict):
-    """Requests of one method and path; both are empty for those that were not noted."""
+    """Requests with one method and path. Both are empty for requests whose details were not recorded."""
 
     Method: str
     Path: str
@@ -139,7 +139,7 @@ class SeenRequest(TypedDict):
 
 
 class SeenPair(TypedDict):
-    """Calls from one service to another, for as long as agents remember them."""
+    """Calls from one service to another, as far back as the agents' records go."""
 
     Source: str
     Destination: str
@@ -155,8 +155,9 @@ class SeenPair(TypedDict):
 
 
 class MeshSeen(TypedDict):
-    """``/v1/mesh/seen``. ``Since``: when each node's agent began to remember. ``Uncounted``: services with a sidecar
-    that has not reported the calls it admitted, such as an Envoy."""
+    """``/v1/mesh/seen``. ``Since``: when each node's agent started recording. ``Uncounted``: services with a sidecar
+    that does not report the calls it admits, such as Envoy.
+    """
 
     Pairs: list[SeenPair]
     Since: dict[str, str]

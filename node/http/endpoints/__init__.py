@@ -1,1 +1,1 @@
-"""The endpoints of the API, a module for each family. What serves them stands beside this folder."""
+"""The API's endpoints, one module per family. The code that serves them is in the parent package."""

@@ -1,4 +1,4 @@
-"""``/v1/agent``: the node itself, its members, leaving."""
+"""``/v1/agent``: information about the agent, cluster membership, and leaving the cluster."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ from raftstate.state import commands
 routes = Routes("agent", read=AGENT_READ, write=AGENT_WRITE)
 
 SHORT_WAIT_S = 1.0
-"""What the cluster may take to tell something that the answer can do without."""
+"""Timeout for cluster lookups whose results are optional in the response."""
 ALIVE, FAILED = 1, 4
 SERF_PORT = 8301
-NO_LEADER = "no leader is known here, so the other nodes are shown as they were last heard of"
+NO_LEADER = "this agent knows of no leader, so the status of the other nodes may be stale"
 
 
 async def ask_shortly(ctx: Context, asked: Verb[A]) -> A | None:
-    """Run a verb, but do not wait long for it: None without an answer."""
+    """Run an RPC verb with a short timeout. Return None if it fails or times out."""
     with suppress(NodeError, TimeoutError):
         async with asyncio.timeout(SHORT_WAIT_S):
             return await ask(ctx.backend, asked)
@@ -72,7 +72,7 @@ def _member(ctx: Context, node: Node, status: int, server_address: str, warning:
 
 
 async def _by_node(ctx: Context, servers: dict[str, str]) -> dict[str, str]:
-    """Return the servers' addresses by the names of their nodes: an agent knows the names in their certificates."""
+    """Return the servers' addresses by node name. An agent knows servers only by the names in their certificates."""
     found = await ctx.backend.query("catalog.service", {"service": SERVER_SERVICE}, mode="stale")
     rows = found.decode(list[CatalogService])
     names = node_names(
@@ -82,8 +82,8 @@ async def _by_node(ctx: Context, servers: dict[str, str]) -> dict[str, str]:
 
 
 async def members(ctx: Context) -> list[MemberRow]:
-    """Return every node that runs an agent and that may be read, this one always among them."""
-    known_here = await ask_shortly(ctx, AskServers())  # also without a leader, and without a token
+    """Return every readable node that runs an agent. This node is always included."""
+    known_here = await ask_shortly(ctx, AskServers())  # works without a leader or a token
     servers = {server["Node"]: server["Address"] for server in known_here["Servers"]} if known_here else {}
     own = ctx.agent.node_row()
     nodes, failed, warnings = {own.node: own}, set[str](), dict[str, list[str]]()
@@ -116,7 +116,7 @@ async def members(ctx: Context) -> list[MemberRow]:
 
 @routes.add("GET", "/v1/agent/self", answer=AgentSelf)
 async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """What this agent is."""
+    """This agent's configuration and membership information."""
     options = ctx.agent.options
     leader, found = await asyncio.gather(ask_shortly(ctx, LeaderAddress()), members(ctx))
     member = next(one for one in found if one.name == options.node)
@@ -168,7 +168,7 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/agent/host", access=OPERATOR_READ, answer=AgentHost)
 async def host(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """What is known of the machine: as little as is useful."""
+    """Basic information about the host."""
     usage = resource.getrusage(resource.RUSAGE_SELF)
     body: AgentHost = {
         "Memory": {"rssMax": usage.ru_maxrss * 1024},
@@ -211,9 +211,10 @@ async def members_(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("PUT", "/v1/agent/reload")
 async def reload(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Read the configuration file again, and compare the registrations with the catalog.
+    """Reload the configuration file, and sync the local registrations with the catalog.
 
-    The answer is empty, as Consul's. Two headers name the changed keys: those applied, and those that need a restart.
+    The response is empty, as in Consul. Two headers list the changed keys: those applied, and those that need a
+    restart.
     """
     changes = await ctx.options.on_reload() if ctx.options.on_reload is not None else Changes((), ())
     ctx.agent.sync.compare_now()
@@ -223,12 +224,12 @@ async def reload(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("PUT", "/v1/agent/leave")
 async def leave(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Have this node leave the cluster, and end its process.
+    """Gracefully leave the cluster and shut down the agent.
 
-    The answer is empty, as Consul's. A header says why a server stays a member of raft, if it does.
+    The response is empty, as in Consul. If a server remains a Raft member, a header gives the reason.
     """
     if ctx.options.on_leave is None:
-        raise NotSupported("Leaving on request", "end the process with SIGTERM")
+        raise NotSupported("Leaving on request", "stop the process with SIGTERM")
     reason = await ctx.agent.leave()
     asyncio.get_running_loop().call_later(0.1, ctx.options.on_leave)
     return empty({"X-Lictor-Still-Member": ascii(reason)[1:-1]} if reason else None)
@@ -236,14 +237,14 @@ async def leave(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("PUT", "/v1/agent/join/{address:.*}")
 async def join(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Accepted: nodes find each other by the cluster's configuration, so there is nothing to join."""
+    """Accepted for compatibility. Nodes find each other through the cluster configuration."""
     path_part(request, "address", "address")
     return empty()
 
 
 @routes.add("PUT", "/v1/agent/force-leave/{node:.*}", access=OPERATOR_WRITE)
 async def force_leave(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Remove a node that has failed from the catalog."""
+    """Remove a failed node from the catalog."""
     name = request.match_info["node"]
     known = await ctx.backend.query("catalog.node", {"node": name})
     if known.raw is None:
@@ -262,7 +263,7 @@ class TokenBody(Wire, frozen=True):
 
 @routes.add("PUT", "/v1/agent/token/{kind}", body=TokenBody)
 async def token(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Set a token that this agent uses where none is shown: ``default``, ``dns``; an empty one clears it."""
+    """Set the agent's ``default`` or ``dns`` token, used when a request has none; an empty token clears it."""
     if ctx.access is None:
         raise HttpError(401, "ACL support disabled")
     body = await body_as(ctx, request, TokenBody)

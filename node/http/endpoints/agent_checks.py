@@ -46,7 +46,7 @@ def _id(request: web.Request) -> str:
 
 @routes.add("PUT", "/v1/agent/check/deregister/{id:.*}")
 async def deregister(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Withdraw a check."""
+    """Deregister a check."""
     await ctx.agent.registrations.deregister_check(_id(request))
     return empty()
 
@@ -58,7 +58,7 @@ async def _note(ctx: Context, request: web.Request, status: str) -> web.Response
 
 @routes.add("PUT", "/v1/agent/check/pass/{id:.*}")
 async def set_passing(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Set a TTL check passing."""
+    """Set a TTL check to passing."""
     return await _note(ctx, request, PASSING)
 
 
@@ -70,7 +70,7 @@ async def set_warning(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("PUT", "/v1/agent/check/fail/{id:.*}")
 async def set_critical(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Set a TTL check critical."""
+    """Set a TTL check to critical."""
     return await _note(ctx, request, CRITICAL)
 
 

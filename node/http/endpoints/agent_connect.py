@@ -1,4 +1,4 @@
-"""``/v1/agent/connect``: roots, leaves, authorization, and the sidecars' configuration streams."""
+"""``/v1/agent/connect``: CA roots, leaf certificates, authorization, and sidecar configuration streams."""
 
 from __future__ import annotations
 
@@ -32,26 +32,27 @@ from raftstate.model.wire import Wire, to_json
 routes = Routes("agent connect", write=BODY)
 LEAF_WAIT_S = 10.0
 LAST_LINE_S = 0.5
-"""Time for a sidecar to read the last line before its connection is cut: HTTP clients drop what is unread then."""
+"""Time for a sidecar to read the last line before the connection closes, since HTTP clients discard unread data."""
 PID_HEADER = "X-Lictor-Pid"
 ANSWERS_HEADER = "X-Lictor-Answers"
-"""``1``: the sidecar will answer each line, by ``PUT /v1/agent/connect/answer/<sidecar-id>``."""
+"""``1``: the sidecar acknowledges each line with ``PUT /v1/agent/connect/answer/<sidecar-id>``."""
 
 CHANGES_HEADER = "X-Lictor-Changes"
-"""``1``: the sidecar takes lines with ``Changes``."""
+"""``1``: the sidecar accepts incremental updates (``Changes``)."""
 
 ROUTES_HEADER = "X-Lictor-Routes"
-"""``1``: it also reads ``Plan.HTTPRoutes``, and changes of plans, certificates and external services."""
+"""``1``: it also supports ``Plan.HTTPRoutes``, and incremental updates of plans, certificates and external services.
+"""
 
 GATEWAYS_HEADER = "X-Lictor-Gateways"
-"""``1``: the sidecar can call services outside of the mesh by their gateways."""
+"""``1``: the sidecar can call external services through terminating gateways."""
 
 STARTING_HEADER = "X-Lictor-Starting"
 """``1``: the sidecar has no configuration yet."""
 REPLACES_HEADER = "X-Lictor-Replaces"
-"""The process of the same sidecar whose stream this one gets."""
+"""The PID of the sidecar process whose stream this one takes over."""
 REPLACED_HEADER = "X-Lictor-Replaced"
-"""``1``: another process is the sidecar now, and this one follows the configuration for the calls that it has."""
+"""``1``: this process has been replaced, and only follows the configuration while it drains."""
 
 
 routes.add("GET", "/v1/agent/connect/ca/roots", access=OPEN, answer=Roots, text="application/pem-certificate-chain")(
@@ -61,7 +62,7 @@ routes.add("GET", "/v1/agent/connect/ca/roots", access=OPEN, answer=Roots, text=
 
 @routes.add("GET", "/v1/agent/connect/ca/leaf/{service:.*}", access=to_write("service"), answer=Leaf)
 async def leaf(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """A service's certificate with its key, made on this host; blocks until it is renewed."""
+    """A service's leaf certificate and its locally generated key; a blocking query waits for renewal."""
     service = path_part(request, "service", "service name")
     options = read_options(request.query, request.headers)
     entry = ctx.agent.leaves.entry(service)
@@ -83,7 +84,7 @@ class Authorize(Wire, frozen=True):
 
 @routes.add("POST PUT", "/v1/agent/connect/authorize", body=Authorize, answer=Authorization)
 async def authorize(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Whether a connection is to be admitted; intentions on requests (L7) count as deny, as in Consul."""
+    """Check whether a connection is authorized. As in Consul, L7 intentions count as deny."""
     body = await body_as(ctx, request, Authorize)
     if not body.target:
         raise BadRequest("Target service must be specified")
@@ -97,7 +98,7 @@ async def authorize(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def _decide(ctx: Context, source: SpiffeId, body: Authorize) -> tuple[bool, str]:
-    """Decide from this node's own views: no round trip, and the last known answer when the servers are away."""
+    """Decide from this node's local views, which need no round trip and work while servers are unreachable."""
     views = ctx.agent.views
     trust = ctx.agent.leaves.roots()
     if trust is not None and trust.trust_domain and source.trust_domain != trust.trust_domain.lower():
@@ -116,11 +117,11 @@ async def _decide(ctx: Context, source: SpiffeId, body: Authorize) -> tuple[bool
 
 @routes.add("POST", "/v1/agent/connect/proxy/{id}/stream", answer=bytes, streams=True)
 async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """A sidecar's registration and, in answer, its configuration as a stream of JSON lines (Lictor's own)."""
+    """Register a sidecar and stream its configuration as JSON lines (Lictor extension)."""
     definition = await body_as(ctx, request, ServiceDefinition)
     sidecar_id = request.match_info["id"]
     if definition.id and definition.id != sidecar_id:
-        raise BadRequest(f"the body's ID {definition.id!r} contradicts the path's {sidecar_id!r}")
+        raise BadRequest(f"the ID in the body ({definition.id!r}) does not match the ID in the path ({sidecar_id!r})")
     definition = msgspec.structs.replace(definition, id=sidecar_id)
     permit(request, *registration_needs(ctx.agent, definition))
     answers = request.headers.get(ANSWERS_HEADER, "") == "1"
@@ -142,7 +143,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
             secret = shown_token(request)
             ctx.agent.sidecar_tokens.watch(ctx.access, sidecar_id, secret, request[BEARER], request[NEEDS])
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
-        with contextlib.suppress(ConnectionError):  # it may have gone meanwhile
+        with contextlib.suppress(ConnectionError):  # the sidecar may have disconnected
             await response.prepare(request)
             await _pump(request, response, feed)
     return response
@@ -150,12 +151,14 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("PUT", "/v1/agent/connect/answer/{id:.*}", access=OF_SERVICE, body=SidecarAnswer)
 async def answer(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """A sidecar's answer to a line of its stream: it has taken it, so it is not stopped (Lictor's own). What it says
-    besides may be left out."""
+    """Acknowledge a line of a sidecar's configuration stream (Lictor extension).
+
+    This shows that the sidecar is not stalled. The body is optional.
+    """
     sidecar_id = request.match_info["id"]
     said = await body_as(ctx, request, SidecarAnswer, optional=True)
     if not ctx.agent.streams.answered(sidecar_id, _pid(request), said):
-        raise NotFound(f"no stream of sidecar {sidecar_id!r} is held by this process")
+        raise NotFound(f"this process does not hold the configuration stream of sidecar {sidecar_id!r}")
     return empty()
 
 
@@ -170,7 +173,7 @@ def _pid(request: web.Request) -> str:
 
 
 async def _pump(request: web.Request, response: web.StreamResponse, feed: SidecarFeed) -> None:
-    """Send updates until either end is gone. The sidecar's end shows as the end of its request's connection."""
+    """Send updates until the feed ends or the sidecar closes its connection."""
     updates = feed.updates()
     transport = request.transport
     try:
@@ -179,12 +182,12 @@ async def _pump(request: web.Request, response: web.StreamResponse, feed: Sideca
                 return
             await response.write(to_json(update) + b"\n")
     except (ConnectionError, asyncio.CancelledError):
-        # aiohttp cancels the handler when the peer hangs up; for this stream that is its ordinary end.
+        # aiohttp cancels the handler when the peer disconnects, which is how this stream normally ends.
         if transport is not None and not transport.is_closing():
             raise
     finally:
         await updates.aclose()
-    if feed.token_error and transport is not None:  # like every stream whose token is revoked, it is cut
+    if feed.token_error and transport is not None:  # streams with a revoked token are closed
         await asyncio.sleep(LAST_LINE_S)
         transport.close()
         return

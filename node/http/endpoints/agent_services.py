@@ -46,7 +46,7 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 def _shape(ctx: Context, service: LocalService) -> AgentServiceRow:
-    """Return a service with what its agent alone knows of its proxy."""
+    """Return a service, including the proxy settings that only its agent knows."""
     shape, given = agent_service_shape(service.row, ctx.agent.options.datacenter), service.definition.proxy
     if given is None or not shape.proxy:
         return shape
@@ -56,12 +56,12 @@ def _shape(ctx: Context, service: LocalService) -> AgentServiceRow:
     return replace(shape, proxy=replace(shape.proxy, upstreams=upstreams, expose=ExposeRow(paths=paths)))
 
 
-# Paths of writes are not ids: reading them is 405, as in Consul.
+# The paths of write endpoints are not service IDs: a GET on them returns 405, as in Consul.
 @routes.add(
     "GET", "/v1/agent/service/{id:(?!register$|deregister/|maintenance/).*}", access=BODY, answer=AgentServiceRow
 )
 async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """One service of this agent; with ``?hash=`` blocks while it is unchanged."""
+    """One local service. With ``?hash=``, blocks until it changes."""
     service_id = request.match_info["id"]
 
     def shown() -> AgentServiceRow | None:
@@ -82,13 +82,13 @@ async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
         refuse_blind(request, "service")
         raise NotFound(f"unknown service ID: {service_id}")
     permit(request, Need("service", READ, shape.service))
-    # A sidecar listens where others reach its node, and need not be allowed to read the agent.
+    # A sidecar listens on the node's advertised address, but its token may lack agent:read to look that up.
     headers = {"X-Consul-ContentHash": shape.content_hash, "X-Lictor-Node-Address": ctx.agent.options.address}
     return json_response(shape, headers=headers)
 
 
 async def _changed(ctx: Context, item: Item, timeout_s: float, done: Callable[[], bool]) -> None:
-    """Wait until the item has changed so that ``done``, or the time has passed."""
+    """Wait until a change to the item makes ``done`` true, or until the timeout."""
     wake = asyncio.Event()
     stop = ctx.agent.local.listen(lambda changed: wake.set() if changed == item else None)
     try:
@@ -104,12 +104,12 @@ async def _changed(ctx: Context, item: Item, timeout_s: float, done: Callable[[]
 
 @routes.add("PUT", "/v1/agent/service/register", access=BODY, body=ServiceDefinition)
 async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Register a service with this agent, its checks and its sidecar with it."""
+    """Register a service with this agent, together with its checks and its sidecar."""
     definition = await body_as(ctx, request, ServiceDefinition)
     given = request.query.get("replace-existing-checks")
     if given:
         query_bool(request, "replace-existing-checks")
-    anew = given in ("", "true")  # Consul takes no other spelling for yes here
+    anew = given in ("", "true")  # Consul accepts no other spelling of true here
     permit(request, *registration_needs(ctx.agent, definition))
     await ctx.agent.registrations.register_service(definition, replace_checks=anew)
     return empty()
@@ -117,8 +117,10 @@ async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("PUT", "/v1/agent/service/deregister/{id:.*}")
 async def deregister(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Withdraw a service, its checks and its sidecar. ``?holder=PID`` (Lictor's own): unless its sidecar is run by
-    another process now."""
+    """Deregister a service, its checks and its sidecar.
+
+    With ``?holder=PID`` (Lictor extension), the request fails if another process has taken over the sidecar.
+    """
     service_id = path_part(request, "id", "service ID")
     if holder := request.query.get("holder", ""):
         ctx.agent.streams.require_ended(service_id, holder)
@@ -134,7 +136,7 @@ def _enable(request: web.Request) -> bool:
 
 @routes.add("PUT", "/v1/agent/service/maintenance/{id:.*}")
 async def service_maintenance(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Take a service out of rotation, or back in."""
+    """Enable or disable maintenance mode for a service."""
     service_id = path_part(request, "id", "service ID")
     await ctx.agent.registrations.set_maintenance(service_id, _enable(request), request.query.get("reason", ""))
     return empty()
@@ -142,7 +144,7 @@ async def service_maintenance(ctx: Context, request: web.Request) -> web.StreamR
 
 @routes.add("PUT", "/v1/agent/maintenance", access=by_path(lambda ctx, _: (node_write(ctx.agent.options.node),)))
 async def node_maintenance(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Take this node out of rotation, or back in."""
+    """Enable or disable maintenance mode for this node."""
     await ctx.agent.registrations.set_maintenance("", _enable(request), request.query.get("reason", ""))
     return empty()
 
@@ -165,8 +167,8 @@ def _health_entry(ctx: Context, service_id: str) -> AgentHealthRow:
 
 
 def _health_answer(request: web.Request, status: str, value: Any, code: int) -> web.Response:
-    """Answer with the status alone if the client wants text, by parameter or header, else with JSON."""
-    reason = {"X-Consul-Reason": re.sub(r"[^ -~]", " ", status)}  # it may name what the client has asked for
+    """Respond with JSON, or with only the status if a parameter or header asks for text."""
+    reason = {"X-Consul-Reason": re.sub(r"[^ -~]", " ", status)}  # it may contain client input
     if request.query.get("format") == "text" or request.headers.get("Accept", "").startswith("text/plain"):
         return web.Response(text=status, status=code, headers=reason)
     return json_response(value, status=code, headers=reason)
@@ -181,7 +183,7 @@ def _health_answer(request: web.Request, status: str, value: Any, code: int) -> 
     text="text/plain",
 )
 async def health_by_id(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """A local service's health, also as the status code: 200, 429 or 503; 404 for an unknown one."""
+    """A local service's health. The status code is 200, 429 or 503, or 404 for an unknown service."""
     service_id = request.match_info["id"]
     if service_id not in ctx.local.services:
         refuse_blind(request, "service")
@@ -200,7 +202,7 @@ async def health_by_id(ctx: Context, request: web.Request) -> web.StreamResponse
     text="text/plain",
 )
 async def health_by_name(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The health of all local instances of a service; the status code is that of the worst."""
+    """The health of all local instances of a service. The status code reflects the worst instance."""
     name = request.match_info["name"]
     entries = [
         _health_entry(ctx, service_id)

@@ -1,4 +1,4 @@
-"""``Stats`` of ``/v1/agent/self``, which ``lictor info`` prints: figures as texts, with Consul's names."""
+"""``Stats`` in ``/v1/agent/self``, which ``lictor info`` prints: string values under Consul's names."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from node.version import CONSUL_VERSION
 from raftstate.model.wire import to_json
 
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
-"""As Go calls them."""
+"""Go's names for CPU architectures."""
 
 
 def stats_of(ctx: Context, leader: str, raft: RaftStatus | None, servers: int) -> dict[str, dict[str, str]]:
-    """Return the figures by section. ``raft`` is a server's view of raft, None on a client or without an answer."""
+    """Return statistics by section. ``raft`` is the server's Raft status; None on a client or if unavailable."""
     agent = ctx.agent
     stats = {
         "agent": {
@@ -52,7 +52,7 @@ def stats_of(ctx: Context, leader: str, raft: RaftStatus | None, servers: int) -
 
 
 def raft_stats(found: Mapping[str, Any]) -> dict[str, str]:
-    """Return raft's own figures, and beside them those that Consul has under other names."""
+    """Return the Raft statistics, plus aliases under Consul's names."""
     stats = {name: value if isinstance(value, str) else to_json(value).decode() for name, value in found.items()}
     members = found.get("members") or ()
     return stats | {

@@ -1,5 +1,7 @@
-"""``PUT /v1/batch``: changes of intentions, configuration entries, keys, policies and roles, all or none (Lictor's
-own)."""
+"""``PUT /v1/batch``: atomic changes to intentions, configuration entries, keys, policies and roles.
+
+A Lictor extension.
+"""
 
 from __future__ import annotations
 
@@ -55,14 +57,14 @@ class EntryJwtBody(Wire, frozen=True):
 
 
 class ChangeBody(Wire, frozen=True):
-    """One change: exactly one row, to be set or deleted.
+    """One change, which sets or deletes exactly one row.
 
-    What is deleted is named by ``ID`` (an intention, a policy, a role), by ``Kind`` and ``Name``, or by ``Key``.
+    A row to delete is identified by ``ID`` (intentions, policies and roles), by ``Kind`` and ``Name``, or by ``Key``.
     """
 
     verb: str = SET
     index: int | None = None
-    """ModifyIndex that the row must have; 0: there must be none."""
+    """The ModifyIndex that the row must have; 0 means that it must not exist."""
     intention: IntentionBody | None = None
     config_entry: dict[str, Any] | None = None
     policy: PolicyBody | None = None
@@ -73,14 +75,14 @@ class ChangeBody(Wire, frozen=True):
 
 @routes.add("PUT", "/v1/batch", body=tuple[ChangeBody, ...], answer=bool)
 async def batch(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Make several changes, all or none. Names in intentions are services, or ``service:instance``."""
+    """Apply several changes atomically. Names in intentions are services, or ``service:instance``."""
     command = await with_sealed_keys(ctx.backend, await _permitted(ctx, request))
     return json_response(await write_batch(ctx.whole, caller_token.get(), command, request_id(request)))
 
 
 @routes.add("PUT", "/v1/batch/check", body=tuple[ChangeBody, ...], answer=bool)
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Refuse the changes that a batch would refuse for their content, and make none."""
+    """Validate a batch without applying it."""
     changed: dict[tuple[str, str], dict[str, Any] | None] = {}
     for one in (await _permitted(ctx, request)).changes:
         if isinstance(one.command, c.SetConfigEntry):
@@ -104,7 +106,7 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def _permitted(ctx: Context, request: web.Request) -> c.Batch:
-    """Return the request's changes. Raises HttpError, and Refused where the token may not make them."""
+    """Return the request's changes. Raises HttpError, or Refused if the token lacks permission."""
     body = await body_as(ctx, request, tuple[ChangeBody, ...])
     made = _Changes(ctx, request)
     if any(one.role for one in body):
@@ -118,15 +120,15 @@ async def _permitted(ctx: Context, request: web.Request) -> c.Batch:
 
 
 class _Changes:
-    """Makes the commands of one request."""
+    """Builds the commands for one request."""
 
     def __init__(self, ctx: Context, request: web.Request) -> None:
         self._ctx, self._request = ctx, request
         self.policies: dict[str, str] = {}
-        """Names by id, to which those that the request creates are added. Needed for roles."""
+        """Policy names by ID, including policies that this request creates. Needed for roles."""
 
     def change(self, number: int, body: ChangeBody) -> c.BatchChange:
-        """Return one change. Raises HttpError that says which is wrong."""
+        """Return one change. Raises HttpError, naming the invalid change."""
         rows = (body.intention, body.config_entry, body.policy, body.role, body.kv, body.entry_jwt)
         if sum(row is not None for row in rows) != 1:
             raise BadRequest(
@@ -157,7 +159,7 @@ class _Changes:
         return self._role(number, body.role, deleted=deleted)
 
     def _id(self, given: str, number: int, what: str, *, deleted: bool) -> str:
-        """Return the row's id: the given one, or a new one for a row that is to be made."""
+        """Return the row's ID, generating one for a new row."""
         if not given and not deleted:
             return new_id(self._request, f"{what} {number}")
         return uuid_of(given, f"{what} ID")
@@ -189,7 +191,7 @@ def _entry(body: dict[str, Any], *, deleted: bool) -> Any:
         return c.SetConfigEntry(*checked_entry(body))
     named = {key.lower(): value for key, value in body.items()}
     if named.keys() != {"kind", "name"} or not all(isinstance(value, str) for value in named.values()):
-        raise BadRequest("a ConfigEntry that is deleted is named by Kind and Name, texts, and nothing else")
+        raise BadRequest("to delete a ConfigEntry, specify only Kind and Name, both as strings")
     return c.DeleteConfigEntry(named["kind"], named["name"])
 
 

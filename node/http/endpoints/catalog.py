@@ -1,4 +1,4 @@
-"""``/v1/catalog``: what is registered, cluster-wide."""
+"""``/v1/catalog``: the cluster-wide registry of nodes and services."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ routes = Routes("catalog", read=FILTER, write=COMMAND)
 
 @routes.add("GET", "/v1/catalog/datacenters", access=OPEN, answer=list[str])
 async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The datacenters: this one."""
+    """The list of datacenters, which contains only this one."""
     return json_response([ctx.agent.options.datacenter])
 
 
@@ -51,7 +51,7 @@ async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/catalog/services", answer=dict[str, list[str]])
 async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """All service names with their tags; with ``?filter=`` only tags of instances that match."""
+    """All service names with their tags. With ``?filter=``, only matching instances are included."""
     options = read_options(request.query, request.headers)
     keep = filter_of(options, CatalogServiceRow)
     params = {"node_meta": dict(options.node_meta)} if options.node_meta and keep is None else {}
@@ -85,13 +85,13 @@ async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/catalog/connect/{service:.*}", answer=list[CatalogServiceRow])
 async def connect(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The proxies and mesh-native instances that answer for a service."""
+    """The proxies and Connect-native instances that serve a service."""
     return await _instances(ctx, request, "catalog.connect", query_about(request, "service"))
 
 
 @routes.add("GET", "/v1/catalog/node/{node:.*}", answer=NodeServices | None)
 async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """A node and its services by id; null for an unknown one."""
+    """A node and its services by ID; null if the node is unknown."""
     reading = await read(ctx, request, "catalog.node", query_about(request, "node"), rows=False)
     found = reading.optional(CatalogNode)
     if found is None:
@@ -115,14 +115,14 @@ async def node_services(ctx: Context, request: web.Request) -> web.StreamRespons
 
 @routes.add("PUT", "/v1/catalog/register", body=Registration, answer=bool)
 async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Register a node, a service and checks, past any agent."""
+    """Register a node, a service and checks directly in the catalog, bypassing the agent."""
     command = registration(ctx, await body_as(ctx, request, Registration))
     return json_response(await write(ctx, request, command))
 
 
 @routes.add("PUT", "/v1/catalog/deregister", body=Deregistration, answer=bool)
 async def deregister(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Remove a node, or one service or check of it."""
+    """Deregister a node, or one of its services or checks."""
     body = await body_as(ctx, request, Deregistration)
     if not body.node:
         raise BadRequest("Must provide node")
@@ -130,7 +130,7 @@ async def deregister(ctx: Context, request: web.Request) -> web.StreamResponse:
     if not await write(ctx, request, _removal(body, body.node)):
         known = await ctx.backend.query("catalog.node", {"node": body.node})
         name = known.decode(CatalogNode).node.node if known.raw is not None else body.node
-        if name != body.node:  # registered in another spelling
+        if name != body.node:  # registered with different case
             await write(ctx, request, _removal(body, name))
     return json_response(True)
 

@@ -1,6 +1,6 @@
-"""``?merge-central-config``: services as their sidecars see them, with the defaults of the configuration entries.
+"""``?merge-central-config``: services as their sidecars see them, with defaults from configuration entries.
 
-An answer changes with the instances, not with the entries: a blocking query wakes for the former only.
+A blocking query wakes when the instances change, but not when the entries change.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Row = TypeVar("Row", InstanceHealth, CatalogService, ServiceInstance)
 
 
 async def central_config(ctx: Context, request: web.Request) -> Callable[[Any], Any] | None:
-    """Return what merges the entries' defaults into a row; None where the request does not ask for it."""
+    """Return a function that merges the entries' defaults into a row, or None if the request does not ask for it."""
     if "merge-central-config" not in request.query:
         return None
     found = (await ctx.backend.query("config.list", {"kind": "service-defaults"})).value
@@ -30,7 +30,7 @@ async def central_config(ctx: Context, request: web.Request) -> Callable[[Any], 
 
 
 def merged(row: Row, defaults: Mapping[str, Entry], everyone: Entry | None) -> Row:
-    """Return a row with the entries' defaults below what is registered. Pure."""
+    """Return a row merged with the entries' defaults. Registered values take precedence. Pure."""
     if isinstance(row, InstanceHealth):
         return msgspec.structs.replace(row, service=merged(row.service, defaults, everyone))
     if isinstance(row, CatalogService):

@@ -1,4 +1,4 @@
-"""``/v1/connect/ca`` and Lictor's own ``/v1/connect/revocations``."""
+"""``/v1/connect/ca``, and the Lictor extension ``/v1/connect/revocations``."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from raftstate.state import commands
 
 routes = Routes("connect", read=OPERATOR_READ, write=OPERATOR_WRITE)
 UNREGISTERED_HEADER = "X-Lictor-Unregistered"
-"""Says that the catalog has nothing of a revoked name, which may be misspelt."""
+"""Set when a revoked name is not in the catalog, which suggests a typo."""
 REVOCATION_KINDS = ("instance", "service", "serial")
 
 
@@ -45,7 +45,7 @@ def _shown(roots: CARoots) -> Roots:
 
 @routes.add("GET", "/v1/connect/ca/roots", access=OPEN, answer=Roots, text="application/pem-certificate-chain")
 async def roots(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The trust bundle; ``?pem`` gives the certificates alone."""
+    """The trust bundle. With ``?pem``, only the certificates."""
     reading = await read(ctx, request, "connect.roots", rows=False)
     roots = reading.decode(CARoots)
     if request.query.get("pem", "") in ("1", "true"):
@@ -80,13 +80,13 @@ async def set_configuration(ctx: Context, request: web.Request) -> web.StreamRes
     """Set the certificate authority's configuration."""
     body = await body_as(ctx, request, ConfigurationBody)
     if body.provider != "consul":
-        raise BadRequest(f"CA provider {body.provider!r} is not supported: Lictor has its own, called 'consul'")
+        raise BadRequest(f"CA provider {body.provider!r} is not supported; use the built-in provider, 'consul'")
     if body.force_without_cross_signing:
         raise BadRequest("ForceWithoutCrossSigning: a new root is always cross-signed")
     held = (await ctx.backend.query("connect.ca_config", {})).raw
     stored = msgspec.convert(held, CAConfig, from_attributes=False) if held is not None else CAConfig()
     if body.state and body.state != stored.state:
-        raise BadRequest("State: it is the authority's own, and cannot be set")
+        raise BadRequest("State is managed by the CA and cannot be set")
     config = _changed_config(stored.config, body.config)
     await write(ctx, request, commands.SetCAConfig(provider=body.provider, config=config, state=stored.state))
     return json_response(True)
@@ -95,7 +95,7 @@ async def set_configuration(ctx: Context, request: web.Request) -> web.StreamRes
 def _changed_config(stored: dict[str, Any], given: dict[str, Any]) -> dict[str, Any]:
     """Return the configuration with the given ``LeafCertTTL``. Raises BadRequest if another field differs.
 
-    Clients read the configuration, change a field, and send the whole back.
+    Clients read the configuration, change one field, and send all of it back.
     """
     config = {key: value for key, value in stored.items() if key != "LeafCertTTL"}
     for name, value in given.items():
@@ -118,7 +118,7 @@ def _require_ttl(text: Any) -> None:
 
 @routes.add("PUT", "/v1/connect/ca/rotate", answer=CARoot)
 async def rotate(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Make a new root, cross-signed by the old one (Lictor's own endpoint)."""
+    """Rotate the root certificate. The new root is cross-signed by the old one (Lictor extension)."""
     return json_response(await ask(ctx.backend, RotateRoot(request_id(request) or "")))
 
 
@@ -128,7 +128,7 @@ def _revocations(reading: Reading) -> list[Revocation]:
 
 @routes.add("GET", "/v1/connect/revocations", answer=list[Revocation])
 async def revocations(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """What identities are withdrawn (Lictor's own endpoint)."""
+    """List the revoked identities (Lictor extension)."""
     reading = await read(ctx, request, "connect.revocations")
     return answer(reading, _revocations(reading))
 
@@ -144,7 +144,7 @@ class RevocationBody(Wire, frozen=True):
 
 @routes.add("PUT", "/v1/connect/revocations", body=RevocationBody, answer=bool)
 async def revoke(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Withdraw an identity: an instance's, a service's, or one certificate by serial number."""
+    """Revoke the identity of an instance or a service, or one certificate by serial number."""
     body = await body_as(ctx, request, RevocationBody)
     if body.kind not in REVOCATION_KINDS or not body.value:
         raise BadRequest(f"Kind must be one of {', '.join(REVOCATION_KINDS)} and Value must be set")
@@ -155,7 +155,7 @@ async def revoke(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def _is_registered(ctx: Context, body: RevocationBody) -> bool:
-    """Whether the catalog has the service or instance; True where it cannot be told."""
+    """Whether the service or instance is in the catalog; True if that cannot be determined."""
 
     async def resolved(reference: str) -> dict[str, Any]:
         found: dict[str, Any] = (await ctx.backend.query("intentions.resolve", {"reference": reference})).value
@@ -164,15 +164,15 @@ async def _is_registered(ctx: Context, body: RevocationBody) -> bool:
     try:
         found = await resolved(f"{body.service}:{body.value}" if body.service else body.value)
         if body.kind == "instance" and not found.get("Instance") and "Error" not in found:
-            found = await resolved(f"{body.value}:{body.value}")  # a service has the name; an instance of it may, too
+            found = await resolved(f"{body.value}:{body.value}")  # an instance may be named like its service
     except (NodeError, TimeoutError):
-        return True  # the identity is revoked all the same
+        return True  # the revocation succeeded regardless
     return "Error" in found or (found["Exists"] and bool(found["Instance"]) == (body.kind == "instance"))
 
 
 @routes.add("DELETE", "/v1/connect/revocations", answer=bool)
 async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Take a withdrawal back: ``?kind=&value=&service=``."""
+    """Remove a revocation: ``?kind=&value=&service=``."""
     kind, value = request.query.get("kind", ""), request.query.get("value", "")
     if kind not in REVOCATION_KINDS or not value:
         raise BadRequest(f"?kind= must be one of {', '.join(REVOCATION_KINDS)} and ?value= must be set")
@@ -185,7 +185,7 @@ async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 def _value(kind: str, value: str) -> str:
-    """Serial numbers are compared in one spelling: lower-case hex bytes joined by colons."""
+    """Normalize a serial number to lowercase hex bytes separated by colons."""
     if kind != "serial":
         return value
     digits = value.replace(":", "").lower()

@@ -33,7 +33,7 @@ _HASHING = ("maglev", "ring_hash")
 
 
 def shown_chain(plan: Plan, datacenter: str, trust_domain: str) -> Chain:
-    """Return a plan as ``Chain`` of Consul's answer; one that cannot be followed has ``Error`` besides."""
+    """Return a plan as the ``Chain`` of Consul's response. An invalid plan also has ``Error``."""
     domain = f"default.{datacenter}.internal.{trust_domain}"
     resolvers = {node.target: node for node in plan.nodes.values() if isinstance(node, ResolverNode)}
     shown: Chain = {
@@ -86,7 +86,7 @@ def _node(plan: Plan, name: str, node: Node) -> ChainNode:
 
 
 def _balancer(balancing: Balancing) -> ChainBalancer:
-    """Return what a service-resolver says of balancing; Consul leaves defaults out."""
+    """Return a service-resolver's load balancer settings. As in Consul, defaults are omitted."""
     shown: ChainBalancer = {"Policy": balancing.policy}
     ring = {}
     if balancing.ring_size_min != _DEFAULTS.ring_size_min:

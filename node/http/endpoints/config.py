@@ -1,4 +1,4 @@
-"""``/v1/config``: configuration entries, and the discovery chain that they make of a service."""
+"""``/v1/config``: configuration entries, and the discovery chains compiled from them."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ routes = Routes("config", read=FILTER, write=COMMAND)
 
 @routes.add("PUT", "/v1/config", body=dict[str, Any], answer=bool)
 async def put(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Write an entry; with ``?cas=`` only if it is as old as that."""
+    """Write a configuration entry. With ``?cas=``, only if its ModifyIndex matches."""
     kind, name, entry = checked_entry(await body_as(ctx, request, dict[str, Any]))
     command = commands.SetConfigEntry(kind=kind, name=name, entry=entry, cas_index=cas_index(request))
     return json_response(await write(ctx, request, command))
@@ -56,7 +56,7 @@ def checked_entry(body: dict[str, Any]) -> tuple[str, str, dict[str, Any]]:
 
 def _known_kind(request: web.Request) -> str:
     kind = request.match_info["kind"]
-    if kind not in KINDS and kind not in ABSENT:  # clients look whether there are entries of Consul's other kinds
+    if kind not in KINDS and kind not in ABSENT:  # clients also list kinds that only Consul has
         raise BadRequest(f"invalid config entry kind: {kind[:80]} (known: {', '.join(sorted(KINDS))})")
     return kind
 
@@ -68,7 +68,7 @@ def _needs(ctx: Context, request: web.Request) -> tuple[Need, ...]:
 
 @routes.add("GET", "/v1/config/{kind}/{name:.*}", access=by_path(_needs), answer=dict[str, Any])
 async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """An entry."""
+    """A configuration entry."""
     kind, name = _known_kind(request), request.match_info["name"]
     reading = await read(ctx, request, "config.get", {"kind": kind, "name": name}, rows=False)
     if reading.raw is None:
@@ -77,14 +77,14 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 def _shown(entry: dict[str, Any]) -> dict[str, Any]:
-    """Return an entry with the objects that Consul's answers always have."""
+    """Return an entry with the empty objects that Consul's responses always include."""
     kind, entry = KINDS.get(entry["Kind"]), without_key(entry)  # servers of a newer release may have other kinds
     return {key: {} for key in kind.always_shown} | entry if kind is not None else entry
 
 
 @routes.add("GET", "/v1/config/{kind:[^/]*}", answer=list[dict[str, Any]])
 async def list_kind(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """All entries of a kind; with an empty one all that there are."""
+    """All entries of a kind, or of all kinds if the kind is empty."""
     kind = _known_kind(request) if request.match_info["kind"] else ""
     reading = await read(ctx, request, "config.list", {"kind": kind}, rows=False)
     entries: list[dict[str, Any]] = reading.value
@@ -97,7 +97,7 @@ async def list_kind(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("DELETE", "/v1/config/{kind}/{name:.+}", answer=bool | Empty)
 async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Delete an entry; with ``?cas=`` only if it is as old as that."""
+    """Delete a configuration entry. With ``?cas=``, only if its ModifyIndex matches."""
     cas = cas_index(request)
     command = commands.DeleteConfigEntry(_known_kind(request), request.match_info["name"], cas)
     done = await write(ctx, request, command)
@@ -114,10 +114,10 @@ class Overrides(Wire, frozen=True):
 
 @routes.add("GET POST", "/v1/discovery-chain/{service}", access=to_read("service"), answer=ChainAnswer)
 async def discovery_chain(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The way that a call to a service takes, as its configuration entries make it."""
+    """A service's discovery chain, compiled from its configuration entries."""
     overrides = await body_as(ctx, request, Overrides, optional=True) if request.method == "POST" else Overrides()
     if request.query.get("compile-dc", "").lower() not in ("", ctx.agent.options.datacenter.lower()):
-        raise BadRequest('Invalid query parameter: "compile-dc" - a Lictor mesh is one datacenter')
+        raise BadRequest('Invalid query parameter: "compile-dc" - Lictor supports only one datacenter')
     if not is_neutral(overrides.override_mesh_gateway):
         raise BadRequest("OverrideMeshGateway is not supported: there are no mesh gateways")
     params = {"service": request.match_info["service"], "datacenter": ctx.agent.options.datacenter}

@@ -1,6 +1,7 @@
-"""``/v1/coordinate``: network coordinates of nodes, as clients write them.
+"""``/v1/coordinate``: network coordinates of nodes, as written by clients.
 
-Lictor measures none: a node without a stored coordinate stands at the origin, and ``?near=`` goes by zones.
+Lictor does not measure coordinates. A node without a stored coordinate is at the origin, and ``?near=`` sorts by
+zone.
 """
 
 from __future__ import annotations
@@ -88,14 +89,14 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     body = await body_as(ctx, request, CoordinateBody)
     check_datacenter(ctx, body.datacenter)
     if body.segment:
-        raise BadRequest("Segment: there is one network segment, without a name")
+        raise BadRequest("Segment must be empty: network segments are not supported")
     if len(body.coord.vec) != DIMENSIONS:
         raise BadRequest(f"Coord.Vec must have {DIMENSIONS} numbers, not {len(body.coord.vec)}")
     known = await ctx.backend.query("catalog.node", {"node": body.node})
     name = known.value["Node"]["Node"] if known.raw is not None else body.node
     permit(request, node_write(name))
     if known.raw is None:
-        raise BadRequest(f"there is no node {body.node[:80]!r}")
+        raise BadRequest(f"node {body.node[:80]!r} does not exist")
     request[COVERED] = True
     await write(ctx, request, commands.KVSet(key=PREFIX + name, value=msgspec.json.encode(body.coord)))
     return empty()

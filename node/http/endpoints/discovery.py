@@ -1,4 +1,4 @@
-"""``/v1/discovery``: the catalog in the form that Prometheus asks for by ``http_sd`` (Lictor's own endpoint)."""
+"""``/v1/discovery``: the catalog in Prometheus' ``http_sd`` format (Lictor extension)."""
 
 from __future__ import annotations
 
@@ -45,9 +45,9 @@ def target(row: InstanceHealth) -> TargetGroup:
 
 @routes.add("GET", "/v1/discovery/prometheus", answer=list[TargetGroup])
 async def prometheus(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Targets for Prometheus' ``http_sd_configs``; ``?service=`` (repeated) and ``?tag=`` narrow them.
+    """Targets for Prometheus' ``http_sd_configs``, filtered by ``?service=`` (repeatable) and ``?tag=``.
 
-    Instances whose address is not an IP address or hostname are left out: Prometheus would reject them.
+    Instances whose address is not an IP address or hostname are omitted, because Prometheus would reject them.
     """
     options = read_options(request.query, request.headers)
     wanted, tags = request.query.getall("service", []), {tag.lower() for tag in request.query.getall("tag", [])}

@@ -1,7 +1,7 @@
-"""``/v1/event``: user events, seen by every agent.
+"""``/v1/event``: user events, visible to every agent.
 
-Consul carries events by gossip. Lictor has none; an event is a key below :data:`PREFIX`, which every agent can read,
-and the last :data:`EVENTS_MAX` are kept.
+Consul distributes events by gossip, which Lictor does not use. Each event is stored as a key under :data:`PREFIX`,
+which every agent can read. The last :data:`EVENTS_MAX` are kept.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ routes = Routes("event", read=FILTER)
 PREFIX = "_lictor/events/"
 EVENTS_MAX = 256
 PAYLOAD_MAX = 512
-"""Consul's events travel in UDP packets; the same bound keeps them small here."""
+"""Consul's events must fit in a UDP packet. The same limit keeps them small here."""
 
 
 class Event(Wire, frozen=True):
@@ -47,7 +47,7 @@ class Event(Wire, frozen=True):
 
 @routes.add("PUT", "/v1/event/fire/{name:.*}", access=to_write("event", "name"), body=bytes, answer=Event)
 async def fire(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Fire an event; ``?node=``, ``?service=`` and ``?tag=`` (regular expressions) say whom it is for."""
+    """Fire an event. ``?node=``, ``?service=`` and ``?tag=`` are regular expressions that select recipients."""
     name, query = path_part(request, "name", "name"), request.query
     if query.get("tag") and not query.get("service"):
         raise BadRequest("Cannot provide tag filter without service filter")
@@ -70,7 +70,7 @@ async def fire(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 def _pattern(text: str) -> str:
     if len(text) > 256:
-        raise BadRequest("an event's filter is 256 characters at most")
+        raise BadRequest("an event filter must be at most 256 characters long")
     if problem := regex_problem(text):
         raise BadRequest(f"Invalid filter {problem}")
     return text
@@ -95,7 +95,7 @@ def concerns(ctx: Context, event: Event) -> bool:
 
 @routes.add("GET", "/v1/event/list", answer=list[Event])
 async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The last events for this node, oldest first; ``?name=`` narrows them. Blocks until the last one is another."""
+    """Recent events for this node, oldest first, filtered by ``?name=``. Supports blocking queries."""
     options, wanted = read_options(request.query, request.headers), request.query.get("name", "")
     loop = asyncio.get_running_loop()
     ends_at = loop.time() + options.wait_s
@@ -116,6 +116,6 @@ async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 def index_of(event_id: str) -> int:
-    """Return the index under which a list ends with this event: clients derive the same one from the id."""
+    """Return the index of a list that ends with this event. Clients derive the same index from the ID."""
     digits = event_id.replace("-", "")
     return int(digits[:16], 16) ^ int(digits[16:], 16)

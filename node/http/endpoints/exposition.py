@@ -1,7 +1,7 @@
-"""Metrics as text for Prometheus (exposition format 0.0.4) and as the JSON of Consul's ``agent/metrics``. Pure.
+"""Formats metrics as Prometheus text (exposition format 0.0.4) and as Consul's ``agent/metrics`` JSON. Pure.
 
-Counters and timings stand under Lictor's name and, where Consul's agent has the same figure, under Consul's too, in
-its unit and form: a summary of milliseconds where Lictor has a histogram of seconds.
+Counters and timings appear under Lictor's name and, if Consul has an equivalent metric, also under Consul's name in
+its unit and type: a summary in milliseconds where Lictor has a histogram in seconds.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ class Sample(NamedTuple):
 
 
 def flat(name: str) -> str:
-    """Return a name as Prometheus takes it."""
+    """Return a metric name in Prometheus syntax."""
     return name.replace(".", "_")
 
 
 def prometheus(helps: Mapping[str, str], samples: Iterable[Sample]) -> str:
-    """Return everything as text; ``helps`` says what each gauge is."""
+    """Return all metrics as Prometheus text. ``helps`` has the description of each gauge."""
     lines = [*_gauge_lines(helps, samples), *_counter_lines(), *_timing_lines()]
     return "\n".join(lines) + "\n"
 
@@ -82,7 +82,7 @@ def _labelled(metric: Metric[Any]) -> Iterator[tuple[Labels, Any]]:
 
 
 def _by_consul_name(metrics: Mapping[str, Metric[Any]]) -> dict[str, tuple[str, list[Any]]]:
-    """Return (help, series) by Consul's name; what Consul has no name for is left out."""
+    """Return (help, series) by Consul's name, omitting metrics that have none."""
     found: dict[str, tuple[str, list[Any]]] = {}
     for metric in metrics.values():
         for values, series in metric.series():
@@ -93,7 +93,7 @@ def _by_consul_name(metrics: Mapping[str, Metric[Any]]) -> dict[str, tuple[str, 
 
 
 def as_json(samples: Iterable[Sample]) -> dict[str, list[dict[str, Any]]]:
-    """Return everything as the lists of Consul's answer. Counts and sums are since the start of the process."""
+    """Return all metrics in Consul's JSON format. Counts and sums are cumulative since the process started."""
     counters = [
         _json_row(name, labels, each.value, each.value, [])
         for name, metric in sorted(COUNTERS.items())
@@ -115,7 +115,7 @@ def as_json(samples: Iterable[Sample]) -> dict[str, list[dict[str, Any]]]:
 
 
 def _json_row(name: str, labels: Labels, count: float, total: float, recent: list[float]) -> dict[str, Any]:
-    """Return a row; its spread and rate are those of the recent values."""
+    """Return a row. Its rate and distribution are computed from the recent values."""
     mean = sum(recent) / len(recent) if recent else 0.0
     return {
         "Name": name,

@@ -1,4 +1,4 @@
-"""``GET /v1/mesh/external``: external nodes, their checks, and which agent makes each (Lictor's own)."""
+"""``GET /v1/mesh/external``: external nodes, their checks, and the agent that runs each (Lictor extension)."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ routes = Routes("external nodes", read=FILTER)
 
 @routes.add("GET", "/v1/mesh/external", answer=list[ExternalNode])
 async def external(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The nodes that are registered with ``external-node``, each check with the agent that makes it, or why none
-    does."""
+    """The nodes registered with ``external-node``, and which agent runs each check or why none does."""
     found = msgspec.convert(await ask(ctx.whole, ListExternal()), list[ExternalNode])
     shown = [_readable(ctx, node) for node in found if ctx.may_read("node", node.node)]
     hidden = shown != found

@@ -1,4 +1,4 @@
-"""What gateways serve: the ``Status`` of their entries, the services behind them, and the gateways of a service."""
+"""Gateway information: the ``Status`` of gateway entries, a gateway's services, and a service's gateways."""
 
 from __future__ import annotations
 
@@ -35,17 +35,17 @@ class ServiceRef(TypedDict):
 
 
 class GatewayService(TypedDict):
-    """A service to which a gateway leads calls."""
+    """A service that a gateway routes to."""
 
     Gateway: ServiceRef
     Service: ServiceRef
     GatewayKind: str
     Port: NotRequired[int]
-    """This and the next two: for calls from outside."""
+    """Port, Protocol and Hosts apply to ingress."""
     Protocol: NotRequired[str]
     Hosts: NotRequired[list[str]]
     CAFile: NotRequired[str]
-    """This and the others: for a service outside, where they are set."""
+    """This and the remaining fields apply to external services, and appear only if set."""
     CertFile: NotRequired[str]
     KeyFile: NotRequired[str]
     SNI: NotRequired[str]
@@ -54,8 +54,10 @@ class GatewayService(TypedDict):
 
 
 async def with_status(ctx: Context, entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return configuration entries, those of gateways and routes with what is bound and what is wrong. That does not
-    depend on what else the caller may read."""
+    """Return the entries, adding ``Status`` (bindings and errors) to those of gateways and routes.
+
+    The status does not depend on what else the caller may read.
+    """
     if not any(entry["Kind"] in (*KINDS_WITH_STATUS, ACME_CERTIFICATE.name) for entry in entries):
         return entries
     known = await entries_of(ctx.whole)
@@ -78,12 +80,12 @@ async def with_status(ctx: Context, entries: list[dict[str, Any]]) -> list[dict[
 
 
 async def _troubles(ctx: Context) -> dict[str, list[str]]:
-    """Return what is wrong with running sidecars and gateways, by their service."""
+    """Return the problems of running sidecars and gateways, by service."""
     found: dict[str, list[str]] = {}
     try:
         sidecars = (await ctx.mesh.read())[1]["Sidecars"]
     except NodeError:
-        return {}  # the entries are known all the same
+        return {}  # the entries can still be returned
     for row in sidecars:
         if row["Trouble"]:
             found.setdefault(row["Service"], []).append(f"{row['Instance']} on {row['Node']}: {row['Trouble']}")
@@ -91,7 +93,7 @@ async def _troubles(ctx: Context) -> dict[str, list[str]]:
 
 
 async def ways_to(ctx: Context, service: str, entries: Entries) -> list[WayIn]:
-    """Return the ways by which clients outside reach a service, also where entries of other services lead to it."""
+    """Return the ingress routes to a service, including those that reach it through another service's entries."""
     names = sorted((await ctx.whole.query("catalog.services", {}, mode="stale")).value)
     behind = {one for gateway in gateways(entries) for one, _, _ in services_behind(gateway, entries, names)}
     leading = {service}
@@ -110,7 +112,7 @@ async def ways_to(ctx: Context, service: str, entries: Entries) -> list[WayIn]:
     answer=list[GatewayService] | None,
 )
 async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The services to which a gateway leads calls."""
+    """The services that a gateway routes to."""
     name = request.match_info["gateway"]
     reading = await read(ctx, request, "config.list", {"kind": ""}, rows=False)
     entries = await entries_of(ctx.whole)
@@ -130,7 +132,7 @@ async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResp
         for service, listener, hosts in services_behind(name, entries, led_to)
         if ctx.may_read("service", service)
     ]
-    return answer(reading, rows or None)  # as Consul has it
+    return answer(reading, rows or None)  # as in Consul
 
 
 async def _services_outside(ctx: Context, gateway: str) -> list[dict[str, Any]]:
@@ -145,7 +147,7 @@ async def _services_outside(ctx: Context, gateway: str) -> list[dict[str, Any]]:
 
 @routes.add("GET", "/v1/health/ingress/{service:.*}", answer=list[HealthRow])
 async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The gateways that lead calls to a service, with their health."""
+    """The gateways that route to a service, with their health."""
     service = request.match_info["service"]
     entries = await entries_of(ctx.whole) if ctx.may_read("service", service) else {}
     reading = await read(ctx, request, "health.connect", {"service": service})
@@ -155,6 +157,6 @@ async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     def rows() -> list[InstanceHealth]:
         return [row for one in found for row in one.decode(list[InstanceHealth])]
 
-    # The gateways do not follow from the reading, by which answers without a change are cached.
+    # Always pass a function, to bypass the response cache: its key is the reading, which does not cover the gateways.
     change = await central_config(ctx, request) or (lambda row: row)
     return await answer_rows(ctx, request, reading, rows, health_shape, HealthRow, change)

@@ -1,4 +1,4 @@
-"""``/v1/health``: instances with the checks that bear on them."""
+"""``/v1/health``: instances and the health checks that apply to them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ routes = Routes("health", read=FILTER)
 
 
 def _passing(request: web.Request) -> bool:
-    """Return whether ``?passing`` asks for healthy instances only; its mere presence does."""
+    """Return whether only healthy instances are requested. ``?passing`` without a value counts as true."""
     return request.query.get("passing") == "" or query_bool(request, "passing")
 
 
@@ -50,7 +50,7 @@ async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/health/connect/{service:.*}", answer=list[HealthRow])
 async def connect(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The health of what answers for a service in the mesh."""
+    """The proxies and Connect-native instances that serve a service, with their health."""
     return await _instances(ctx, request, "health.connect", query_about(request, "service"))
 
 
@@ -62,7 +62,7 @@ async def _checks(ctx: Context, reading: Reading) -> web.Response:
         nodes = await ctx.backend.query("catalog.nodes", {"node_meta": dict(reading.options.node_meta)}, mode="stale")
         names = {row.node for row in nodes.decode(list[Node])}
         rows = [row for row in rows if row.node in names]
-    # A check does not say where its node is, so only the checks of the node itself come first.
+    # A check does not include its node's locality, so only the checks of the node itself are sorted first.
     rows = nearest(rows, here, lambda row: Place(row.node))
     keep = filter_of(reading.options, Check)
     return answer(reading, await json_list(rows, check_row, keep))

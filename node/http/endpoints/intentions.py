@@ -1,4 +1,4 @@
-"""``/v1/connect/intentions``, both generations of it: by id, and by source and destination."""
+"""``/v1/connect/intentions``: both the legacy API by ID and the API by source and destination."""
 
 from __future__ import annotations
 
@@ -55,9 +55,9 @@ def name_of(reference: str, what: str) -> str:
     """Return the name in ``name``, ``ns/name`` or ``partition/ns/name``. Raises BadRequest."""
     *spaces, name = reference.strip().split("/")
     if not name or len(spaces) > 2 or any(space not in ("", "default") for space in spaces):
-        raise BadRequest(f"{what} must be NAME or default/NAME: there is one namespace, not {reference[:80]!r}")
+        raise BadRequest(f"{what} must be NAME or default/NAME, not {reference[:80]!r}: namespaces are not supported")
     if "*" in name and name != "*":
-        raise BadRequest(f"{what} {name[:80]!r}: '*' stands for all services, and cannot be part of a name")
+        raise BadRequest(f"{what} {name[:80]!r}: the wildcard '*' cannot be part of a name")
     return name
 
 
@@ -76,7 +76,7 @@ def _id(request: web.Request) -> str:
 
 
 def prepared(body: Intention, **changes: Any) -> Intention:
-    """Return a body's intention with these changes, and without what only the state may say. Raises BadRequest."""
+    """Validate an intention, apply these changes, and clear the fields that the state sets. Raises BadRequest."""
     body = msgspec.structs.replace(body, **changes)
     if body.permissions and body.action:
         raise BadRequest("Action must be omitted if Permissions are specified")
@@ -85,12 +85,14 @@ def prepared(body: Intention, **changes: Any) -> Intention:
         problems = (*unserved_in(permission.jwt, "JWT"), *denial_problems(permission.jwt, permission.action))
         for at, text in problems:
             raise BadRequest(f"Permissions[{number}].{at}: {text}")
-        # A sidecar would take it for a denial; whoever wrote it should hear of it now.
+        # A sidecar would treat an invalid permission as a denial, so report the error to the author now.
         if problem := check_permission(permission):
             raise BadRequest(f"Permissions[{number}]: {problem}")
         warn_of_repeated_methods(permission.http.methods)
         if permission.http == HTTPMatch():
-            raise BadRequest(f'Permissions[{number}].HTTP must say what is meant; for every request: PathPrefix "/"')
+            raise BadRequest(
+                f'Permissions[{number}].HTTP must not be empty; to match every request, use PathPrefix "/"'
+            )
     return msgspec.structs.replace(
         body,
         source_name=name_of(body.source_name, "SourceName"),
@@ -108,7 +110,7 @@ def prepared(body: Intention, **changes: Any) -> Intention:
 
 
 class IntentionBody(Intention, frozen=True, kw_only=True):
-    """An intention as a request gives it: on the exact endpoint the names stand in the query."""
+    """An intention in a request body. On the ``exact`` endpoint, the names are in the query string."""
 
     source_name: Name = ""
     destination_name: Name = ""
@@ -117,7 +119,7 @@ class IntentionBody(Intention, frozen=True, kw_only=True):
     jwt: JwtRequirement | UnsetType | None = msgspec.field(default=UNSET, name="JWT")  # type: ignore[assignment]
 
     def intention(self, *, whole: bool = False) -> Intention:
-        """Return it as the model's type. ``whole``: what is left out is not wanted. Raises BadRequest."""
+        """Convert to the model's type. ``whole``: an omitted JWT is cleared, not preserved. Raises BadRequest."""
         given = {name: getattr(self, name) for name in Intention.__struct_fields__}
         if self.jwt:
             denied = denial_problems(self.jwt, DENY) if self.action == DENY else ()
@@ -132,7 +134,7 @@ class IntentionBody(Intention, frozen=True, kw_only=True):
 
 @routes.add("GET", "/v1/connect/intentions", answer=list[IntentionRow])
 async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """All intentions by falling precedence."""
+    """All intentions, highest precedence first."""
     reading = await read(ctx, request, "intentions.list")
     return answer(reading, filtered([shape(row) for row in _rows(reading)], reading.options, IntentionRow))
 
@@ -146,7 +148,7 @@ def _rows(reading: Reading) -> list[Intention]:
 
 @routes.add("POST", "/v1/connect/intentions", body=IntentionBody, answer=Created)
 async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Create an intention; one that exists for the pair is an error."""
+    """Create an intention. Fails if one already exists for the source and destination."""
     body = (await body_as(ctx, request, IntentionBody)).intention()
     if body.id:
         raise HttpError(500, "ID must be empty when creating a new intention")
@@ -159,7 +161,7 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/connect/intentions/exact", answer=IntentionRow)
 async def get_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The intention of a source and a destination."""
+    """The intention for a source and a destination."""
     source, destination = _pair(request)
     params = {"source": source, "destination": destination}
     return _one(request, await read(ctx, request, "intentions.exact", params, rows=False))
@@ -167,7 +169,7 @@ async def get_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("PUT", "/v1/connect/intentions/exact", body=IntentionBody, answer=bool)
 async def put_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Create or replace the intention of a source and a destination."""
+    """Create or replace the intention for a source and a destination."""
     source, destination = _pair(request)
     body = (await body_as(ctx, request, IntentionBody)).intention()
     for what, told, given in (
@@ -175,8 +177,9 @@ async def put_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
         ("DestinationName", destination, body.destination_name),
     ):
         if given and name_of(given, what) != told:
-            raise BadRequest(f"{what} {given!r} contradicts the query's {told!r}")
-    # The query names the intention; an ID in the body is that of the answer from which a client made it.
+            raise BadRequest(f"{what} {given!r} does not match {told!r} in the query string")
+    # The query string identifies the intention. An ID in the body was copied from an earlier response, and is
+    # ignored.
     row = prepared(body, id=new_id(request, "intention"), source_name=source, destination_name=destination)
     await write(ctx, request, commands.UpsertIntention(row))
     return json_response(True)
@@ -184,7 +187,7 @@ async def put_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("DELETE", "/v1/connect/intentions/exact", answer=bool)
 async def delete_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Delete the intention of a source and a destination; one that is gone is deleted."""
+    """Delete the intention for a source and a destination. Succeeds if there is none."""
     source, destination = _pair(request)
     await write(ctx, request, commands.DeleteIntention(source=source, destination=destination))
     return json_response(True)
@@ -196,7 +199,7 @@ def _match_needs(ctx: Context, request: web.Request) -> list[Need]:
 
 @routes.add("GET", "/v1/connect/intentions/match", access=by_path(_match_needs), answer=dict[str, list[IntentionRow]])
 async def match(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The intentions that may bear on a source or destination, by falling precedence."""
+    """The intentions that match a source or destination, highest precedence first."""
     by = request.query.get("by", "")
     if by not in ("source", "destination"):
         raise HttpError(500, "required query parameter 'by' not set: it must be one of source or destination")
@@ -221,7 +224,7 @@ def _check_needs(ctx: Context, request: web.Request) -> tuple[Need]:
 
 @routes.add("GET", "/v1/connect/intentions/check", access=by_path(_check_needs, whole=True), answer=IntentionCheck)
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Whether a source may connect to a destination; intentions on requests (L7) count as deny, as in Consul."""
+    """Check whether a source may connect to a destination. As in Consul, L7 intentions count as deny."""
     source, destination = _pair(request)
     source_service, source_instance = await resolved(ctx, source)
     service, instance = await resolved(ctx, destination)
@@ -230,12 +233,12 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     )
     policy = compile_policy(reading.decode(list[Intention]), ctx.agent.options.default_allow)
     decision = policy.decide_l4(Identity(service=source_service, instance=source_instance), service, instance)
-    # Beyond Consul's one field: why, in the words that log and sidecar use.
+    # Reason is a Lictor extension, worded as in the sidecar's log.
     return answer(reading, {"Allowed": decision.allowed, "Reason": decision.reason})
 
 
 async def resolved(ctx: Context, reference: str) -> tuple[str, str]:
-    """Return the (service, instance) that a reference means now. Raises HttpError when it is ambiguous."""
+    """Return the (service, instance) that a reference resolves to. Raises HttpError if it is ambiguous."""
     found = (await ctx.backend.query("intentions.resolve", {"reference": reference})).value
     if "Error" in found:
         raise HttpError(409, str(found["Error"]))
@@ -262,7 +265,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     intention_id = _id(request)
     body = (await body_as(ctx, request, IntentionBody)).intention()
     if body.id and body.id != intention_id:
-        raise BadRequest("ID in the body contradicts the path")
+        raise BadRequest("the ID in the body does not match the ID in the path")
     held = await ctx.backend.query("intentions.get", {"id": intention_id})
     old = held.decode(Intention) if held.raw is not None else None
     if old is None:
@@ -286,7 +289,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("DELETE", "/v1/connect/intentions/{id}", answer=bool)
 async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Delete an intention by id; one that does not exist is an error."""
+    """Delete an intention by ID. Fails if it does not exist."""
     intention_id = _id(request)
     if not await write(ctx, request, commands.DeleteIntention(id=intention_id)):
         raise HttpError(500, f"Cannot delete non-existent intention: '{intention_id}'")

@@ -1,4 +1,4 @@
-"""``/v1/internal``: what Consul's web page asks: service summaries and who stands around a service."""
+"""``/v1/internal``: the endpoints that Consul's web UI uses for service summaries and topology."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from raftstate.model.kv import KVEntry
 
 
 class ServiceSummary(TypedDict):
-    """A service and how many of its instances are well."""
+    """A service and the health of its instances."""
 
     Kind: str
     Name: str
@@ -36,11 +36,11 @@ class ServiceSummary(TypedDict):
     ChecksCritical: int
     ConnectedWithProxy: bool
     Unreachable: int
-    """Instances that pass their checks, and whose sidecar does not: nobody in the mesh can call them."""
+    """Healthy instances whose sidecar is critical, so that the mesh cannot reach them."""
 
 
 class NeighbourIntention(TypedDict):
-    """What the intentions say of a pair."""
+    """The intentions' decision for a pair of services."""
 
     DefaultAllow: bool
     Allowed: bool
@@ -50,14 +50,14 @@ class NeighbourIntention(TypedDict):
 
 
 class Neighbour(ServiceSummary):
-    """A service beside another in a topology."""
+    """An upstream or downstream service in a topology."""
 
     Source: str
     Intention: NeighbourIntention
 
 
 class Topology(TypedDict):
-    """Who calls a service and whom it calls."""
+    """A service's downstreams and upstreams."""
 
     Protocol: str
     TransparentProxy: bool
@@ -69,7 +69,7 @@ class Topology(TypedDict):
 
 routes = Routes("internal", read=FILTER)
 SERVICES_MAX = 1000
-"""Services of which a topology tells whether they may call; a larger catalog is cut, and says so."""
+"""Maximum number of services considered for a topology. A larger catalog is truncated."""
 
 
 def _cut_off(rows: Iterable[InstanceHealth]) -> set[tuple[str, str]]:
@@ -99,7 +99,7 @@ def _summary(name: str, rows: list[InstanceHealth], cut_off: Container[tuple[str
 
 
 async def _summaries(ctx: Context, names: Iterable[str]) -> tuple[dict[str, list[InstanceHealth]], bool]:
-    """Return the instances by service, also for services without any, and whether some were left out."""
+    """Return the instances by service (including services with none), and whether ACLs filtered any out."""
     found: dict[str, list[InstanceHealth]] = {name: [] for name in names}
     instances = CatalogInstances(ctx, found)
     async for row in instances:
@@ -109,7 +109,7 @@ async def _summaries(ctx: Context, names: Iterable[str]) -> tuple[dict[str, list
 
 @routes.add("GET", "/v1/internal/ui/services", answer=list[ServiceSummary])
 async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """All services with how many instances are well."""
+    """All services, with the health of their instances."""
     reading = await read(ctx, request, "catalog.services", {}, rows=False)
     found, hidden = await _summaries(ctx, reading.raw)
     reading.headers |= filtered_by_acls(hidden)
@@ -126,7 +126,7 @@ async def locks(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/internal/ui/service-topology/{service:.*}", access=to_read("service"), answer=Topology)
 async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Who calls a service and whom it calls: by its proxies' upstreams and by the intentions."""
+    """A service's downstreams and upstreams, derived from proxy registrations and intentions."""
     name = path_part(request, "service", "service name")
     reading = await read(ctx, request, "health.connect", {"service": name})
     own = reading.decode(list[InstanceHealth])
@@ -159,7 +159,7 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
         "TransparentProxy": False,
         "Upstreams": upstreams,
         "Downstreams": downstreams,
-        # By the token's rights alone, since a body must not tell whether there is something hidden.
+        # Based only on the token's permissions, because the body must not reveal whether hidden data exists.
         "FilteredByACLs": ctx.reader is not None and not ctx.reader.may_all("service", "node"),
         "Instances": [health_shape(row) for row in own],
     }

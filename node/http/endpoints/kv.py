@@ -20,7 +20,7 @@ from raftstate.state import commands
 
 routes = Routes("kv", read=FILTER, write=COMMAND)
 OWN_KEYS = "_lictor/"
-"""Begins the keys that Lictor itself keeps. Only a request that names it sees them, and none changes them."""
+"""Prefix of Lictor's internal keys. They are read-only, and visible only to requests that name the prefix."""
 
 
 def _needs(ctx: Context, request: web.Request) -> tuple[Need, ...]:
@@ -30,13 +30,13 @@ def _needs(ctx: Context, request: web.Request) -> tuple[Need, ...]:
 
 
 def check_writable(key: str) -> None:
-    """Refuse to change a key of Lictor's own. Raises HttpError."""
+    """Reject changes to Lictor's internal keys. Raises HttpError."""
     if key.startswith(OWN_KEYS):
-        raise HttpError(403, f"keys below {OWN_KEYS} are Lictor's own, and cannot be changed")
+        raise HttpError(403, f"keys under {OWN_KEYS} are reserved for Lictor and cannot be changed")
 
 
 def decoded_value(ctx: Context, key: str, value: str) -> bytes:
-    """Return the value of a key that was given in base64. Raises HttpError."""
+    """Decode a key's base64 value. Raises HttpError."""
     try:
         decoded = base64.b64decode(value, validate=True)
     except ValueError as error:
@@ -48,7 +48,7 @@ def decoded_value(ctx: Context, key: str, value: str) -> bytes:
 
 @routes.add("GET", "/v1/kv/{key:.*}", access=Access("filter", _needs), answer=list[KVEntry | str], text="text/plain")
 async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """A key; with ``?recurse`` all below a prefix, with ``?keys`` their names."""
+    """Read a key. ``?recurse`` returns all keys under a prefix, and ``?keys`` only their names."""
     key: str = request.match_info["key"]
     if "keys" in request.query:
         params = {"prefix": key, "separator": request.query.get("separator", "")}
@@ -75,7 +75,7 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET PUT DELETE", "/v1/kv", access=OPEN, answer=Never)
 async def without_slash(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The path of the root lacks its slash: a redirect."""
+    """Redirect to ``/v1/kv/``."""
     query = f"?{request.rel_url.raw_query_string}" if request.query_string else ""
     raise HttpError(301, "Moved Permanently", {"Location": f"/v1/kv/{query}"})
 
@@ -85,13 +85,13 @@ def _is_shown(name: str, prefix: str) -> bool:
 
 
 def _missing(reading: Reading) -> web.Response:
-    """Answer 404 with an empty body, and with the index: a client may block until the key comes to be."""
+    """Return an empty 404 with the index, so that a client can block until the key exists."""
     return web.Response(status=404, headers=reading.headers)
 
 
 @routes.add("PUT", "/v1/kv/{key:.*}", body=bytes, answer=bool)
 async def put(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Set a key; ``?cas=``, ``?acquire=`` and ``?release=`` make it conditional, and ``?flags=`` go with it."""
+    """Set a key and its ``?flags=``. ``?cas=``, ``?acquire=`` and ``?release=`` make the write conditional."""
     key = path_part(request, "key", "key name")
     check_writable(key)
     conditions = [name for name in ("cas", "acquire", "release") if name in request.query]
@@ -124,7 +124,7 @@ async def _value(ctx: Context, request: web.Request, key: str) -> bytes:
 
 @routes.add("DELETE", "/v1/kv/{key:.*}", answer=bool)
 async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Delete a key; with ``?recurse`` all below a prefix."""
+    """Delete a key, or with ``?recurse`` all keys under a prefix."""
     key, cas = request.match_info["key"], query_uint(request, "cas")
     check_writable(key)
     if "recurse" in request.query:

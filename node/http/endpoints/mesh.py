@@ -1,4 +1,4 @@
-"""``/v1/mesh``: the live traffic between services (Lictor's own)."""
+"""``/v1/mesh``: live traffic between services (Lictor extension)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _FILTERS = ("source", "path", "method", "status")
 
 @routes.add("GET", "/v1/mesh/traffic", answer=MeshTraffic)
 async def traffic(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Who calls whom, with rates, errors and refusals, from all sidecars; blocks until there is something newer."""
+    """Call, error and rejection rates between services, from all sidecars. Supports blocking queries."""
     options = read_options(request.query, request.headers)
     index, value = await ctx.mesh.read(options.min_index, options.wait_s)
     contact = ctx.backend.contact()
@@ -45,7 +45,7 @@ async def traffic(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/mesh/seen", access=OPERATOR_READ, answer=MeshSeen)
 async def seen(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Who has called whom, with the methods and paths that sidecars have noted, for as long as agents remember."""
+    """All calls between services that the agents have recorded, with methods and paths where known."""
     return json_response(await ctx.whole.operator(SEEN, {}))
 
 
@@ -53,23 +53,23 @@ class SimulateBody(Wire, frozen=True):
     """A change of intentions."""
 
     intentions: tuple[IntentionBody, ...] = ()
-    """Those to write, each in place of the one of its pair; names are services, or ``service:instance``."""
+    """Intentions to create or replace. Names are services, or ``service:instance``."""
     delete: tuple[str, ...] = ()
     """IDs."""
     default: str = ""
-    """``allow`` or ``deny``, for calls that no intention covers; empty: as it is."""
+    """``allow`` or ``deny`` for calls that match no intention; empty keeps the current default."""
 
 
 @routes.add("PUT", "/v1/mesh/simulate", body=SimulateBody, answer=list[Effect])
 async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Which of the calls that were seen a change of intentions would cut or allow. It changes nothing."""
+    """Predict which observed calls a change of intentions would block or allow, without applying it."""
     body = await body_as(ctx, request, SimulateBody, optional=True)
     if body.default not in ("", ALLOW, DENY):
         raise BadRequest(f"Default must be allow or deny, not {body.default[:40]!r}")
     put = [_intention(one) for one in body.intentions]
     held = (await ctx.backend.query("intentions.list", {})).decode(list[Intention])
     if unknown := set(body.delete) - {one.id for one in held}:
-        raise BadRequest(f"there is no intention {min(unknown)[:80]!r} to delete")
+        raise BadRequest(f"cannot delete intention {min(unknown)[:80]!r}: it does not exist")
     default = ctx.agent.options.default_allow
     after = changed(held, put, body.delete), body.default == ALLOW if body.default else default
     pairs, hidden = await _pairs(ctx, request)
@@ -77,8 +77,10 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def _pairs(ctx: Context, request: web.Request) -> tuple[list[dict[str, Any]], bool]:
-    """Return the calls that were seen between services that the token may read, and whether there are others. Single
-    requests are for those who may read what operators read."""
+    """Return the observed calls between services that the token may read, and whether any were filtered out.
+
+    Methods and paths require ``operator:read``.
+    """
     try:
         permit(request, Need("operator", READ))
         pairs = (await ctx.whole.operator(SEEN, {}))["Pairs"]
@@ -95,7 +97,7 @@ def _intention(body: IntentionBody) -> Intention:
     row = body.intention()
     if row.action not in (ALLOW, DENY) and not row.permissions:
         raise BadRequest(
-            f"{row.source_name} => {row.destination_name} needs an Action, allow or deny, or Permissions"
+            f"{row.source_name} => {row.destination_name} needs either an Action (allow or deny) or Permissions"
         )
     source, destination = name_of(row.source_name, "SourceName"), name_of(row.destination_name, "DestinationName")
     sides = {"source_name": source, "destination_name": destination}
@@ -108,9 +110,9 @@ def _intention(body: IntentionBody) -> Intention:
 
 @routes.add("GET", "/v1/mesh/tap/{service:.*}", access=to_write("service"), answer=bytes, streams=True)
 async def tap(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The calls to a service as they happen, from all its sidecars, as JSON lines; an empty line comes when none do.
+    """Stream the calls to a service from all its sidecars, as JSON lines. Empty lines are keepalives.
 
-    ``?source=&path=&method=&status=`` choose among them.
+    ``?source=&path=&method=&status=`` filter the calls.
     """
     wanted = _tap(request)
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
@@ -118,7 +120,7 @@ async def tap(ctx: Context, request: web.Request) -> web.StreamResponse:
     reply = msgspec.convert(await ctx.whole.operator(TAP, {"request": to_msgpack(asked)}), TapReply)
     await response.prepare(request)
     while request.transport is not None and not request.transport.is_closing():
-        # An idle stream must learn that its reader is gone, for then the sidecars are to stop.
+        # Write even when idle, to detect a disconnected reader so that the sidecars can stop tapping.
         await response.write(b"".join(to_json(call) + b"\n" for call in reply.calls) or b"\n")
         await asyncio.sleep(TAP_EVERY_S)
         asked = TapRequest(wanted, reply.after)
@@ -131,9 +133,9 @@ def _tap(request: web.Request) -> Tap:
     query = request.query
     status = query.get("status", "").lower()
     if status and not _STATUS.fullmatch(status):
-        raise BadRequest("status must be an HTTP status such as 503, or a class of them such as 5xx")
+        raise BadRequest("status must be an HTTP status code such as 503, or a class such as 5xx")
     if unknown := set(query) - {*_FILTERS, "dc", "token"}:
-        raise BadRequest(f"unknown parameter {min(unknown)!r}; there are {', '.join(_FILTERS)}")
+        raise BadRequest(f"unknown parameter {min(unknown)!r}; the supported parameters are {', '.join(_FILTERS)}")
     service = path_part(request, "service", "service name")
     path, method = query.get("path", ""), query.get("method", "").upper()
     return Tap(uuid.uuid4().hex, service, query.get("source", ""), path, method, status)

@@ -1,4 +1,4 @@
-"""``GET /v1/mesh/status``: how the whole mesh is, and what is wrong in it, worst first (Lictor's own)."""
+"""``GET /v1/mesh/status``: a summary of the mesh and its problems, worst first (Lictor extension)."""
 
 from __future__ import annotations
 
@@ -41,20 +41,21 @@ routes = Routes("mesh status", read=FILTER)
 Pairs = frozenset[tuple[str, str]]
 """Sources and destinations."""
 ANSWER_S = 1.5
-"""How long a question to the servers may take before they count as unreachable."""
+"""Timeout after which the servers count as unreachable."""
 SILENT_S = 3.0
-"""A server counts as down when the leader has not heard of it for so long."""
+"""A server counts as down when the leader has not heard from it for this long."""
 SIDECARS = "-sidecar-proxy"
-NO_SERVER = "no server answers this agent"
+NO_SERVER = "this agent cannot reach any server"
 SILENT_NODES_MAX = 100
-"""Silent nodes whose services are looked at."""
+"""Maximum number of unresponsive nodes whose services are examined."""
 
 
 @routes.add("GET", "/v1/mesh/status", answer=MeshStatus)
 async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """How many servers, agents, services and sidecars there are, and what is wrong; also without a leader.
+    """Counts of servers, agents, services and sidecars, and current problems. Works without a leader.
 
-    ``?fresh``: where nothing seems to stop calls and nobody has asked lately, wait until all sidecars have reported.
+    With ``?fresh``, if no calls appear to fail and the traffic data is not recent, wait until all sidecars have
+    reported.
     """
     lost = await _lost_quorum(ctx)
     counts = dict.fromkeys(("Servers", "Agents", "Services", "Sidecars", "ExternalNodes"), 0)
@@ -77,7 +78,7 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def _lost_quorum(ctx: Context) -> str:
-    """Return why no server leads, or an empty text."""
+    """Return why there is no leader, or an empty string."""
     if ctx.backend.contact().known_leader:
         return ""
     try:
@@ -91,7 +92,7 @@ async def _lost_quorum(ctx: Context) -> str:
 
 
 async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], bool]:
-    """Return what is known, counts, and whether something is hidden from the request's token."""
+    """Return the mesh's state, its counts, and whether ACLs filtered anything out."""
     servers = await ctx.backend.query("catalog.service", {"service": SERVER_SERVICE}, mode="stale")
     agents = await ctx.backend.query("health.agents", {}, mode="stale")
     services = await ctx.backend.query("catalog.services", {}, mode="stale")
@@ -139,7 +140,7 @@ def _is_local(ctx: Context) -> bool:
 
 
 async def _external(ctx: Context) -> list[ExternalNode]:
-    """Return the external nodes; none where the servers cannot tell."""
+    """Return the external nodes; none if the servers do not respond."""
     try:
         async with asyncio.timeout(ANSWER_S):
             found = msgspec.convert(await ask(ctx.whole, ListExternal()), list[ExternalNode])
@@ -157,22 +158,22 @@ async def _exposed_keys(ctx: Context) -> list[ExposedKey]:
 
 
 def _is_sidecars(name: str, services: Container[str]) -> bool:
-    """Whether a name is what `lictor connect` and Consul call the sidecars of a service."""
+    """Whether a name is the default sidecar name of a service, as used by `lictor connect` and Consul."""
     return name.endswith(SIDECARS) and name.removesuffix(SIDECARS) in services
 
 
 async def _silent_servers(ctx: Context) -> frozenset[str]:
-    """Return the servers that the leader does not hear of. Their checks turn critical seconds later."""
+    """Return the servers that the leader has lost contact with. Their checks turn critical a few seconds later."""
     try:
         async with asyncio.timeout(ANSWER_S):
             health = await ask(ctx.whole, AskHealth())
     except (NodeError, TimeoutError):
-        return frozenset()  # the checks tell
+        return frozenset()  # fall back on the health checks
     return frozenset(row["Name"] for row in health["Servers"] if parse_duration_s(row["LastContact"]) > SILENT_S)
 
 
 async def _instances(ctx: Context, checks: Iterable[Check]) -> list[InstanceHealth]:
-    """Return all instances of the services of which one is critical, and the sidecars that are."""
+    """Return all instances of each service that has a critical instance or a critical sidecar."""
     names = {check.service_name for check in checks if check.service_name}
     for node in [check.node for check in checks if check.check_id == SERF_HEALTH][:SILENT_NODES_MAX]:
         found = await ctx.backend.query("catalog.node", {"node": node}, mode="stale")
@@ -184,8 +185,10 @@ async def _instances(ctx: Context, checks: Iterable[Check]) -> list[InstanceHeal
 
 
 async def _decided(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tuple[Pairs, Pairs]:
-    """Of the pairs whose calls were refused, or let through by audit mode, return those that the intentions allow
-    now, and those for which permissions decide each request."""
+    """Classify the pairs whose calls were denied or audited.
+
+    Return those that the intentions now allow, and those that have per-request permissions.
+    """
     judged = [(one["Source"], one["Destination"]) for one in pairs if one["LastRefusal"] or one["LastAudited"]]
     allowed, by_request = set(), set()
     for destination in {to for _, to in judged}:

@@ -1,4 +1,4 @@
-"""``/v1/agent/metrics``: the figures of this node, for Prometheus and as Consul's JSON."""
+"""``/v1/agent/metrics``: this node's metrics, in Prometheus format or Consul's JSON."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ from raftstate.model.public_certificate import PublicCertificate
 routes = Routes("metrics", read=AGENT_READ)
 
 HELPS = {
-    "lictor.agent.services": "Services registered at this agent.",
-    "lictor.agent.checks": "Checks registered at this agent.",
-    "lictor.agent.checks_by_status": "Checks registered at this agent, by status.",
-    "lictor.agent.unsynced": "Services and checks that the servers do not know as this agent does.",
-    "lictor.agent.views": "Answers that this agent keeps up to date for those who ask it.",
+    "lictor.agent.services": "Services registered with this agent.",
+    "lictor.agent.checks": "Checks registered with this agent.",
+    "lictor.agent.checks_by_status": "Checks registered with this agent, by status.",
+    "lictor.agent.unsynced": "Local services and checks that are not yet synced to the catalog.",
+    "lictor.agent.views": "Query results that this agent caches and keeps up to date.",
     "lictor.agent.sidecar_streams": "Sidecars that this agent configures.",
-    "lictor.agent.audited_sidecars": "Sidecars of this agent in audit mode: they let through what intentions deny.",
+    "lictor.agent.audited_sidecars": "Local sidecars in audit mode, which allows calls that intentions deny.",
     "lictor.tls.certificate_expires_seconds": "Time until the node's certificate expires.",
     "consul.agent.tls.cert.expiry": "Time until the node's certificate expires.",
-    "lictor.process.tasks": "Tasks of the event loop.",
-    "lictor.process.cpu_seconds": "Processor time used since the start.",
-    "lictor.process.rss_bytes_max": "Greatest resident memory since the start.",
-    "lictor.process.uptime_seconds": "Time since the start.",
-    "lictor.raft.leader": "Whether this server is the raft leader: 1 or 0.",
+    "lictor.process.tasks": "Tasks in the event loop.",
+    "lictor.process.cpu_seconds": "CPU time used since the process started.",
+    "lictor.process.rss_bytes_max": "Peak resident memory since the process started.",
+    "lictor.process.uptime_seconds": "Time since the process started.",
+    "lictor.raft.leader": "Whether this server is the Raft leader: 1 or 0.",
     "lictor.raft.leader_known": "Whether this server knows a leader: 1 or 0.",
     "lictor.raft.term": "Raft term.",
     "lictor.raft.last_index": "Index of the last log entry.",
@@ -45,21 +45,21 @@ HELPS = {
     "lictor.raft.applied_index": "Index of the last log entry that is applied to the state.",
     "lictor.raft.snapshot_index": "Index of the last log entry in the newest snapshot.",
     "lictor.raft.last_contact_seconds": "Time since this server last heard from the leader; 0 on the leader.",
-    "lictor.raft.voters": "Servers that vote.",
-    "lictor.raft.follower_lag": "Log entries that a follower does not hold yet, by follower; on the leader.",
+    "lictor.raft.voters": "Number of voting servers.",
+    "lictor.raft.follower_lag": "Log entries not yet replicated, by follower; on the leader.",
     "lictor.autopilot.healthy": "Whether every server is healthy: 1 or 0; on the leader.",
     "lictor.autopilot.failure_tolerance": "Servers that may fail before writes stop; on the leader.",
-    "lictor.acme.failures": "Failed orders of a certificate for gateways since it was last issued; on the leader.",
-    "lictor.acme.expires_seconds": "Time until a certificate that was issued by ACME expires; on the leader.",
+    "lictor.acme.failures": "Failed ACME orders for a certificate since it was last issued; on the leader.",
+    "lictor.acme.expires_seconds": "Time until an ACME certificate expires; on the leader.",
     "lictor.state.rows": "Rows of the replicated state, by table; on servers.",
-    "consul.runtime.alloc_bytes": "Greatest resident memory since the start.",
-    "consul.runtime.num_goroutines": "Tasks of the event loop.",
-    "consul.server.isLeader": "Whether this server is the raft leader: 1 or 0.",
+    "consul.runtime.alloc_bytes": "Peak resident memory since the process started.",
+    "consul.runtime.num_goroutines": "Tasks in the event loop.",
+    "consul.server.isLeader": "Whether this server is the Raft leader: 1 or 0.",
     "consul.raft.lastIndex": "Index of the last log entry.",
     "consul.raft.commitIndex": "Index of the last committed log entry.",
     "consul.raft.appliedIndex": "Index of the last log entry that is applied to the state.",
     "consul.raft.leader.lastContact": "Milliseconds since this server last heard from the leader.",
-    "consul.raft.peers": "Servers in the raft configuration.",
+    "consul.raft.peers": "Servers in the Raft configuration.",
     "consul.autopilot.healthy": "Whether every server is healthy: 1 or 0; on the leader.",
     "consul.autopilot.failure_tolerance": "Servers that may fail before writes stop; on the leader.",
     "consul.state.nodes": "Nodes in the catalog.",
@@ -67,7 +67,7 @@ HELPS = {
     "consul.state.kv_entries": "Keys in the key-value store.",
     "consul.state.config_entries": "Configuration entries.",
 }
-"""What each gauge is. Those below ``consul.`` repeat others under the names and in the units of Consul's agent."""
+"""The description of each gauge. Those under ``consul.`` are aliases with Consul's names and units."""
 _STATE_IN_CONSUL = {
     "nodes": "consul.state.nodes",
     "services": "consul.state.service_instances",
@@ -77,7 +77,7 @@ _STATE_IN_CONSUL = {
 
 
 async def gauges(ctx: Context) -> list[Sample]:
-    """Return the gauges of this node as they are now."""
+    """Return the current values of this node's gauges."""
     found = [*_agent_gauges(ctx), *_process_gauges(ctx)]
     if ctx.agent.options.is_server:
         status, rows = await asyncio.gather(ask_shortly(ctx, AskStatus()), ask_shortly(ctx, AskRows()))
@@ -161,7 +161,7 @@ def _acme_gauges(certificates: Iterable[PublicCertificate]) -> Iterator[Sample]:
 
 @routes.add("GET", "/v1/agent/metrics", answer=AgentMetrics, text="text/plain")
 async def metrics(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Figures of this node, as JSON or with ``?format=prometheus`` as text."""
+    """This node's metrics, as JSON or, with ``?format=prometheus``, as text."""
     samples = await gauges(ctx)
     if request.query.get("format") == "prometheus":
         return web.Response(text=prometheus(HELPS, samples), content_type="text/plain", charset="utf-8")

@@ -1,4 +1,4 @@
-"""``/v1/agent/monitor``: the node's log as it is written."""
+"""``/v1/agent/monitor``: streams the agent's log."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ LEVELS = {
     "error": logging.ERROR,
 }
 LINES_MAX = 512
-"""Lines that wait for a slow reader; then the oldest are dropped."""
+"""Maximum number of lines buffered for a slow reader. Beyond it, the oldest are dropped."""
 IDLE_S = 10.0
-"""How often an idle stream looks whether its reader is still there."""
+"""How often an idle stream checks whether its reader is still connected."""
 
 
 class ConsulFormatter(logging.Formatter):
@@ -55,16 +55,17 @@ class LineQueue(logging.Handler):
 
 @routes.add("GET", "/v1/agent/monitor", answer=bytes, streams=True)
 async def monitor(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The node's log from now on: ``?loglevel=`` is the lowest level, ``?logjson`` gives lines of JSON.
+    """Stream the agent's log. ``?loglevel=`` sets the minimum level, and ``?logjson`` selects JSON lines.
 
-    ``?recent=`` gives so many of the last lines first, and ``?follow=false`` only these."""
+    ``?recent=N`` starts with the last N lines, and ``?follow=false`` returns only those.
+    """
     level = request.query.get("loglevel", "info").lower()
     if level not in LEVELS:
         raise BadRequest(f"Unknown log level: {level[:20]}")
     as_json = "logjson" in request.query and request.query["logjson"] != "false"
     count = request.query.get("recent", "0")
     if not count.isdecimal() or len(count) > 6:
-        raise BadRequest(f"recent is a number of lines, not {count[:20]!r}")
+        raise BadRequest(f"recent must be a number of lines, not {count[:20]!r}")
     formatter = JsonFormatter() if as_json else ConsulFormatter()
     past = "".join(f"{formatter.format(one)}\n" for one in recent.since(LEVELS[level], int(count)))
     if request.query.get("follow", "true") == "false":

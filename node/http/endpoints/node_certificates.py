@@ -1,4 +1,4 @@
-"""Join tokens for new hosts, and the rotation of the node CA (Lictor's own endpoints)."""
+"""Join tokens for new hosts, and node CA rotation (Lictor extensions)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class JoinTokenBody(Wire, frozen=True):
 
 @routes.add("PUT", "/v1/operator/join-token", body=JoinTokenBody, answer=JoinTokenAnswer)
 async def join_token(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Make a token with which new hosts join the cluster."""
+    """Create a join token for new hosts."""
     body = await body_as(ctx, request, JoinTokenBody, optional=True)
     try:
         ttl_s = parse_duration_s(body.ttl)
@@ -44,11 +44,11 @@ async def join_token(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("PUT", "/v1/operator/node-ca/rotate", answer=RotationAnswer)
 async def rotate(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Begin to replace the CA that signs node certificates; the nodes follow without a restart."""
+    """Start rotating the node CA. Nodes switch to the new CA without a restart."""
     return json_response(await ask(ctx.backend, RotateNodeCa()))
 
 
 @routes.add("GET", "/v1/operator/node-ca", answer=RotationStatus)
 async def rotation_status(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Return how far a rotation of the node CA is, and which nodes it waits for."""
+    """The progress of a node CA rotation, and the nodes that it is waiting for."""
     return json_response(await ask(ctx.backend, AskNodeCa()))

@@ -1,4 +1,4 @@
-"""``/v1/openapi.json``: a description of this API, made from the route table it is served by."""
+"""``/v1/openapi.json``: the OpenAPI document, generated from the route table."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ _PARAMETER = re.compile(r"\{(\w+)(?::[^{}]*(?:\{[^{}]*\}[^{}]*)*)?\}")
 
 _QUERY = {
     "index": "Block until the index exceeds this one.",
-    "wait": "How long to block at most, as 30s or 5m; at most 10m.",
-    "stale": "Any node may answer; present or not.",
-    "consistent": "The leader confirms with a quorum first; present or not.",
-    "cached": "Answer from this agent's local view; present or not.",
+    "wait": "Maximum time to block, such as 30s or 5m; at most 10m.",
+    "stale": "Allow any node to respond, possibly with stale data. Takes no value.",
+    "consistent": "Make the leader confirm its leadership with a quorum first. Takes no value.",
+    "cached": "Respond from this agent's local cache. Takes no value.",
     "filter": "Consul's filter expression.",
-    "near": "Sort this node first, then its zone and region; _agent means the agent's own.",
-    "pretty": "Indent the JSON; present or not.",
+    "near": "Sort this node first, then its zone and region; _agent means the agent's own node.",
+    "pretty": "Indent the JSON. Takes no value.",
 }
 _MEANINGS = {
-    409: "Nothing was done; the errors say why.",
-    429: "A warning: not all is well.",
+    409: "Nothing was changed; the errors give the reason.",
+    429: "Warning: not fully healthy.",
     503: "Critical.",
 }
 _BLOCKING = (
@@ -46,7 +46,7 @@ def describe(table: list[Route], version: str) -> dict[str, Any]:
     taken = msgspec.json.schema_components(bodies)[1]
     for name, component in components.items():
         if name not in taken and "properties" in component:
-            component["additionalProperties"] = False  # nothing is sent that is not said
+            component["additionalProperties"] = False  # responses have only the declared fields
     schemas = dict(zip(kinds, shapes, strict=True))
     paths: dict[str, dict[str, Any]] = {}
     for route in (one for one in table if one.path.startswith("/v1/")):
@@ -59,7 +59,7 @@ def describe(table: list[Route], version: str) -> dict[str, Any]:
         "info": {
             "title": "Lictor: Consul's HTTP API v1",
             "version": version,
-            "description": "Errors are plain text. Query answers carry X-Consul-Index, KnownLeader and LastContact.",
+            "description": "Errors are plain text. Reads return X-Consul-Index, KnownLeader and LastContact.",
         },
         "paths": dict(sorted(paths.items())),
         "components": {"schemas": dict(sorted(components.items()))},
@@ -100,7 +100,7 @@ def _responses(route: Route, schemas: dict[Any, dict[str, Any]]) -> dict[str, An
             response["content"] = content | ({route.text: {"schema": {}}} if route.text else {})
         responses[str(status)] = response
     responses["default"] = {
-        "description": "An error, as a text.",
+        "description": "An error message in plain text.",
         "content": {"text/plain": {"schema": {"type": "string"}}},
     }
     return responses
@@ -120,5 +120,5 @@ def _document(version: str) -> dict[str, Any]:
 
 @routes.add("GET", "/v1/openapi.json", answer=dict[str, Any])
 async def openapi(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """This description."""
+    """This OpenAPI document."""
     return json_response(await asyncio.to_thread(_document, ctx.options.lictor_version))

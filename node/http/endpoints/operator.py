@@ -1,4 +1,4 @@
-"""``/v1/operator``: the servers that replicate, and faults for local clusters."""
+"""``/v1/operator``: Raft membership, autopilot, usage, and fault injection for local clusters."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ routes = Routes("operator", read=OPERATOR_READ, write=OPERATOR_WRITE)
 
 @routes.add("GET", "/v1/operator/raft/configuration", answer=RaftConfiguration)
 async def configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The servers of the raft cluster; with ``?stale`` as any server knows them, also without a leader."""
+    """The Raft peers. With ``?stale``, any server responds, even without a leader."""
     if "stale" in request.query:
         status = await ask(ctx.backend, AskStatus())
         members = ((member["id"], member["address"], member["voter"]) for member in status["members"])
@@ -126,34 +126,34 @@ async def remove_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("PUT", "/v1/operator/raft/peer", answer=bool)
 async def add_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Add a running server: ``?id=`` (its node name) and ``?address=``; a non-voter until it has caught up.
+    """Add a running server by ``?id=`` (its node name) and ``?address=``. It votes once it has caught up.
 
-    Lictor's own endpoint, to be asked of a server. A server with ``join = true`` asks for this by itself.
+    A Lictor extension, which must be called on a server. A server with ``join = true`` does this automatically.
     """
     given = {name: request.query.get(name, "") for name in ("id", "address")}
     if not all(given.values()):
-        raise BadRequest("Must specify ?id with the server's node name and ?address with host:port of its RPC")
+        raise BadRequest("Must specify ?id with the server's node name and ?address with its RPC host:port")
     await ask(ctx.backend, AddPeer(**given))
     return json_response(True)
 
 
 @routes.add("POST PUT", "/v1/operator/raft/transfer-leader", answer=TransferAnswer)
 async def transfer_leader(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Hand the leadership to another server."""
+    """Transfer leadership to another server."""
     await ask(ctx.backend, TransferLeader(request.query.get("id", "")))
     return json_response({"Success": True})
 
 
 @routes.add("GET", "/v1/operator/autopilot/health", answer=AutopilotHealth, statuses=(200, 429))
 async def autopilot_health(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """How many servers may fail; 429 when the cluster is not healthy."""
+    """The servers' health and failure tolerance. Returns 429 if the cluster is unhealthy."""
     health = await ask(ctx.backend, AskHealth())
     return json_response(health, status=200 if health.get("Healthy") else 429)
 
 
 @routes.add("GET", "/v1/operator/autopilot/state", answer=AutopilotState)
 async def autopilot_state(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The same by server: who votes, who leads, who is well."""
+    """The autopilot state: the leader, the voters, and each server's health."""
     found = state(await ask(ctx.backend, AskHealth()))
     nodes = await ctx.backend.query("catalog.nodes", {}, mode="stale")
     node_ids = {row.node: row.id or row.node for row in nodes.decode(list[Node])}
@@ -166,12 +166,12 @@ async def autopilot_state(ctx: Context, request: web.Request) -> web.StreamRespo
 
 @routes.add("GET", "/v1/operator/autopilot/configuration", answer=AutopilotSettings)
 async def autopilot_configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """How dead servers are cleaned up, and when a server is well."""
+    """The autopilot configuration: dead server cleanup and health thresholds."""
     return json_response(await ask(ctx.backend, AskSettings()))
 
 
 class AutopilotBody(ReadBack, frozen=True):
-    """``PUT /v1/operator/autopilot/configuration``: what is left out gets its default."""
+    """``PUT /v1/operator/autopilot/configuration``. Omitted fields are reset to their defaults."""
 
     cleanup_dead_servers: bool = DEFAULTS.cleanup_dead_servers
     max_trailing_logs: int = DEFAULTS.max_trailing_logs
@@ -185,26 +185,29 @@ class AutopilotBody(ReadBack, frozen=True):
 
 
 _FIXED = {
-    "last_contact_threshold": "it is liveness.node_ttl of cluster.toml",
-    "server_stabilization_time": "a server gets its vote once it has caught up",
-    "redundancy_zone_tag": "there are no redundancy zones",
-    "disable_upgrade_migration": "there is no upgrade migration",
-    "upgrade_version_tag": "there is no upgrade migration",
-    "remove_server_after": "it is liveness.remove_server_after of cluster.toml",
+    "last_contact_threshold": "it is set by liveness.node_ttl in cluster.toml",
+    "server_stabilization_time": "a server becomes a voter as soon as it has caught up",
+    "redundancy_zone_tag": "redundancy zones are not supported",
+    "disable_upgrade_migration": "upgrade migration is not supported",
+    "upgrade_version_tag": "upgrade migration is not supported",
+    "remove_server_after": "it is set by liveness.remove_server_after in cluster.toml",
 }
-"""Fields of the body that only have one value, and why."""
+"""Fields that cannot be changed through the API, each with the reason."""
 
 
 @routes.add("PUT", "/v1/operator/autopilot/configuration", body=AutopilotBody, answer=bool)
 async def set_autopilot_configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Set them; with ``?cas=`` only if they are as old as that. What is not acted on may only be given as it is."""
+    """Update the autopilot configuration. With ``?cas=``, only if its ModifyIndex matches.
+
+    Fields that cannot be changed must have their current value.
+    """
     body = await body_as(ctx, request, AutopilotBody)
     present: Mapping[str, Any] = await ask(ctx.backend, AskSettings())
     for field, why in _FIXED.items():
         name, given = consul_name(field), getattr(body, field)
         if given != present[name] and not is_neutral(given):
             raise BadRequest(f"{name} can only be {json.dumps(present[name])} here, not {json.dumps(given)}: {why}")
-    trailing = body.max_trailing_logs or DEFAULTS.max_trailing_logs  # Go clients send 0 for what is left out
+    trailing = body.max_trailing_logs or DEFAULTS.max_trailing_logs  # Go clients send 0 for an unset field
     config = AutopilotConfig(body.cleanup_dead_servers, trailing, body.min_quorum)
     done = await write(ctx, request, SetAutopilot(config, cas_index(request)))
     return json_response(done)
@@ -212,7 +215,7 @@ async def set_autopilot_configuration(ctx: Context, request: web.Request) -> web
 
 @routes.add("GET", "/v1/operator/usage", answer=Usage)
 async def usage(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """How many nodes, services and instances there are."""
+    """Counts of nodes, services and instances."""
     nodes = await ctx.backend.query("catalog.nodes", {})
     services = await ctx.backend.query("catalog.services", {})
     kinds = collections.Counter([row.service.kind async for row in CatalogInstances(ctx, services.raw)])
@@ -238,8 +241,10 @@ class Partition(Wire, frozen=True):
 
 @routes.add("PUT", "/v1/operator/debug/partition", answer=Blocked)
 async def partition(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Drop every frame to and from the named nodes, on this node, with ``OneWay`` only those from them; an empty list
-    heals (local clusters only)."""
+    """Simulate a network partition between this node and the named nodes (local clusters only).
+
+    With ``OneWay``, only incoming frames are dropped. An empty list ends the partition.
+    """
     if not ctx.options.fault_injection:
         raise HttpError(403, "fault injection is off: set fault_injection = true in cluster.toml")
     body = await body_as(ctx, request, Partition, optional=True)

@@ -1,4 +1,4 @@
-"""``GET /v1/mesh/outside/:service``: how clients outside of the mesh reach a service, or why not (Lictor's own)."""
+"""``GET /v1/mesh/outside/:service``: a service's ingress routes and their problems (Lictor extension)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ routes = Routes("outside", read=BODY)
 
 @routes.add("GET", "/v1/mesh/outside/{service}", answer=list[OutsideWay])
 async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The ways from outside to a service by gateway, listener and route, each with what hinders calls."""
+    """The ingress routes to a service by gateway, listener and route, each with any problem that blocks it."""
     service = request.match_info["service"]
     permit(request, Need("service", READ, service), intention_need(service, READ))
     entries = await entries_of(ctx.whole)
@@ -44,14 +44,14 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 def _certificate(way: WayIn, entries: Entries, lacking: Mapping[str, CertificateStatus]) -> Reason | None:
-    """Return what is wrong with a listener's certificates. ``lacking``: those that are not issued yet."""
+    """Return the problem with a listener's certificates, if any. ``lacking``: those not issued yet."""
     listener = f"listener {way.listener} of the gateway {way.gateway}"
     if way.missing:
-        text = f"{listener} names certificates that there are not: {', '.join(way.missing)}"
-        return Reason("certificate", text, "write their entries: docs/tasks/ingress.md")
+        text = f"{listener} refers to certificates that do not exist: {', '.join(way.missing)}"
+        return Reason("certificate", text, "write their configuration entries; see docs/tasks/ingress.md")
     for name in named_by_listeners(entries, way.gateway, way.listener):
         if (one := lacking.get(name)) is not None:
-            return Reason("certificate", f"{listener} waits for its certificate {name}: {one.text}", REMEDY)
+            return Reason("certificate", f"{listener} is waiting for its certificate {name}: {one.text}", REMEDY)
     return None
 
 

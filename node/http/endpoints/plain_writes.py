@@ -1,4 +1,4 @@
-"""Commands of the writes that depend on path and body alone; `front/writes.py` proposes them without a handler."""
+"""Builds commands for writes that depend only on path and body. `front/writes.py` proposes them without a handler."""
 
 from __future__ import annotations
 
@@ -30,4 +30,4 @@ PLAIN_WRITES: Mapping[tuple[str, str], Maker] = {
     ("PUT", "/v1/catalog/register"): _register,
     ("PUT", "/v1/kv/{key}"): _set_key,
 }
-"""By method and path, as their routes have them."""
+"""Keyed by the route's method and path."""

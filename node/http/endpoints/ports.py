@@ -1,4 +1,4 @@
-"""``GET /v1/mesh/ports``: whether other hosts reach the sidecars of this agent's host (Lictor's own)."""
+"""``GET /v1/mesh/ports``: whether other hosts can reach this host's sidecars (Lictor extension)."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from raftstate.model.wire import to_msgpack
 
 routes = Routes("ports", read=AGENT_READ)
 NODES_MAX = 3
-"""Other hosts that try."""
+"""Maximum number of other hosts to test from."""
 
 
 @routes.add("GET", "/v1/mesh/ports", answer=list[PortTrial])
 async def ports(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The outcome of connections from other hosts to the sidecars of this one; nothing is sent on them."""
+    """Test connections from other hosts to this host's sidecars. No data is sent."""
     own = ctx.agent.options.node
     proxies = [one.row.proxy for one in ctx.agent.local.services.values() if one.row.kind == KIND_CONNECT_PROXY]
     callees = [(one.destination_service_name, own, one.destination_service_id) for one in proxies if one is not None][
@@ -53,4 +53,4 @@ async def _try(ctx: Context, node: str, callees: list[tuple[str, str, str]]) -> 
     try:
         return msgspec.convert(await ctx.backend.operator(TRY, {"request": to_msgpack(request)}), TrialReply)
     except NodeError:
-        return TrialReply()  # a server of an older release, or one that has just gone
+        return TrialReply()  # the server is of an older release, or has just gone down

@@ -1,4 +1,4 @@
-"""``/v1/query``: prepared queries, and running them."""
+"""``/v1/query``: managing and executing prepared queries."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from raftstate.state import commands as c
 
 
 class FailoverRow(TypedDict):
-    """Other datacenters to ask: none."""
+    """Failover datacenters: always empty."""
 
     NearestN: int
     Datacenters: list[str] | None
@@ -52,7 +52,7 @@ class FailoverRow(TypedDict):
 
 
 class ServiceQueryRow(Answer, frozen=True, kw_only=True):
-    """Which instances are asked for."""
+    """The instances that a query selects."""
 
     service: str
     failover: FailoverRow
@@ -67,7 +67,7 @@ class ServiceQueryRow(Answer, frozen=True, kw_only=True):
 
 
 class DnsRow(Wire, frozen=True):
-    """How a query is answered by DNS."""
+    """A query's DNS settings."""
 
     ttl: str = ""
 
@@ -87,7 +87,7 @@ class PreparedQueryRow(Answer, frozen=True, kw_only=True):
 
 
 class ExplainedRow(FreshnessRow):
-    """The query that a name leads to, rendered."""
+    """The query that a name resolves to, with its template rendered."""
 
     Query: PreparedQueryRow
 
@@ -132,7 +132,7 @@ async def _row(ctx: Context, body: QueryBody, id: str) -> PreparedQuery:
             " was submitted"
         )
     if body.token and ctx.access is None:
-        raise BadRequest("Token: ACL support disabled, so a query has no token of its own: leave it out")
+        raise BadRequest("Token: ACL support disabled, so a query cannot have its own token; omit the field")
     row = PreparedQuery(id, body.service, body.name, body.session, template=body.template, dns_ttl=body.dns.ttl)
     try:
         check_template(row)
@@ -142,7 +142,7 @@ async def _row(ctx: Context, body: QueryBody, id: str) -> PreparedQuery:
 
 
 async def _write(ctx: Context, request: web.Request, body: QueryBody, command: c.UpsertPreparedQuery) -> str:
-    """Write a query. One with a token goes to a server, which seals the secret."""
+    """Write a query. If it has a token, it is sent to a server, which encrypts the secret."""
     if body.token:
         await permit_command(ctx, request, command)
         written = await write_acl(ctx.whole, shown_token(request), command, request_id(request), body.token)
@@ -194,7 +194,7 @@ def query_row(row: PreparedQuery, token: str) -> PreparedQueryRow:
 
 
 async def _shown(ctx: Context, request: web.Request, rows: list[PreparedQuery]) -> list[PreparedQueryRow]:
-    """Return queries with their tokens, which only those see who may write tokens."""
+    """Return the responses for queries. Their tokens are shown only with ``acl:write``."""
     bearer = request.get(BEARER)
     secrets: dict[str, str] = {}
     if bearer is not None and _manages(bearer):
@@ -235,7 +235,7 @@ def _mode(request: web.Request) -> ReadMode:
 
 @routes.add("GET", "/v1/query/{id:.+}/explain", answer=ExplainedRow)
 async def explain(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The query that an id or name leads to, with its template filled in."""
+    """The query that an ID or name resolves to, with its template rendered."""
     mode = _mode(request)
     row = await resolved(ctx.whole, request.match_info["id"], mode)
     if not await _may_read(ctx, row):
@@ -258,7 +258,7 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
     if ctx.access is not None:
         backend, reader = await backend_for(ctx.whole, ctx.access, row, request[BEARER])
         if not reader.may("service", row.service.service) and not await _may_read(ctx, row):
-            raise NotFound(NOT_FOUND)  # it would find nothing, and tell the service's name
+            raise NotFound(NOT_FOUND)  # an empty result would reveal the service's name
         limited = not reader.may_all("service", "node")
     found, result = await instances(backend, row.service, mode, connect=connect)
     near = request.query.get("near", "") or row.service.near
@@ -271,7 +271,7 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
         "Datacenter": ctx.agent.options.datacenter,
         "PeerName": "",
         "Failovers": 0,
-        # The body must not tell whether there is something hidden; the header does.
+        # The body must not reveal whether hidden data exists; only the header does.
         **freshness(ctx.backend.contact(), consistency_name(mode), filtered=limited),
     }
     return json_response(value, headers=headers_of(result))

@@ -1,4 +1,4 @@
-"""Bodies of catalog writes, for ``/v1/catalog`` and ``/v1/txn``, and the rows that they become."""
+"""Request bodies of catalog writes (``/v1/catalog`` and ``/v1/txn``), and their conversion to rows."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class ConnectBody(Wire, frozen=True):
 
 
 class ServiceBody(ServiceInstance, frozen=True, kw_only=True):
-    """A service. Consul's answers have more fields than it reads; they may be sent back."""
+    """A service. It also accepts the read-only fields of Consul's responses, which clients may send back."""
 
     node: Name = ""
     id: Name = ""
@@ -37,8 +37,8 @@ class ServiceBody(ServiceInstance, frozen=True, kw_only=True):
     content_hash: str = ""
 
     misplaced: ClassVar[Mapping[str, str]] = {
-        "name": "write the service's name as Service",
-        **dict.fromkeys(("check", "checks"), "write it beside Service, with the ServiceID in it"),
+        "name": "use Service for the service's name",
+        **dict.fromkeys(("check", "checks"), "move it next to Service, and set its ServiceID"),
     }
 
     def row(self, ctx: Context, node: str) -> ServiceInstance:
@@ -63,7 +63,7 @@ _NO_WEIGHTS = Weights(0, 0)
 
 
 class DefinitionBody(Wire, frozen=True):
-    """How a check is made. Agents make those of external nodes so: `node.agent.external`."""
+    """A check's definition. Agents use it to check external nodes; see `node.agent.external`."""
 
     http: str = ""
     header: dict[str, list[str]] = {}
@@ -117,7 +117,7 @@ class DefinitionBody(Wire, frozen=True):
 
 
 _TIMES = ("interval", "timeout")
-"""Fields that a check has as well as its definition."""
+"""Fields that exist both on a check and in its definition."""
 _DURATIONS = {"TTL", "Interval", "Timeout", "DeregisterCriticalServiceAfter"}
 
 
@@ -141,7 +141,7 @@ class CheckBody(ReadBack, frozen=True):
 
     misplaced: ClassVar[Mapping[str, str]] = dict.fromkeys(
         (name.replace("_", "") for name in ("args", *DefinitionBody.__struct_fields__) if name not in _TIMES),
-        "write it into the check's Definition",
+        "move it into the check's Definition",
     )
 
     def row(self, node: str) -> Check:
@@ -167,7 +167,7 @@ _OF_THE_STATE = {"service_name": "", "service_tags": (), "create_index": 0, "mod
 
 
 class NodeBody(ReadBack, frozen=True):
-    """A node, but for its metadata."""
+    """A node without its metadata."""
 
     node: Name = ""
     id: Name = ""
@@ -192,7 +192,7 @@ class Registration(NodeBody, frozen=True):
     checks: tuple[CheckBody, ...] = ()
     skip_node_update: bool = False
 
-    misplaced: ClassVar[Mapping[str, str]] = {"locality": "write it into Service", "meta": "write it as NodeMeta"}
+    misplaced: ClassVar[Mapping[str, str]] = {"locality": "move it into Service", "meta": "use NodeMeta instead"}
 
 
 class Deregistration(Wire, frozen=True):
@@ -203,11 +203,11 @@ class Deregistration(Wire, frozen=True):
     check_id: Name = ""
     datacenter: Name = ""
     address: str = ""
-    """Of no effect in Consul either, whose old clients send it."""
+    """Ignored, as in Consul. Old clients send it."""
 
 
 def check_datacenter(ctx: Context, given: str) -> None:
-    """Refuse a body for another datacenter, as Consul does. Raises HttpError."""
+    """Reject a body for another datacenter, as Consul does. Raises HttpError."""
     if given and given.lower() != ctx.agent.options.datacenter.lower():
         raise HttpError(500, "No path to datacenter")
 

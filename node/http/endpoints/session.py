@@ -1,4 +1,4 @@
-"""``/v1/session``: claims on locks that end with their node, their checks or their time."""
+"""``/v1/session``: sessions, which hold locks until their node fails, a check fails or their TTL expires."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ TTL_MAX_S = 86400.0
 LOCK_DELAY_MAX_NS = 60_000_000_000
 SERF = "serfHealth"
 _ID = re.compile(r"[0-9a-fA-F-]{36}")
-"""What Consul looks up; anything else is an error."""
+"""The IDs that Consul looks up. Anything else is an error."""
 
 
 class SessionBody(Wire, frozen=True):
@@ -43,9 +43,9 @@ class SessionBody(Wire, frozen=True):
     service_checks: tuple[ServiceCheck, ...] = ()
 
     def all_node_checks(self) -> tuple[str, ...]:
-        """Return the node checks of both fields. The node's own liveness counts unless one of them leaves it out.
+        """Return the node checks from both fields, including ``serfHealth`` unless a field excludes it.
 
-        As in Consul, null leaves it out too.
+        As in Consul, null also excludes it.
         """
         if any(not given for given in (self.checks, self.node_checks) if given is not msgspec.UNSET):
             return ()
@@ -92,7 +92,7 @@ async def _shown(ctx: Context, request: web.Request, query: str, params: dict[st
 
 @routes.add("PUT", "/v1/session/create", body=SessionBody, answer=Created)
 async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Create a session; with an empty body on this node, by its liveness."""
+    """Create a session. By default it belongs to this node and ends if the node fails."""
     body = await body_as(ctx, request, SessionBody, optional=True)
     if body.behavior not in (BEHAVIOR_RELEASE, BEHAVIOR_DELETE):
         raise BadRequest(f"Invalid Behavior {body.behavior[:40]!r}: use release or delete")
@@ -119,14 +119,14 @@ def _id(request: web.Request) -> str:
 
 @routes.add("PUT", "/v1/session/destroy/{id:.*}", answer=bool)
 async def destroy(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """End a session."""
+    """Destroy a session."""
     await write(ctx, request, commands.SessionDestroy(id=_id(request)))
     return json_response(True)
 
 
 @routes.add("PUT", "/v1/session/renew/{id:.*}", answer=list[SessionRow])
 async def renew(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Start a session's time again."""
+    """Renew a session's TTL."""
     session_id = _id(request)
     session = await write(ctx, request, commands.SessionRenew(id=session_id))
     if session is None:
@@ -136,7 +136,7 @@ async def renew(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/session/info/{id:.*}", answer=list[SessionRow])
 async def info(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """A session, in a list; an empty list for an unknown one."""
+    """A list containing the session, or an empty list if it does not exist."""
     return await _shown(ctx, request, "session.info", {"id": _id(request)})
 
 

@@ -1,4 +1,4 @@
-"""``GET /v1/agent/connect/startup``: what a sidecar or gateway must know before it registers (Lictor's own)."""
+"""``GET /v1/agent/connect/startup``: what a sidecar or gateway needs before it registers (Lictor extension)."""
 
 from __future__ import annotations
 

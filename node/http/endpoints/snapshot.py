@@ -1,4 +1,4 @@
-"""``/v1/snapshot``: the whole state as a file, streamed both ways."""
+"""``/v1/snapshot``: streams snapshots of the cluster state, for backup and restore."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ SPOOL_BYTES = 4 * 1024 * 1024
 
 @routes.add("GET", "/v1/snapshot", answer=bytes, streams=True)
 async def save(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Save a snapshot: an archive in the form of Consul's."""
-    from raftstate.storage.archive import ArchiveWriter  # with tarfile, which few agents ever need
+    """Save a snapshot in Consul's archive format."""
+    from raftstate.storage.archive import ArchiveWriter  # imports tarfile, which few agents need
 
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
         archive = ArchiveWriter(spool)
@@ -32,7 +32,7 @@ async def save(ctx: Context, request: web.Request) -> web.StreamResponse:
         except OSError as error:
             raise HttpError(
                 500,
-                f"this agent cannot keep the snapshot in {tempfile.gettempdir()} ({error.strerror}): make room there",
+                f"cannot buffer the snapshot in {tempfile.gettempdir()}: {error.strerror}; free up space there",
             ) from error
         response = web.StreamResponse(
             headers={"Content-Type": "application/x-gzip", **query_headers(archive.index, True, 0, "default")}
@@ -40,17 +40,17 @@ async def save(ctx: Context, request: web.Request) -> web.StreamResponse:
         await response.prepare(request)
         for data in archive.packed():
             await response.write(data)
-            await asyncio.sleep(0)  # a write to a quick client does not wait, and raft has to send its heartbeats
+            await asyncio.sleep(0)  # writes to a fast client never yield, and Raft must send heartbeats
         await response.write_eof()
     return response
 
 
 @routes.add("PUT", "/v1/snapshot", body=bytes, streams=True)
 async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Replace the cluster's state by a saved snapshot; with ?foreign=true, by another cluster's too."""
+    """Restore the cluster state from a snapshot. ``?foreign=true`` allows another cluster's snapshot."""
     foreign = request.query.get("foreign")
     if foreign not in (None, "", "true", "false"):
-        raise BadRequest(f"foreign is {foreign!r}: it is true or false")
+        raise BadRequest(f"foreign must be true or false, not {foreign!r}")
     await ctx.whole.snapshot_restore(_unpacked(request), foreign=foreign in ("", "true"))
     return empty()
 
@@ -69,7 +69,7 @@ async def _unpacked(request: web.Request) -> AsyncIterator[bytes]:
 
 
 async def _chunk(request: web.Request) -> bytes:
-    """Return what of the body has come, empty at its end. Raises 408 when nothing comes for long."""
+    """Return the next chunk of the body, or empty bytes at its end. Raises 408 on a timeout."""
     try:
         return await asyncio.wait_for(request.content.read(256 * 1024), request.app[CONTEXT].options.body_timeout_s)
     except TimeoutError:

@@ -1,4 +1,4 @@
-"""``/v1/status``: who leads, who is a server."""
+"""``/v1/status``: the Raft leader and peers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""All endpoints of the API, in the order in which a request is matched."""
+"""All endpoints of the API, in matching order."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FAMILIES = (
 
 
 def all_routes() -> list[Route]:
-    """Return every endpoint, and the web page's files."""
+    """Return every route, including those of the web UI."""
     modules = (*(f"node.http.endpoints.{family}" for family in FAMILIES), "node.http.ui.files")
     return [route for module in modules for route in importlib.import_module(module).routes.table]
 

@@ -1,4 +1,4 @@
-"""``PUT /v1/txn``: up to 128 operations, all or none."""
+"""``PUT /v1/txn``: up to 128 operations, applied atomically."""
 
 from __future__ import annotations
 
@@ -86,7 +86,8 @@ class KVOp(Wire, frozen=True):
             check_writable(self.key)
         if self.verb == "delete-tree" and OWN_KEYS.startswith(self.key):
             raise BadRequest(
-                f"delete-tree of {self.key!r}: use DELETE /v1/kv/{self.key}?recurse, which spares {OWN_KEYS}"
+                f"cannot delete-tree {self.key!r}: it would delete the reserved keys under {OWN_KEYS}; use "
+                f"DELETE /v1/kv/{self.key}?recurse"
             )
         value = decoded_value(ctx, self.key, self.value or "")
         verb = "check-unlocked" if self.verb == "check-session" and not self.session else self.verb
@@ -94,7 +95,7 @@ class KVOp(Wire, frozen=True):
 
 
 class TxnNodeBody(NodeBody, frozen=True):
-    """A node as a transaction gives it."""
+    """A node in a transaction."""
 
     meta: dict[str, str] = {}
 
@@ -144,7 +145,7 @@ class Operation(Wire, frozen=True):
 
 @routes.add("PUT", "/v1/txn", body=tuple[Operation, ...], answer=TxnAnswer, statuses=(200, 409))
 async def txn(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Run operations, all or none: 200, or 409 with the errors of those that failed."""
+    """Apply operations atomically. Returns 200, or 409 with the errors of the failed operations."""
     body = await body_as(ctx, request, tuple[Operation, ...])
     if len(body) > commands.TXN_OPERATIONS_MAX:
         raise HttpError(
@@ -160,7 +161,7 @@ async def txn(ctx: Context, request: web.Request) -> web.StreamResponse:
         error["What"] = error["What"].replace('invalid session ""', "missing session")  # Consul's words
     headers = {}
     if not any(op.verb in _WRITES for op in ops):
-        # Consul shows how fresh a transaction is that writes nothing.
+        # Consul includes query metadata for a read-only transaction.
         outcome |= {"Index": 0, "LastContact": 0, "KnownLeader": True}
         outcome |= {"ConsistencyLevel": "", "NotModified": False, "Backend": 0}
         headers = {"X-Consul-KnownLeader": "true", "X-Consul-LastContact": "0"}
@@ -192,6 +193,6 @@ def _result(result: dict[str, Any]) -> TxnResult:
         shown = msgspec.to_builtins(shape(msgspec.convert(row, model)))
         for tags in ("Tags", "ServiceTags"):
             if shown.get(tags) == ():
-                shown[tags] = None  # as in Consul; its lists of services have an empty one
+                shown[tags] = None  # as in Consul, although its service lists use []
         return {kind: shown}  # type: ignore[misc]
     return {"KV": row}

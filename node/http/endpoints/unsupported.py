@@ -1,4 +1,4 @@
-"""Endpoints of Consul's API that Lictor does not have: 501 with an alternative. Last in the route table."""
+"""Consul endpoints that Lictor does not support, which return 501 with an alternative. Last in the route table."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from node.http.errors import NotSupported
 
 routes = Routes("unsupported", read=OPEN, write=OPEN)
 
-_ONE_NAMESPACE, _ONE_PARTITION = "there is one namespace, 'default'", "there is one partition, 'default'"
-_ONE_DATACENTER = "a Lictor mesh is one datacenter"
+_ONE_NAMESPACE, _ONE_PARTITION = "only the 'default' namespace exists", "only the 'default' partition exists"
+_ONE_DATACENTER = "a Lictor mesh has only one datacenter"
 _REASONS = {
     "peering": ("Cluster peering", _ONE_DATACENTER),
     "peerings": ("Cluster peering", _ONE_DATACENTER),
@@ -22,21 +22,21 @@ _REASONS = {
     "partitions": ("This endpoint", _ONE_PARTITION),
     "exported-services": ("Exporting services", _ONE_DATACENTER),
     "imported-services": ("Importing services", _ONE_DATACENTER),
-    "operator": ("This operator endpoint", "see /v1/openapi.json for those there are"),
-    "internal": ("This internal endpoint", "see /v1/openapi.json for those there are"),
+    "operator": ("This operator endpoint", "see /v1/openapi.json for the supported endpoints"),
+    "internal": ("This internal endpoint", "see /v1/openapi.json for the supported endpoints"),
 }
 _OPERATOR = {
     "area": _ONE_DATACENTER,
-    "keyring": "there is no gossip; to change who may join, change `encrypt` in the configuration of the agents",
-    "license": "there is nothing to license",
+    "keyring": "there is no gossip; to control which nodes may join, change `encrypt` in the agents' configuration",
+    "license": "no license is needed",
     "segment": "there are no network segments",
 }
-"""By the word after ``/v1/operator/``."""
+"""Keyed by the path segment after ``/v1/operator/``."""
 
 
 @routes.add("GET PUT POST DELETE", f"/v1/{{family:{'|'.join(_REASONS)}}}{{rest:(?:/.*)?}}", answer=Never)
 async def left_out(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Not supported, with what to use instead."""
+    """Reject an unsupported endpoint, and suggest an alternative."""
     family, rest = request.match_info["family"], request.match_info["rest"]
     what, instead = _REASONS[family]
     if family == "operator":

@@ -1,4 +1,4 @@
-"""``GET /v1/mesh/why``: the first thing that stands in the way of calls between two services (Lictor's own)."""
+"""``GET /v1/mesh/why``: the first problem that blocks calls between two services (Lictor extension)."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ PARAMETERS = frozenset({"source", "destination", "method", "path", "dc", "token"
 
 @dataclass(frozen=True)
 class _Way:
-    """A share of the calls, and where it goes: a target, and those that take over from it."""
+    """One part of a traffic split: its target, followed by the failover targets."""
 
     percent: float
     targets: tuple[Target, ...]
@@ -65,12 +65,14 @@ class _Way:
 
 @routes.add("GET", "/v1/mesh/why", answer=Why)
 async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Why calls from one service or instance to another fail; the caller's agent tries them."""
+    """Diagnose calls from one service or instance to another. The caller's agent sends probes."""
     query = request.query
     if unknown := set(query) - PARAMETERS:
-        raise BadRequest(f"unknown parameter {min(unknown)!r}; there are source, destination, method, path")
+        raise BadRequest(
+            f"unknown parameter {min(unknown)!r}; the supported parameters are source, destination, method, path"
+        )
     if not query.get("source") or not query.get("destination"):
-        raise BadRequest("source and destination must be given")
+        raise BadRequest("source and destination are required")
     path, method = query.get("path", ""), query.get("method", "").upper()
     if path and not path.startswith("/"):
         raise BadRequest("path must begin with /")
@@ -89,9 +91,9 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def explained(
     ctx: Context, source: tuple[str, str], destination: tuple[str, str], asked: tuple[str, str] | None
 ) -> tuple[Facts, Reason]:
-    """Return what is known of the calls, and the first thing that stands in their way.
+    """Return the facts about the calls, and the first problem that blocks them.
 
-    ``source`` and ``destination``: a service, and perhaps one of its instances. ``asked``: method and path.
+    ``source`` and ``destination``: a service and, optionally, one of its instances. ``asked``: method and path.
     """
     gathering = _Gathering(ctx, source, destination, asked)
     facts = await gathering.facts()
@@ -103,7 +105,7 @@ async def explained(
 
 
 class _Gathering:
-    """Gathers the facts of one question."""
+    """Collects the facts for one diagnosis."""
 
     def __init__(
         self, ctx: Context, source: tuple[str, str], destination: tuple[str, str], asked: tuple[str, str] | None
@@ -111,10 +113,10 @@ class _Gathering:
         self._ctx, self._source, self._destination, self._asked = ctx, source, destination, asked
         self._revocations: tuple[Revocation, ...] = ()
         self._clocks: dict[str, str] = {}
-        """By node: the warning that its clock is wrong."""
+        """Clock skew warnings by node."""
 
     async def facts(self) -> Facts:
-        """Return all that is known, after trial calls where there is something to try."""
+        """Return all the facts, including probe results if there is anything to probe."""
         source, destination = self._source[0], self._destination[0]
         datacenter = self._ctx.agent.options.datacenter
         names: dict[str, Any] = (await self._ctx.backend.query("catalog.services")).value
@@ -124,7 +126,7 @@ class _Gathering:
         self._clocks = {check.node: check.output for check in warned if check.check_id == f"{NODE_WARNING}clock"}
         callers, sidecars, _ = await self._parties(*self._source)
         ways, led_by = self._ways(plan)
-        # Those that take over come last.
+        # Failover targets come last.
         targets = list(dict.fromkeys([way.targets[0] for way in ways] + [one for way in ways for one in way.targets]))
         callees: list[Party] = []
         found: dict[Target, frozenset[tuple[str, str]]] = {}
@@ -143,10 +145,10 @@ class _Gathering:
             callees += there
             found[target] = frozenset((one.node, one.id) for one in there)
         services = tuple(dict.fromkeys(target.service for target in targets))
-        led_to = () if destination in services else services  # others may take a share, or take over
+        led_to = () if destination in services else services  # splits or failover may add other services
         caller, verdict = await self._verdict(services[0] if services else destination, callers, callees)
         is_gateway, leads = await self._gateway(destination)
-        callers.sort(key=lambda one: one.id != caller)  # it makes the trial calls
+        callers.sort(key=lambda one: one.id != caller)  # this caller sends the probes
         facts = Facts(
             source,
             destination,
@@ -176,29 +178,27 @@ class _Gathering:
         return await self._tried(facts, endpoints)
 
     async def with_calls(self, facts: Facts) -> Facts:
-        """Return the facts with what the calls of the last minutes met."""
+        """Return the facts with the results of recent calls added."""
         traffic = (await self._ctx.mesh.read())[1]
         services = facts.led_to or (facts.destination,)
         rows = [row for row in traffic["Pairs"] if row["Source"] == facts.source and row["Destination"] in services]
         callers = {one.id for one in facts.callers}
         left_out = {
-            one[
-                "Instance"
-            ]: f"a sidecar of {facts.source} sends it no calls until {one['Until'][11:19]}: {one['Reason']}"
+            one["Instance"]: f"ejected by a sidecar of {facts.source} until {one['Until'][11:19]}: {one['Reason']}"
             for sidecar in traffic["Sidecars"]
             if sidecar["Instance"] in callers
             for one in sidecar["LeftOut"]
             if one["Service"] in services
         }
         older = set(older_sidecars(traffic["Sidecars"])) if facts.verdict.needs_token else set()
-        unable = "its sidecar is of an older release, which can't check any"
+        unable = "its sidecar is of an older release, which cannot verify JWTs"
         callees = [
             msgspec.structs.replace(
                 one, left_out=left_out.get(one.id, ""), tokens=unable if (one.node, one.id) in older else ""
             )
             for one in facts.callees
         ]
-        # A server of an older release does not say it.
+        # Servers of an older release omit this field.
         told = (one.get("Tested") for one in traffic["Sidecars"] if one["Service"] in services)
         tested = next(filter(None, told), "")
         return msgspec.structs.replace(facts, met=tuple(map(_met, rows)), callees=tuple(callees), tested=tested)
@@ -211,9 +211,12 @@ class _Gathering:
     async def _parties(
         self, service: str, instance: str
     ) -> tuple[list[Party], list[InstanceHealth], list[InstanceHealth]]:
-        """Return the instances of a service, their sidecars, and their rows; of one instance if it is named. For a
-        service outside of the mesh, the gateways that lead there stand in the place of the first two."""
-        from proxy.identity.peer import Revoked  # with the package cryptography, which most agents have loaded
+        """Return a service's instances as parties, their sidecars, and their catalog rows.
+
+        ``instance`` selects a single instance. For an external service, its terminating gateways replace the first
+        two.
+        """
+        from proxy.identity.peer import Revoked  # imports cryptography, which most agents have loaded
 
         apps = await self._instances_of(service)
         proxies: list[InstanceHealth] = await self._rows("health.connect", list[InstanceHealth], service=service)
@@ -239,7 +242,7 @@ class _Gathering:
         return parties, proxies, apps
 
     async def _has_destination(self, service: str) -> bool:
-        """Whether an entry says where a service outside is."""
+        """Whether the service's defaults declare an external destination."""
         found = (await self._ctx.backend.query("config.get", {"kind": "service-defaults", "name": service})).value
         return place_of(found) is not None
 
@@ -247,10 +250,10 @@ class _Gathering:
         rows: list[InstanceHealth] = await self._rows("health.service", list[InstanceHealth], service=service)
         return [row for row in rows if row.service.kind != KIND_CONNECT_PROXY]
 
-    # Way and intentions
+    # Routing and intentions
 
     async def _gateway(self, destination: str) -> tuple[bool, bool]:
-        """Return whether the caller is a gateway, and whether one of its routes leads to the destination."""
+        """Return whether the caller is a gateway, and whether it has a route to the destination."""
         source, ask = self._source[0], self._ctx.whole.query
         if not [kind for kind in GATEWAYS if (await ask("config.get", {"kind": kind, "name": source})).value]:
             return False, False
@@ -258,17 +261,17 @@ class _Gathering:
         return True, any(way.gateway == source for way in ways)
 
     async def _copies(self, destination: str) -> bool:
-        """Whether the caller's sidecars copy requests for the destination."""
+        """Whether the caller's sidecars mirror requests to the destination."""
         params = {"kind": REQUEST_TESTS.name, "name": self._source[0]}
         entry = (await self._ctx.whole.query("config.get", params)).value
         return entry is not None and destination in REQUEST_TESTS.references(entry)
 
     def _ways(self, plan: Plan) -> tuple[list[_Way], str]:
-        """Return where the calls go, and the entry that leads them there."""
+        """Return where the calls go, and the entry that routes them there."""
         destination = self._destination[0]
         if plan.error or not plan.nodes:
             return [_Way(100.0, (Target("", destination),))], ""
-        from proxy.router.routes import route_of  # an agent routes nothing itself
+        from proxy.router.routes import route_of  # imported late: agents do not route requests
 
         asked = (
             RequestView(self._asked[0].encode(), self._asked[1].encode(), NO_HEADERS)
@@ -292,9 +295,9 @@ class _Gathering:
         return ways, f"service-{led_by} {destination}"
 
     async def _verdict(self, service: str, callers: Sequence[Party], callees: Sequence[Party]) -> tuple[str, Verdict]:
-        """Return the first caller's id that may call an instance, and what allows it; else why the first may not.
+        """Return the ID of the first caller that may call an instance, with the decision; otherwise the first denial.
 
-        Intentions may name single instances, so what holds for one need not hold for its service.
+        Intentions may name individual instances, so the decision for an instance can differ from its service's.
         """
         able = [one.id for one in callers if not (one.agent or one.sidecar)] or [one.id for one in callers]
         audited = await self._is_audited(service)
@@ -332,10 +335,10 @@ class _Gathering:
         ]
         return mode_of(*entries) == AUDIT
 
-    # Trials
+    # Probes
 
     async def _tried(self, facts: Facts, endpoints: dict[tuple[str, str], Endpoint]) -> Facts:
-        """Return the facts with the outcome of trial calls from the caller's first instance that can make any."""
+        """Return the facts with the results of probes from the first caller that can send them."""
         caller = next((one for one in facts.callers if not (one.agent or one.sidecar)), None)
         wanted = [
             endpoints[one.node, one.id]
@@ -350,7 +353,7 @@ class _Gathering:
         return msgspec.structs.replace(facts, callees=tuple(callees))
 
     async def _try(self, caller: Party, callees: Sequence[tuple[str, str, str]]) -> Sequence[Tried]:
-        """Have the caller's agent try the instances; nothing if it cannot be asked."""
+        """Ask the caller's agent to probe the instances. Return no results if it cannot be asked."""
         agent, backend = self._ctx.agent, self._ctx.backend
         request = TrialRequest(caller.node, self._source[0], caller.id, tuple(callees))
         if caller.node == agent.options.node:
@@ -363,7 +366,7 @@ class _Gathering:
 
 
 def _leads(sidecar: InstanceHealth, service: str, ports: set[int]) -> bool:
-    """Whether a sidecar has an upstream that leads to a service, by name or by port."""
+    """Whether a sidecar has an upstream for a service, by name or by port."""
     proxy = sidecar.service.proxy
     return proxy is None or any(
         (one.destination_name or one.upstream_name) == service or (one.destination_port or -1) in ports
@@ -372,7 +375,7 @@ def _leads(sidecar: InstanceHealth, service: str, ports: set[int]) -> bool:
 
 
 def _met(pair: Mapping[str, Any]) -> Met:
-    """Return what calls met in the last seconds; without any, in the last minutes."""
+    """Return the results of calls in the last few seconds or, if there were none, in the last few minutes."""
     calls, errors = pair["CallsPerSecond"], errors_per_s(pair)
     if not calls:
         calls, errors = pair["RecentCalls"], pair["RecentErrors"]

@@ -1,1 +1,1 @@
-"""The HTTP listener: plain requests are served here at little cost, everything else by aiohttp's own protocol."""
+"""The HTTP listener. It serves plain requests on a fast path, and passes all others to aiohttp's protocol."""

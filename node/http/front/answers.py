@@ -1,4 +1,4 @@
-"""HTTP answers as bytes, with the headers and their order as aiohttp sends them. Pure but for the clock of Date."""
+"""Encodes HTTP responses with the same headers and order as aiohttp. Pure, except for the Date header."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ _BODILESS = frozenset({204, 304})
 
 
 def head_bytes(status: int, reason: str, headers: Mapping[str, str]) -> bytes:
-    """Return status line and header lines. Raises ValueError for a name or value that holds a line break."""
+    """Return the status line and headers. Raises ValueError if a name or value contains a line break."""
     text = f"HTTP/1.1 {status} {reason}\r\n"
     for name, value in headers.items():
         text += name + ": " + value + "\r\n"
     ends = len(headers) + 1
     if text.count("\n") != ends or text.count("\r") != ends or "\x00" in text:
-        raise ValueError("a header's name or value holds a line break")
+        raise ValueError("a header name or value contains a line break")
     return (text + "\r\n").encode()
 
 
 def encode(response: web.StreamResponse, *, closing: bool) -> tuple[bytes, bool]:
-    """Return an answer's bytes, and whether the connection ends with them. Raises TypeError for a streamed answer."""
+    """Return a response's bytes, and whether to close the connection. Raises TypeError for a streamed response."""
     if not isinstance(response, web.Response) or response.prepared:
-        raise TypeError(f"{type(response).__name__} is a streamed answer; mark its route with streams=True")
+        raise TypeError(f"{type(response).__name__} is a streamed response; mark its route with streams=True")
     body = response.body
     if body is not None and not isinstance(body, bytes | bytearray):
-        raise TypeError(f"a body of type {type(body).__name__} is not served here")
+        raise TypeError(f"cannot encode a response body of type {type(body).__name__}")
     headers = response.headers
     if response.status in _BODILESS:
         body = None
@@ -48,13 +48,13 @@ def encode(response: web.StreamResponse, *, closing: bool) -> tuple[bytes, bool]
 
 
 def json_ok(body: bytes) -> bytes:
-    """Return a 200 answer with JSON, equal to what `encode` returns for a connection that stays open."""
+    """Return a 200 JSON response, identical to what `encode` returns for a keep-alive connection."""
     lines = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nDate: {rfc822_formatted_time()}\r\n"
     return f"HTTP/1.1 200 OK\r\n{lines}Server: {SERVER_SOFTWARE}\r\n\r\n".encode() + body
 
 
 def brief(status: int, reason: str, text: str) -> bytes:
-    """Return a short plain-text answer after which the connection closes."""
+    """Return a short plain-text response that closes the connection."""
     body = text.encode() + b"\n"
     headers = {
         "Content-Type": "text/plain; charset=utf-8",
@@ -67,6 +67,6 @@ def brief(status: int, reason: str, text: str) -> bytes:
 
 
 def failure(status: int) -> web.Response:
-    """Return the answer to a request whose handler failed."""
+    """Return the response to a request whose handler failed."""
     reason = "504 Gateway Timeout" if status == 504 else "500 Internal Server Error"
     return web.Response(status=status, text=f"{reason}: see the agent's log", content_type="text/plain")

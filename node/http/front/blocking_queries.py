@@ -1,10 +1,11 @@
-"""Parked requests: blocking queries that wait for a newer result. Requests with the same head share one wait.
+"""Parks blocking queries until there is a newer result. Requests with identical heads share one wait.
 
-A parked request has no task, only an entry in its group. When the group's query may have something newer, the handler
-runs once for the whole group, and the answer is sent to some connections in each turn of the loop, so that ten
-thousand readers do not hold up other requests. An answer depends on nothing but the head, which includes the token,
-and the handler's access checks run again with it. The read is made after every request of the group has come, so it
-is as fresh as each of them asked for.
+A parked request has no task, only an entry in its group. When the group's query may have a newer result, the handler
+runs once for the whole group. The response is sent to a few connections per event loop iteration, so that ten
+thousand readers do not delay other requests.
+
+A response depends only on the head, which includes the token, and the handler's ACL checks run again. The read
+happens after every request in the group has arrived, so it is as fresh as each of them requires.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from node.tasks import Tasks
 log = logging.getLogger("lictor.http")
 
 ANSWERS_A_TURN = 50
-"""Answers sent in one turn of the loop: each takes some 50 us, most of it in the kernel."""
+"""Responses sent per event loop iteration. Each takes about 50 us, mostly in the kernel."""
 
 Newer = Callable[[str, Mapping[str, Any], int, float], Awaitable[None]]
 """`Backend.newer`."""
@@ -42,7 +43,7 @@ class Group:
         self.head, self.parked = head, parked
         self.readers: dict[Client, asyncio.TimerHandle] = {}
         self.expired: list[Client] = []
-        """Readers whose timeout passed while the group's answer was being made."""
+        """Readers that timed out while the group's response was being built."""
         self.task: asyncio.Task[None] | None = None
 
 
@@ -68,7 +69,7 @@ class Parking:
         try:
             result = ask(parked.name, parked.params)
         except NodeError:
-            return False  # the handler will get the same error, and turns it into an answer
+            return False  # the handler will get the same error and send the response
         if result is None or result.ends_wait(parked.min_index):
             return False
         self._enter(reader, head, parked, wait_of(head.message.url.query))
@@ -99,10 +100,10 @@ class Parking:
             self.leave(reader)
             reader.again(group.head)
         else:
-            group.expired.append(reader)  # the group's answer is being made
+            group.expired.append(reader)  # the group's response is being built
 
     async def _run(self, group: Group) -> None:
-        """Wait for a newer result, then answer the whole group."""
+        """Wait for a newer result, then respond to the whole group."""
         head, parked = group.head, group.parked
         while group.readers:
             waits = True
@@ -111,7 +112,7 @@ class Parking:
             except NodeError as error:
                 log.debug("http: waiting for %s: %s", parked.name, error)
                 waits = False
-            self._groups.pop(head.raw, None)  # a request that comes from now on needs a later read
+            self._groups.pop(head.raw, None)  # any later request needs a later read
             if not group.readers:
                 return
             try:
@@ -124,7 +125,7 @@ class Parking:
             return
 
     def _resume(self, group: Group) -> bool:
-        """Go on waiting with a group whose query had nothing newer; False: no reader of it is left."""
+        """Resume waiting after the query found nothing newer. Return False if the group has no readers left."""
         expired, group.expired = group.expired, []
         for reader in expired:
             if reader in group.readers:

@@ -18,29 +18,29 @@ class Client(Protocol):
 
     @property
     def closing(self) -> bool:
-        """Whether the listener is shutting down: the next answer must say that the connection ends."""
+        """Whether the listener is shutting down, so that the next response must close the connection."""
 
     @property
     def task(self) -> asyncio.Task[None] | None:
-        """The task that answers the current request, if it has one."""
+        """The task that is handling the current request, if any."""
 
     async def make(self, head: Head, body: Body) -> tuple[bytes, bool]:
-        """Run a request's handler; return the answer's bytes, and whether the connection ends with them."""
+        """Run a request's handler. Return the response's bytes, and whether to close the connection after them."""
 
     def take(self, answer: bytes, *, ends: bool) -> None:
-        """Send the answer of the current request, then go on with the next one."""
+        """Send the response to the current request, then continue with the next request."""
 
     def log_shared(self, head: Head, answer: bytes) -> None:
         """Log a request whose response was made for another one with the same head."""
 
     def again(self, head: Head) -> None:
-        """Run the handler of a parked request whose time is up."""
+        """Run the handler of a parked request that has timed out."""
 
     def served_by_aiohttp(self) -> bool:
         """Whether the connection was handed over to aiohttp's protocol."""
 
     def time_out(self, what: str) -> None:
-        """Close the connection because a part of the request (``head``, ``body``) did not come in time."""
+        """Close the connection because the request's ``head`` or ``body`` timed out."""
 
     def close(self) -> None:
         """Close the connection after what was written has been sent."""

@@ -1,5 +1,8 @@
-"""A client's HTTP connection. Plain requests are answered here, one at a time; the first request that is not plain
-hands the connection over to aiohttp's protocol for good."""
+"""A client's HTTP connection.
+
+Plain requests are served here, one at a time. The first request that is not plain hands the connection over to
+aiohttp's protocol permanently.
+"""
 
 from __future__ import annotations
 
@@ -26,14 +29,14 @@ if TYPE_CHECKING:
 log = logging.getLogger("lictor.http")
 
 UNREAD_BYTES_MAX = 64 * 1024
-"""Bytes of later requests that are buffered while one is answered; beyond, the connection is not read until then."""
+"""Maximum bytes of pipelined requests to buffer during a request. Beyond it, reading pauses until the response."""
 LONG_HEAD_BYTES_MAX = 64 * 1024
-"""A longer head is refused. One between `HEAD_BYTES_MAX` and this goes to aiohttp, which limits its lines."""
+"""Longer heads are rejected. A head between `HEAD_BYTES_MAX` and this goes to aiohttp, which limits line length."""
 _EAGER: dict[str, Any] = {"eager_start": True} if sys.version_info >= (3, 12) else {}
 
 
 class Connection(asyncio.Protocol):
-    """The protocol of an accepted connection; aiohttp's requests ask it for their peer and transport."""
+    """The protocol of an accepted connection. It also gives aiohttp's request objects their peer and transport."""
 
     __slots__ = (
         "_aiohttp", "_busy", "_counted", "_discarding", "_head", "_listener", "_peer", "_read_paused", "_received",
@@ -45,15 +48,15 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._peer = ""
         self._received: bytes | bytearray = b""
-        """Bytes that belong to no request in progress yet."""
+        """Received bytes that are not yet part of a request in progress."""
         self._searched = 0
-        """So many of these bytes hold no end of a head."""
+        """How many of these bytes have been searched for the end of the head."""
         self._head: Head | None = None
         """The head of a request whose body is still incomplete."""
         self._aiohttp: RequestHandler | None = None
         """aiohttp's protocol, after the connection was handed over to it."""
         self._requests: RequestStream | None = None
-        """What aiohttp gets passes through this."""
+        """Filters the bytes that are passed to aiohttp."""
         self._task: asyncio.Task[None] | None = None
         self._busy = False
         """Whether a request is in progress."""
@@ -63,7 +66,7 @@ class Connection(asyncio.Protocol):
         """Whether received bytes are dropped, because the connection is about to close."""
         self._counted = self._read_paused = self._write_paused = False
 
-    # What aiohttp's requests ask of their protocol
+    # Attributes that aiohttp's requests need from their protocol
 
     @property
     def transport(self) -> asyncio.Transport | None:
@@ -203,12 +206,12 @@ class Connection(asyncio.Protocol):
 
     def _run_handler(self, head: Head, body: Body) -> None:
         task = asyncio.Task(self._answer(head, body), loop=self._listener.loop, **_EAGER)
-        if not task.done():  # an eager one may be, and another may have taken its place
+        if not task.done():  # an eager task may be done, and replaced by another
             self._task = task
 
     def _await_head(self) -> None:
         if len(self._received) > LONG_HEAD_BYTES_MAX:
-            self._refuse(431, "Request Header Fields Too Large", "The request's head is too large")
+            self._refuse(431, "Request Header Fields Too Large", "The request headers are too large")
             return
         if not self._searched:
             self._listener.head_deadlines.begin(self)
@@ -219,7 +222,7 @@ class Connection(asyncio.Protocol):
         try:
             answer, ends = await self.make(head, body)
         except asyncio.CancelledError:
-            self.close()  # the request stays unanswered, and no later answer may take its place
+            self.close()  # a later response must not be mistaken for this one
             raise
         except Parked as parked:
             self._task = None
@@ -249,7 +252,7 @@ class Connection(asyncio.Protocol):
         except TimeoutError:
             return encode(failure(504), closing=True)
         except Exception:
-            # As aiohttp does: a short answer for the client, the traceback in the log, and the connection ends.
+            # Like aiohttp: send a short response, log the traceback, and close the connection.
             log.exception("%s %s failed outside its handler", head.method, path_of(head.match))
             return encode(failure(500), closing=True)
         return made
@@ -322,11 +325,11 @@ class Connection(asyncio.Protocol):
         return self._aiohttp is not None
 
     def time_out(self, what: str) -> None:
-        """Close the connection; a request that has begun is answered with 408."""
+        """Close the connection, with a 408 response if a request has started."""
         if not self._received:
             self.close()
             return
-        self._refuse(408, "Request Timeout", f"The request's {what} did not come in time")
+        self._refuse(408, "Request Timeout", f"Timed out waiting for the request {what}")
 
     def close(self) -> None:
         """Close the connection after what was written has been sent."""
@@ -345,7 +348,7 @@ class Connection(asyncio.Protocol):
         self.close()
 
     def _refuse(self, status: int, reason: str, text: str) -> None:
-        """Send an error and close. The client's data is read a little longer: a reset could overtake the answer."""
+        """Send an error and close. Keep reading briefly, because a TCP reset could overtake the response."""
         transport = self._transport
         self._received = b""
         self._discarding = True

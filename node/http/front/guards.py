@@ -1,4 +1,4 @@
-"""Limits that keep one client from using up the HTTP listener: numbers of connections, and deadlines."""
+"""Connection limits and deadlines that stop one client from exhausting the HTTP listener."""
 
 from __future__ import annotations
 
@@ -23,22 +23,23 @@ class FrontOptions:
     """Limits of the HTTP listener. Times in seconds."""
 
     connections_max: int = 20000
-    """Open connections in all; fewer where the process may not open so many files."""
+    """Maximum open connections in total. The process's file descriptor limit may lower it."""
     connections_per_client_max: int = 256
-    """Open connections from one address (IPv6: from one /64). Programs of this host, which come from loopback
-    addresses, may together use all of `connections_max`, and one address at most four fifths of it."""
+    """Maximum open connections from one address (for IPv6, one /64). Loopback clients are exempt: together they may
+    use all of `connections_max`, and one loopback address up to 80% of it.
+    """
     head_timeout_s: float = 10.0
-    """From a request's first byte, or the connection's beginning, to the end of the request's head."""
+    """Time allowed for the request head, counted from its first byte or from the start of the connection."""
     body_timeout_s: float = 30.0
-    """From the end of the head to the end of the body."""
+    """Time allowed for the body, counted from the end of the head."""
     idle_timeout_s: float = 600.0
-    """Without a request; longer than common clients keep a connection for reuse."""
+    """Time allowed between requests; longer than the keep-alive timeout of common clients."""
     write_timeout_s: float = 60.0
-    """How long a client may leave an answer unread while the socket's buffers are full."""
+    """How long a client may leave a response unread while the socket's buffers are full."""
 
 
 class Admission:
-    """Counts of open connections, in all and by client address."""
+    """Counts open connections, in total and by client address."""
 
     def __init__(self, options: FrontOptions) -> None:
         files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
@@ -52,7 +53,7 @@ class Admission:
         self.refused = 0
 
     def enter(self, address: str) -> tuple[int, str, str] | None:
-        """Count a connection. Return None, or why it is refused and not counted: status, reason, text."""
+        """Count a connection and return None, or reject it and return (status, reason, text)."""
         client, loopback = client_of(address)
         if self.open >= self.connections_max:
             why = 503, "Service Unavailable", "This node has too many open HTTP connections; try again in a moment"
@@ -67,8 +68,8 @@ class Admission:
         if now - self._warned_at >= _WARN_EVERY_S:
             self._warned_at = now
             log.warning(
-                "http: refused a connection from %s: %d connections are open, %d of them from there "
-                "(limits.http_connections_max, limits.http_connections_per_client_max); %d refused so far",
+                "http: rejected a connection from %s: %d connections are open, %d of them from that address "
+                "(limits.http_connections_max, limits.http_connections_per_client_max); %d rejected so far",
                 address, self.open, self._by_client[client], self.refused,
             )  # fmt: skip
         if not self._by_client[client]:
@@ -86,8 +87,7 @@ class Admission:
 
 @lru_cache(maxsize=1024)
 def client_of(address: str) -> tuple[str, bool]:
-    """Return the client that an address counts for, and whether it is this host: loopback, or ``local`` for a Unix
-    socket."""
+    """Return the key that an address is counted under, and whether it is loopback or a Unix socket (``local``)."""
     if address == "local":
         return address, True
     try:
@@ -111,14 +111,14 @@ class Deadlines(Generic[C]):
     def __init__(self, timeout_s: float, on_expired: Callable[[C], None]) -> None:
         self._timeout_s, self._on_expired = timeout_s, on_expired
         self._due: dict[C, float] = {}
-        self._loop = asyncio.get_running_loop()  # kept: looking it up takes a system call for each request
+        self._loop = asyncio.get_running_loop()  # cached: each lookup costs a system call
         self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         return len(self._due)
 
     def begin(self, connection: C) -> None:
-        """Start the connection's deadline, or start it anew."""
+        """Start or restart the connection's deadline."""
         self._due.pop(connection, None)
         self._due[connection] = self._loop.time() + self._timeout_s
         if self._timer is None:
@@ -142,7 +142,7 @@ class Deadlines(Generic[C]):
         while self._due:
             connection, due = next(iter(self._due.items()))
             if due > now:
-                # A pause of at least this length, however many deadlines follow one another closely.
+                # Enforce a minimum pause, however close together the deadlines are.
                 pause_s = max(due - now, min(1.0, self._timeout_s / 10))
                 self._timer = loop.call_later(pause_s, self._expire)
                 return

@@ -1,8 +1,8 @@
 """Request heads, parsed by httptools (llhttp, strict). Pure.
 
-Only plain heads are parsed here: HTTP/1.1 on a connection that stays open, one of a few methods, a target of
-printable ASCII, each header once, a body with Content-Length or none. For all others :func:`parse_head` returns None
-and aiohttp gets the same bytes, so that one parser alone decides about unusual and malformed requests.
+Only plain heads are parsed here: HTTP/1.1 with keep-alive, a common method, a printable ASCII target, no repeated
+headers, and either Content-Length or no body. For anything else, :func:`parse_head` returns None and aiohttp gets the
+same bytes, so that a single parser handles all unusual and malformed requests.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ FIELDS_MAX = 48
 HELD_BYTES_MAX = 2048
 """Larger heads are parsed each time."""
 BODY_BYTES_MAX = 64 * 1024
-"""Largest body of a plain request; it is received whole before the handler runs."""
+"""Largest body of a plain request. It is fully buffered before the handler runs."""
 
 _TARGET = re.compile(rb"/[!$-;=?-Z_a-z~\[\]]*")  # printable ASCII but " # < > \ ^ ` { | }
 _LINE = re.compile(rb"(GET|PUT|POST|DELETE) (%s) HTTP/1\.1\r\n" % _TARGET.pattern)
@@ -48,9 +48,9 @@ class Fields:
         self.may_write: bool | None = None
         """Whether a write with these headers may take the fast path of `writes.py`; None until it was checked."""
         self.token_hash: str | None = None
-        """The hash of the token in these headers, empty without one; None until a write has asked."""
+        """The hash of the token in these headers; empty if there is none, and None until a write needs it."""
         self.bearer: Bearer | None = None
-        """That token's bearer, if it was known, at this time of the loop's clock."""
+        """The token's bearer, if it was known at ``looked_up_at`` (event loop time)."""
         self.looked_up_at = -1.0
 
 
@@ -68,7 +68,7 @@ class Head:
         self.match: Any = None
         """The route, set by `routing.py`."""
         self.memo: Any = None
-        """The answer to repeat for this head; see `repeated_reads.py`."""
+        """The cached response for this head; see `repeated_reads.py`."""
         self.parked: Any = None
         """The query that a request with this head last waited for; see `blocking_queries.py`."""
 
@@ -201,5 +201,5 @@ class HeadCache:
         return head
 
     def _streamed(self, target: str) -> bool:
-        """Whether the handler may stream its answer or the body, which needs aiohttp's protocol."""
+        """Whether the handler may stream its response or the request body, which requires aiohttp's protocol."""
         return (unquote(target) if "%" in target else target).startswith(self._streams)

@@ -1,4 +1,4 @@
-"""The HTTP listener's shared part: what all of its connections use, and how they end together."""
+"""The state shared by all connections of the HTTP listener, and their shutdown."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class HttpListener:
         plain: bool,
     ) -> None:
         self.plain = plain
-        """Whether access control is off, so that the answer to a request depends on its head alone."""
+        """Whether ACLs are disabled, so that a response depends only on the request head."""
         self.loop = asyncio.get_running_loop()
         self.handle = Router(app).handle
         self.make_aiohttp_protocol = server
@@ -75,7 +75,7 @@ class HttpListener:
         return cast(web.Request, self._make_request(head.message, body, connection, None, None))
 
     def enter(self, connection: Client, address: str, local: str) -> tuple[int, str, str] | None:
-        """Add a connection from `address` to `local`; return None, or why it is refused (status, reason, text)."""
+        """Add a connection from `address` to `local`. Return None, or (status, reason, text) if it is rejected."""
         self.connections.add(connection)
         network = self.networks.get(local) if self.networks else None
         if network is not None and ipaddress.ip_address(address.partition("%")[0]) not in network:
@@ -83,7 +83,7 @@ class HttpListener:
         return self.admission.enter(address)
 
     def left(self, connection: Client, address: str | None) -> None:
-        """Remove a connection. ``address``: the one it was counted for; None if it was refused."""
+        """Remove a connection. ``address``: the address it was counted under; None if it was rejected."""
         self.connections.discard(connection)
         for deadlines in self._deadlines:
             deadlines.end(connection)
@@ -91,14 +91,14 @@ class HttpListener:
             self.admission.leave(address)
 
     def linger(self, connection: Client) -> bool:
-        """Close an answered connection after `LINGER_S`; False: too many linger already, close it now."""
+        """Close a rejected connection after `LINGER_S`. False: too many are lingering, so close it now."""
         if len(self._lingering) >= LINGERING_MAX:
             return False
         self._lingering.begin(connection)
         return True
 
     async def shutdown(self, timeout_s: float) -> None:
-        """Close all connections but those of aiohttp; requests in progress have ``timeout_s`` to be answered."""
+        """Close all connections except aiohttp's. Requests in flight get ``timeout_s`` to finish."""
         self.closing = True
         await self.parking.close()
         own = [one for one in self.connections if not one.served_by_aiohttp()]

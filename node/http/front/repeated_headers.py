@@ -1,9 +1,9 @@
-"""Repeated header fields of requests, taken as Consul takes them. Pure.
+"""Handles repeated request headers as Consul does. Pure.
 
-aiohttp refuses a request that repeats one of `SINGLE`, and llhttp one that says its length twice. Real clients do:
-Terraform's Consul provider sends ``Content-Type`` twice with each write. Consul acts on the first value, so the
-others are left out before aiohttp parses the head. A repeated ``Host`` or ``Transfer-Encoding``, or a
-``Content-Length`` with another value, stays and is refused, since a proxy may have acted on the other one.
+aiohttp rejects a request that repeats a header in `SINGLE`, and llhttp rejects a repeated Content-Length. Real
+clients send such requests: Terraform's Consul provider sends ``Content-Type`` twice with each write. Consul uses the
+first value, so the others are removed before aiohttp parses the head. A repeated ``Host`` or ``Transfer-Encoding``,
+or a conflicting ``Content-Length``, is kept and rejected, because a proxy may have used the other value.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ SINGLE = frozenset(
     {b"content-length", b"content-location", b"content-range", b"content-type"}
     | {b"etag", b"max-forwards", b"server", b"user-agent"}
 )
-"""Fields of which one value counts, and a repetition does no harm; ``Content-Length`` only with the same value."""
+"""Single-valued headers whose duplicates can be dropped safely (``Content-Length`` only if the values match)."""
 HELD_BYTES_MAX = 64 * 1024
-"""So many bytes of an incomplete head or line are held back; then aiohttp gets them as they are."""
+"""Maximum bytes of an incomplete head or line to buffer. Beyond it, aiohttp gets them unchanged."""
 
 _Next = Literal["head", "chunk", "trailers", "unknown"]
 
@@ -28,7 +28,7 @@ _CHUNK = re.compile(rb"([0-9a-fA-F]{1,15})[ \t]*(?:;[^\r\n]*)?\r\n")
 
 
 def without_repeats(head: bytes) -> bytes:
-    """Return a request's head without harmless repetitions: the first value of each field stays."""
+    """Return a request head without harmless duplicate headers, keeping the first value of each."""
     values: dict[bytes, bytes] = {}
     lines = []
     for line in head.split(b"\r\n"):
@@ -43,10 +43,10 @@ def without_repeats(head: bytes) -> bytes:
 
 
 class RequestStream:
-    """The bytes of a connection's requests: heads are passed on `without_repeats`, bodies as they are.
+    """Filters a connection's request bytes: heads go through `without_repeats`, and bodies pass unchanged.
 
-    It follows where each body ends. What it cannot follow (an upgrade, malformed bytes) is passed on unchanged from
-    there to the connection's end: it is for aiohttp to refuse.
+    It tracks where each body ends. After anything it cannot follow (an upgrade, or malformed input), the rest of the
+    connection passes unchanged, for aiohttp to reject.
     """
 
     __slots__ = ("_body", "_held", "_next")
@@ -54,12 +54,12 @@ class RequestStream:
     def __init__(self) -> None:
         self._next: _Next = "head"
         self._body = 0
-        """So many bytes of the body, or of its current chunk, come before that."""
+        """Remaining bytes of the body, or of its current chunk."""
         self._held = b""
-        """The beginning of what comes next."""
+        """The incomplete start of the next head or line."""
 
     def feed(self, data: bytes) -> bytes:
-        """Take received bytes; return those to pass on."""
+        """Process received bytes, and return those to pass on."""
         if len(data) <= self._body:
             self._body -= len(data)
             return data
@@ -88,14 +88,14 @@ class RequestStream:
         return b"".join(passed)
 
     def _end(self, data: bytes) -> int:
-        """Return where the head or line ends that the bytes begin with; 0: later."""
-        # An empty line before a request is none of it.
+        """Return the end offset of the leading head or line, or 0 if it is incomplete."""
+        # An empty line before a request is not part of it.
         mark = b"\r\n\r\n" if self._next == "head" and not data.startswith(b"\r\n") else b"\r\n"
         at = data.find(mark)
         return 0 if at < 0 else at + len(mark)
 
     def _take(self, part: bytes) -> bytes:
-        """Learn from a head, a chunk's size or a trailer what follows it. Return what is passed on in its place."""
+        """Update the state from a head, chunk size or trailer. Return the bytes to pass on in its place."""
         if self._next == "trailers":
             if part == b"\r\n":
                 self._next = "head"
@@ -104,7 +104,7 @@ class RequestStream:
             if size is None:
                 self._next = "unknown"
             elif int(size[1], 16):
-                self._body = int(size[1], 16) + 2  # and the end of its line
+                self._body = int(size[1], 16) + 2  # plus CRLF
             else:
                 self._next = "trailers"
         elif part != b"\r\n":
@@ -114,7 +114,7 @@ class RequestStream:
 
 
 def _after(head: bytes) -> tuple[_Next, int]:
-    """Return what follows a request's body, or its first chunk, and how long the body is."""
+    """Return the next state after a request head, and the length of the body."""
     fields = {name.lower(): value.lower() for name, value in _FRAMING.findall(head)}
     coding, length = fields.get(b"transfer-encoding"), fields.get(b"content-length", b"0")
     if fields.get(b"upgrade") in (b"websocket", b"tcp") or not length.isdigit() or len(length) > 18:

@@ -1,9 +1,9 @@
-"""Repeated stale reads: the stored answer is sent again as long as its rows are unchanged.
+"""Caches responses to repeated stale reads for as long as their rows are unchanged.
 
-A handler notes on its request (`node.http.body.note`) which query it ran and which rows it found. The body follows
-from the head and these rows, so a later request with the same head runs only the query, and gets the stored body if
-the rows are the same. Only `?stale` reads that do not block are noted. With access control an answer also depends on
-the rights of the token in its head; it is stored with a function that tells whether they are unchanged.
+A handler records (`node.http.body.note`) which query it ran and which rows it found. The body depends only on the
+head and those rows, so a later request with the same head runs just the query, and gets the cached body if the rows
+are the same. Only non-blocking `?stale` reads are recorded. With ACLs, a response also depends on the token's
+permissions, so it is cached with a function that checks whether they have changed.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ Ask = Callable[[str, Mapping[str, Any]], QueryResult | None]
 
 
 class Memo:
-    """A stored answer with the query and the rows that it was made from."""
+    """A cached response, with the query and the rows that it was built from."""
 
     __slots__ = ("body", "context", "holds", "name", "params", "raw", "repeated", "tail")
 
@@ -49,18 +49,18 @@ class Memo:
     ) -> None:
         self.name, self.params, self.raw, self.body, self.holds = name, params, raw, body, holds
         self.repeated = repeated
-        """Counts the answers of this route."""
+        """The response counter of this route."""
         self.context = None if holds is None else copy_context()
-        """The context of the request, with its token, in which the query is asked again."""
+        """The request's context, including its token, in which the query is run again."""
         self.tail = f"{marks}Content-Type: {JSON_TYPE}\r\nContent-Length: {len(body)}\r\nDate: "
 
 
 MARKS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Policy", "Content-Encoding", "Vary")
-"""Headers that tell how access control or compression changed an answer."""
+"""Headers that show how ACLs or compression changed a response."""
 
 
 def keep(head: Head, body: Body, response: web.Response, *, guarded: bool) -> None:
-    """Store an answer that its handler noted, for later requests. ``guarded``: access control is on."""
+    """Cache a response whose handler recorded its query. ``guarded``: ACLs are enabled."""
     made = response.body
     if body.noted is None or (guarded and body.holds is None):
         return
@@ -73,7 +73,7 @@ _SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
 
 
 def again(memo: Memo, ask: Ask) -> bytes | None:
-    """Return the stored answer, or None if its rows or its token's rights have changed, or the query has to wait."""
+    """Return the cached response, or None if its rows or the token's permissions changed, or the query must wait."""
     try:
         if memo.holds is not None and not memo.holds():
             return None

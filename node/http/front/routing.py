@@ -1,7 +1,7 @@
-"""A cache before aiohttp's router, from a request to its handler.
+"""A cache in front of aiohttp's router.
 
-A route is kept for a head, and for a path without parameters. All paths below ``/v1/kv/`` have the same route, which
-is the only rule here that aiohttp's router does not decide; a test compares the two.
+Routes are cached per head, and per path if it has no parameters. All paths under ``/v1/kv/`` share one route. That is
+the only rule here that does not come from aiohttp's router, and a test compares the two.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ class Router:
         self._chains: dict[Any, Any] = {}
 
     async def handle(self, head: Head, request: web.Request) -> web.StreamResponse:
-        """Return the answer. Raises what the handler raises and no middleware catches."""
+        """Return the response. Exceptions that no middleware catches propagate."""
         match = head.match
         if match is None:
             match = await self.match(request)
-            if match.http_exception is None:  # one that answers 404 or 405 belongs to its request
+            if match.http_exception is None:  # a 404 or 405 match cannot be shared
                 head.match = match
         request._match_info = match
         handler = match.handler
@@ -44,7 +44,7 @@ class Router:
         return cast(web.StreamResponse, await chain(request))
 
     async def match(self, request: web.Request) -> UrlMappingMatchInfo:
-        """Return the request's route with its parameters, or the one that answers 404 or 405."""
+        """Return the request's route with its parameters, or the route that returns 404 or 405."""
         method, path = request.method, request.rel_url.raw_path
         found = self._fixed.get((method, path))
         if found is not None:

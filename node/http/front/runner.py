@@ -16,7 +16,7 @@ from node.http.front.writes import Maker, Writes
 from node.http.middleware import guard
 
 AIOHTTP_IDLE_S = 120.0
-"""aiohttp closes a connection of its own this long after its last answer if no whole head has come since."""
+"""aiohttp closes its own connections this long after the last response, unless a complete head has arrived."""
 
 
 class FrontRunner(web.AppRunner):
@@ -37,7 +37,7 @@ class FrontRunner(web.AppRunner):
             access_log=None,
             shutdown_timeout=1.0,
             keepalive_timeout=AIOHTTP_IDLE_S,
-            auto_decompress=False,  # `read_body` does it: here a broken body would be an error of the server
+            auto_decompress=False,  # done by `read_body`; here a corrupt body would cause a 500
         )
         self._options, self._streams, self._makers = options, streams, makers
         self._listener: HttpListener | None = None
@@ -50,15 +50,15 @@ class FrontRunner(web.AppRunner):
 
     @property
     def listener(self) -> HttpListener:
-        """The shared part of all connections. Call `setup` before."""
+        """The state shared by all connections. Call `setup` first."""
         assert self._listener is not None
         return self._listener
 
     async def setup(self) -> None:
-        """Make the listener."""
+        """Create the listener."""
         await super().setup()
-        # Writes may bypass the handler, and stale answers be repeated, only where no unknown middleware stands before
-        # it. With access control a stored answer is used only after its token has been checked again.
+        # The fast paths for writes and repeated reads bypass the middleware, so they are enabled only if all
+        # middleware is known. With ACLs, a cached response is used only after its token has been checked again.
         ctx = self.app[CONTEXT]
         backend = ctx.whole
         own = [guard] if ctx.access is None else [guard, ctx.enforcer]

@@ -1,11 +1,12 @@
-"""The fast path of writes: a request whose command follows from its path and body is proposed without a task, an
-aiohttp request or a handler, because these cost a server more than the write itself.
+"""The fast path for writes: proposes a command without creating a task or aiohttp request, or running a handler.
 
-It is taken on the leader and on servers connected to it. All other writes go through middleware and handler, which
-make the command by the same function: requests with a query, with headers that matter for a write, or with a body
-that is rejected or causes a warning, and all requests on client agents. With access control on, a request takes this
-path if its token is known on this node and has the permissions that the command declares; the handler decides the
-other cases.
+Those cost a server more than the write itself. The fast path applies to commands that depend only on path and body,
+on the leader and on servers connected to it. With ACLs, the token must also be known on this node and have the
+permissions that the command declares.
+
+All other writes go through the middleware and handler, which build the command with the same function: requests with
+a query string, with headers that affect the write, or with a body that causes an error or a warning, and all requests
+on client agents.
 """
 
 from __future__ import annotations
@@ -41,9 +42,9 @@ if TYPE_CHECKING:
     from raftstate.state.commands import Command
 
 Maker = Callable[[Context, str, bytes], "Command"]
-"""Makes a request's command from the path's last parameter (or an empty text) and the body.
+"""Builds a request's command from the last path parameter (or an empty string) and the body.
 
-Raises HttpError or BadJson; the handler then gets the request and turns the error into an answer.
+Raises HttpError or BadJson, in which case the handler takes the request and sends the error response.
 """
 
 
@@ -65,7 +66,7 @@ class Writes:
         self._idle = asyncio.Event()
 
     def begin(self, head: Head, body: bytes, connection: Client) -> bool:
-        """Propose a request's command; ``connection.take`` gets the answer later. False: nothing was proposed."""
+        """Propose a request's command; ``connection.take`` gets the response later. False: nothing was proposed."""
         if head.method not in self._methods:
             return False
         found = self._find(head)
@@ -92,7 +93,7 @@ class Writes:
         return True
 
     def _find(self, head: Head) -> tuple[Maker, str, str] | None:
-        """Return the maker of a request's command, the path of its route, and the path's parameter."""
+        """Return the function that builds a request's command, the route's path, and the path parameter."""
         target = head.target
         make = self._fixed.get((head.method, target))
         if make is not None:
@@ -111,14 +112,14 @@ class Writes:
         return fields.may_write
 
     def _is_permitted(self, access: AccessControl, fields: Fields, command: Command) -> bool:
-        """Whether the request's own token surely permits the command."""
+        """Whether the request's own token is known to permit the command."""
         if fields.token_hash is None:
             secret = bearer_token(fields.headers)
             fields.token_hash = access.hash_for(secret) if secret else ""
         if not fields.token_hash:
             return False  # the anonymous token, or the agent's own one, which may change
         now = self._loop.time()
-        if fields.looked_up_at != now:  # once for all writes of a turn of the loop
+        if fields.looked_up_at != now:  # once per event loop iteration
             fields.bearer, fields.looked_up_at = access.tokens.known_now(fields.token_hash), now
         return fields.bearer is not None and surely_permits(fields.bearer.authorizer, command)
 

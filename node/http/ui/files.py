@@ -1,7 +1,6 @@
-"""The files of the web page at ``/ui``: those in ``assets/`` as they stand, and one that says what there is to say of
-each kind of configuration entry.
+"""Serves the web UI at ``/ui``: the static files in ``assets/``, and a generated description of each entry kind.
 
-They hold nothing of the cluster: what the page shows it asks of the API, with the user's token.
+The files contain no cluster data. The UI fetches everything from the API with the user's token.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ _TYPES = {
     ".json": "application/json",
 }
 _HEADERS = {
-    # No inline code, no inline style, nothing from elsewhere; and no text becomes markup, whatever a script does.
+    # Forbid inline code and styles and other origins, and stop scripts from turning text into markup.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
     "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
     "require-trusted-types-for 'script'; trusted-types 'none'",
@@ -41,13 +40,13 @@ _HEADERS = {
     "Referrer-Policy": "no-referrer",
     "Cross-Origin-Opener-Policy": "same-origin",
     "Cross-Origin-Resource-Policy": "same-origin",
-    "Cache-Control": "no-cache",  # kept by the browser, which asks with the ETag whether it is still the one
+    "Cache-Control": "no-cache",  # the browser caches files and revalidates them by ETag
 }
 
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """One file of the page."""
+    """One file of the web UI."""
 
     body: bytes
     media_type: str
@@ -56,7 +55,7 @@ class File:
 
 @cache
 def files() -> dict[str, File]:
-    """Return the page's files by their path in ``assets/``, and what it says of the kinds of entries."""
+    """Return the web UI's files by their path in ``assets/``, including the generated description of entry kinds."""
     found = {KINDS_FILE: _file(_kinds(), ".json")}
     for path in sorted(ASSETS.rglob("*")):
         if path.suffix in _TYPES:
@@ -69,14 +68,14 @@ def _file(body: bytes, suffix: str) -> File:
 
 
 def _kinds() -> bytes:
-    """Return what the page's editor says of each kind of configuration entry."""
+    """Return the editor's description of each kind of configuration entry."""
     return msgspec.json.encode({name: {**asdict(kind.page), "name": kind.only_name} for name, kind in KINDS.items()})
 
 
 async def _send(request: web.Request, name: str) -> web.StreamResponse:
     file = (await asyncio.to_thread(files)).get(name)
     if file is None:
-        raise HttpError(404, f"the page has no file {name!r}")
+        raise HttpError(404, f"the web UI has no file {name!r}")
     headers = {**_HEADERS, "ETag": file.etag}
     if file.etag in request.headers.get("If-None-Match", ""):
         return web.Response(status=304, headers=headers)
@@ -86,17 +85,17 @@ async def _send(request: web.Request, name: str) -> web.StreamResponse:
 @routes.add("GET", "/", answer=None, statuses=(301,))
 @routes.add("GET", "/ui", name="ui", answer=None, statuses=(301,))
 async def home(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Lead to the web page."""
+    """Redirect to the web UI."""
     return web.Response(status=301, headers={"Location": "/ui/"})
 
 
 @routes.add("GET", "/ui/assets/{name:.*}", answer=bytes)
 async def asset(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """A script, the stylesheet or an image of the web page."""
+    """A script, stylesheet or image of the web UI."""
     return await _send(request, request.match_info["name"])
 
 
 @routes.add("GET", "/ui/{view:.*}", answer=bytes)
 async def view(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The web page; its script shows the view that the path names."""
+    """The web UI's page. Its script renders the view that the path names."""
     return await _send(request, INDEX)

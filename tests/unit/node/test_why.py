@@ -27,8 +27,8 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     # (cause, facts, words of the first line, words of the remedy)
     ("not-registered", {"callers": ()}, "web is not registered", "services register -name web"),
     ("not-registered", {"callees": (), "services": ("apis",)}, "api is not registered", "did you mean apis"),
-    ("agent", {"callers": (Party("web-1", "n1", agent="no heartbeat"),)}, "agent of n1", "start the agent on n1"),
-    ("agent", {"callees": _api(agent="no heartbeat")}, "agent of n2", "start the agent on n2"),
+    ("agent", {"callers": (Party("web-1", "n1", agent="no heartbeat"),)}, "n1, whose agent", "start the agent on n1"),
+    ("agent", {"callees": _api(agent="no heartbeat")}, "n2, whose agent", "start the agent on n2"),
     (
         "sidecar",
         {"callers": (Party("web-1", "n1", sidecar="it has ended"),)},
@@ -36,16 +36,16 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "connect",
     ),
     ("sidecar", {"callees": _api(sidecar="it has ended")}, "api-1 on n2 has no running sidecar", "-name api"),
-    ("upstream", {"has_upstream": False}, "no upstream that leads to api", "-upstreams api"),
-    ("not-registered", {"is_gateway": True, "callers": ()}, "the gateway web does not run", "lictor gateway web"),
-    ("route", {"is_gateway": True, "has_upstream": False}, "no route of the gateway web leads to api", "http-route"),
-    ("route", {"way_error": "service-router 'api': x"}, "without a way: service-router", "config chain api"),
-    ("route", {"subset": "v2", "callees": ()}, "led to subset v2 of api, which has no", "config chain api"),
-    ("route", {"led_to": ("old",), "led_by": "service-resolver api"}, "but at old: service-resolver api", "chain"),
+    ("upstream", {"has_upstream": False}, "no upstream for api", "-upstreams api"),
+    ("not-registered", {"is_gateway": True, "callers": ()}, "gateway web is not running", "lictor gateway web"),
+    ("route", {"is_gateway": True, "has_upstream": False}, "gateway web has no route to api", "http-route"),
+    ("route", {"way_error": "service-router 'api': x"}, "no route to api: service-router", "config chain api"),
+    ("route", {"subset": "v2", "callees": ()}, "routed to subset v2 of api, which has no", "config chain api"),
+    ("route", {"led_to": ("old",), "led_by": "service-resolver api"}, "go to old: service-resolver api", "chain"),
     (
         "unhealthy",
         {"callees": _api(failing="'http': 503")},
-        "no healthy instance, so calls go to all: api-1 on n2 fails",
+        "no healthy instance, so calls go to the unhealthy ones: api-1 on n2 is failing",
         "health api",
     ),
     (
@@ -55,35 +55,40 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "restore -service web",
     ),
     ("denied", {"verdict": Verdict(False)}, "no intention allows web to call api", "create -from web -to api"),
-    ("denied", {"verdict": Verdict(False, "web => api")}, "refused by intention web => api", "-replace"),
+    ("denied", {"verdict": Verdict(False, "web => api")}, "denied by intention web => api", "-replace"),
     (
         "denied",
         {"verdict": Verdict(False, "web => api", True, "no permission covers it"), "request": "GET /x"},
-        "GET /x is refused by the permissions of intention web => api",
+        "GET /x is denied by the permissions of intention web => api",
         "intentions get web api",
     ),
     (
         "denied",
         {"callees": _tried("denied", tokens="its sidecar is older"), "verdict": Verdict(True, "web => api")},
-        "api-1 on n2 refuses requests that need a token, as intention web => api asks for one: its sidecar is older",
+        "api-1 on n2 rejects requests because intention web => api requires a JWT: its sidecar is older",
         "upgrade Lictor on n2",
     ),
     ("clock", {"callees": _tried("expired-certificate", clock=CLOCK)}, CLOCK, "NTP"),
     ("certificate", {"callees": _tried("expired-certificate", "it has expired")}, "it has expired", "lictor check"),
     ("certificate", {"callees": _tried("certificate", "is not valid yet")}, "is not valid yet", "lictor check"),
-    ("port", {"callees": _tried("refused", "Connection refused")}, "cannot be reached at 10.0.0.2:20000", "open"),
-    ("app", {"callees": _tried("app-down", "Connection refused")}, "the app of api-1 on n2 takes no", "start it"),
-    ("app", {"callees": _tried("unusable-answer", "it reset")}, "gave web no usable answer: it reset", "-name api"),
+    (
+        "port",
+        {"callees": _tried("refused", "Connection refused")},
+        "cannot be reached at 10.0.0.2:20000",
+        "allow traffic",
+    ),
+    ("app", {"callees": _tried("app-down", "Connection refused")}, "api-1 on n2 is not accepting", "start the app"),
+    ("app", {"callees": _tried("unusable-answer", "it reset")}, "sent web no valid response: it reset", "-name api"),
     (
         "errors",
         {"met": (Met("api", 50.0, 49.0, how="api-1 answered 500"),)},
-        "98 % of the calls from web to api end in errors; the last one: api-1 answered 500",
+        "98 % of the calls from web to api are failing; last error: api-1 answered 500",
         "lictor tap api -status 5xx",
     ),
     (
         "errors",
         {"met": (Met("api", 4.0, 2.0, past=True, how="api-1 answered 500"),)},
-        "50 % of the calls from web to api ended in errors in the last minutes; the last one: api-1 answered 500",
+        "50 % of the calls from web to api failed in the last few minutes; last error: api-1 answered 500",
         "lictor tap api -status 5xx",
     ),
     (
@@ -99,14 +104,14 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     (
         "token",
         {"met": (Met("api", 50.0, token="its token has expired."),)},
-        "api refuses requests of web: its token has expired",
+        "api rejects requests from web: its token has expired",
         "docs/tasks/jwt.md",
     ),
-    ("unclear", {"callees": _tried("draining")}, "does not take the call", "log"),
+    ("unclear", {"callees": _tried("draining")}, "does not accept the call", "log"),
     (
         "outside",
         {"callees": _api(outside=True)},
-        "no terminating gateway that runs leads there",
+        "no running terminating gateway serves it",
         "add api to a terminating-gateway",
     ),
     (
@@ -145,11 +150,11 @@ def test_a_share_of_the_calls_that_fails_is_named_though_the_others_arrive() -> 
         reason = explain(Facts("web", "api", callers=(WEB,), callees=(API, *canary), shares=(most, share)))
         return f"{reason.cause}: {reason.text}"
 
-    led = "5 % of the calls to api are led to subset v2 of api"
-    assert found(share=Share(5, "subset v2 of api")) == f"route: {led}, which has no instance"
+    led = "5 % of the calls to api are routed to subset v2 of api"
+    assert found(share=Share(5, "subset v2 of api")) == f"route: {led}, which has no instances"
     assert found(Party("api-2", "n3", failing="'http': 503")).startswith(f"unhealthy: {led}: api has no healthy")
     (refused,) = _tried("app-down", "Connection refused", id="api-2", node="n3")
-    assert found(refused).startswith(f"app: {led}: the app of api-2 on n3 takes no connection")
+    assert found(refused).startswith(f"app: {led}: the application api-2 on n3 is not accepting connections")
     assert found(Party("api-2", "n3", tried=Tried())).startswith("nothing: ")
 
 
@@ -172,7 +177,7 @@ def test_in_audit_mode_no_intention_stands_in_the_way() -> None:
         return reason.text
 
     refused = found(Verdict(False, "web => api", audited=True))
-    assert refused.endswith("Audit mode is on; without it: refused by intention web => api")
+    assert refused.endswith("Audit mode is on; without it: denied by intention web => api")
     assert found(Verdict(True, audited=True)).endswith("Audit mode is on")
 
 

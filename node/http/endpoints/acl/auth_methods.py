@@ -1,4 +1,4 @@
-"""``/v1/acl/auth-method…`` and ``/v1/acl/binding-rule…``: whose tokens log in, and what they get."""
+"""``/v1/acl/auth-method…`` and ``/v1/acl/binding-rule…``: who can log in, and which permissions they get."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ async def _methods(
 
 
 async def _config(ctx: Context, request: web.Request, row: AuthMethod) -> dict[str, Any]:
-    """Return a method's configuration; its client secret is for those who may write tokens."""
+    """Return an auth method's configuration. The client secret is shown only with ``acl:write``."""
     config: dict[str, Any] = msgspec.to_builtins(row.config)
     if row.sealed_secret:
         name = method_name(row.name)
@@ -128,7 +128,7 @@ add_endpoints(
         key="name",
     ),
     listing="All auth methods, without their configuration",
-    deletion="Delete an auth method with its binding rules, and the tokens that were given by it",
+    deletion="Delete an auth method, its binding rules and the tokens that it issued",
 )
 add_endpoints(
     routes,
@@ -143,6 +143,6 @@ add_endpoints(
         upsert=c.UpsertBindingRule,
         delete=c.DeleteBindingRule,
     ),
-    listing="All binding rules; ``?authmethod=`` only those of one auth method",
-    deletion="Delete a binding rule. Tokens that were given by it stay",
+    listing="All binding rules; ``?authmethod=`` filters by auth method",
+    deletion="Delete a binding rule. Tokens already issued through it remain valid",
 )

@@ -1,4 +1,4 @@
-"""What policies, roles, auth methods and binding rules have alike in ``/v1/acl``, and what all of it shares."""
+"""Helpers for ``/v1/acl``, and the CRUD endpoints shared by policies, roles, auth methods and binding rules."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ DISABLED = "ACL support disabled"
 
 
 def when_enabled(handler: Handler) -> Handler:
-    """Return the handler with Consul's answer for the case that access control is off."""
+    """Wrap a handler so that it returns Consul's error when ACLs are disabled."""
 
     async def guarded(ctx: Context, request: web.Request) -> web.StreamResponse:
         if ctx.access is None:
@@ -36,21 +36,24 @@ def when_enabled(handler: Handler) -> Handler:
 
 
 async def write(ctx: Context, request: web.Request, command: AclCommand, secret: str = "") -> Any:
-    """Send the command to a server, which checks the request's token. ``secret``: that of the token it writes."""
+    """Send the command to a server, which checks the request's token.
+
+    ``secret`` is that of the token being written.
+    """
     return await write_acl(ctx.whole, shown_token(request), command, request_id(request), secret)
 
 
 async def replace(ctx: Context, request: web.Request, what: str, command: AclCommand, secret: str = "") -> None:
-    """Write a row by check-and-set, so that one deleted meanwhile does not come back; a retry finds its own row.
+    """Write a row with check-and-set, so that a concurrently deleted row is not recreated. Retries are idempotent.
 
-    Raises HttpError if the row is no longer the one that was read.
+    Raises HttpError if the row has changed since it was read.
     """
     if not await write(ctx, request, command, secret):
         raise HttpError(409, f"{what}: it has changed since you read it: read it again, and repeat the change")
 
 
 async def opened(ctx: Context, request: web.Request, sealed: Mapping[str, bytes]) -> dict[str, str]:
-    """Return sealed secrets by name; none if the request's token may not write tokens."""
+    """Decrypt secrets and return them by name; none if the request's token lacks ``acl:write``."""
     bearer = request.get(BEARER)
     if bearer is None or not bearer.authorizer.allows("acl", "", WRITE):
         return {}
@@ -68,7 +71,7 @@ async def role_names(ctx: Context) -> dict[str, str]:
 
 
 def given_id(request: web.Request, what: str) -> str:
-    """Return the UUID in the path, in lower case; of the anonymous token also by its name. Raises BadRequest."""
+    """Return the UUID in the path, in lowercase. The anonymous token's name is also accepted. Raises BadRequest."""
     given: str = request.match_info["id"]
     if (what, given) == ("token", ANONYMOUS_NAME):
         return ANONYMOUS_ID
@@ -81,7 +84,7 @@ Body = TypeVar("Body")
 
 @dataclass(frozen=True)
 class Family(Generic[Row, Body]):
-    """One kind of rows, such as roles, and what its endpoints do."""
+    """One kind of ACL object, such as roles, and its endpoints."""
 
     what: str
     """What a row is called, such as ``binding rule``."""
@@ -89,43 +92,43 @@ class Family(Generic[Row, Body]):
     row: type[Row]
     body: type[Body]
     answer: Any
-    """The type of a row in answers."""
+    """The type of a row in responses."""
     make: Callable[[Context, Body, str, Row | None], Awaitable[tuple[Row, str]]]
-    """Returns the row that a body makes under a key, given the old one, and its secret. Raises BadRequest."""
+    """Builds a row and its secret from a body, a key and the existing row. Raises BadRequest."""
     show: Callable[[Context, web.Request, Sequence[Row], bool], Awaitable[Sequence[Any]]]
-    """Returns rows as answers have them. For the list of all (True) only those that the request asks for."""
+    """Converts rows to responses. For a list request (True), it also applies the request's filters."""
     upsert: Callable[..., AclCommand]
     delete: Callable[[str], AclCommand]
     key: str = "id"
-    """What rows are known by: ``id``, or ``name`` where they have none."""
+    """The field that identifies a row: ``id``, or ``name`` for rows without an ID."""
     named: bool = False
     """Whether rows with an id can be read by their names too."""
 
     def _given(self, request: web.Request) -> dict[str, str]:
-        """Return the key or the name in the path, as queries take it. Raises BadRequest."""
+        """Return the key or name in the path as query parameters. Raises BadRequest."""
         name = request.match_info.get("name")
         return {"id": given_id(request, self.what)} if name is None else {"name": name}
 
     async def _held(self, ctx: Context, key: str) -> Row | None:
-        """Return the row of this key as the leader has it."""
+        """Read the row with this key from the leader."""
         found = await ctx.backend.query(f"acl.{self.what.replace(' ', '_')}", {self.key: key})
         return found.decode(self.row) if found.raw is not None else None
 
     async def read_all(self, ctx: Context, request: web.Request) -> web.StreamResponse:
-        """Answer with all rows."""
+        """Return all rows."""
         reading = await read(ctx, request, f"acl.{self.plural.replace(' ', '_')}", rows=False)
         rows: list[Row] = reading.decode(list[self.row])  # type: ignore[name-defined]
         return answer(reading, await self.show(ctx, request, rows, True))
 
     async def read(self, ctx: Context, request: web.Request) -> web.StreamResponse:
-        """Answer with one row, by its key or its name."""
+        """Return one row by key or name."""
         reading = await read(ctx, request, f"acl.{self.what.replace(' ', '_')}", self._given(request), rows=False)
         if reading.raw is None:
             raise HttpError(404, f"Requested {self.what} does not exist: ACL not found", reading.headers)
         return answer(reading, (await self.show(ctx, request, [reading.decode(self.row)], False))[0])
 
     async def create(self, ctx: Context, request: web.Request) -> web.StreamResponse:
-        """Create a row. Where rows are known by their names, this replaces the one of that name."""
+        """Create a row. If rows are identified by name, this replaces any row with the same name."""
         body: Any = await body_as(ctx, request, self.body)
         if self.key == "name":
             return await self._put(ctx, request, body, body.name, await self._held(ctx, body.name))
@@ -159,7 +162,7 @@ class Family(Generic[Row, Body]):
 
 
 def add_endpoints(routes: Routes, family: Family[Any, Any], *, listing: str, deletion: str) -> None:
-    """Add a family's endpoints. ``listing`` and ``deletion`` say what two of them do."""
+    """Add a family's endpoints. ``listing`` and ``deletion`` are the summaries of the list and delete endpoints."""
     what, path = family.what, f"/v1/acl/{family.what.replace(' ', '-')}"
     one, a_row = f"{path}/{{{family.key}}}", f"{'an' if what[0] in 'aeiou' else 'a'} {what}"
 

@@ -1,4 +1,4 @@
-"""``/v1/acl/login``, ``/v1/acl/logout`` and ``/v1/acl/oidc/…``: tokens for the bearers of another system's."""
+"""``/v1/acl/login``, ``/v1/acl/logout`` and ``/v1/acl/oidc/…``: exchange external credentials for ACL tokens."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class LoginBody(Wire, frozen=True):
 
 
 class AuthUrlBody(Wire, frozen=True):
-    """``POST /v1/acl/oidc/auth-url``. ``ClientNonce``: a secret of the client's, asked for by the callback."""
+    """``POST /v1/acl/oidc/auth-url``. ``ClientNonce`` is a secret that the client must repeat in the callback."""
 
     auth_method: str = ""
     redirect_uri: str = ""
@@ -36,7 +36,7 @@ class AuthUrlBody(Wire, frozen=True):
 
 
 class CallbackBody(Wire, frozen=True):
-    """``POST /v1/acl/oidc/callback``: what the provider sent the browser back with."""
+    """``POST /v1/acl/oidc/callback``: the parameters of the provider's redirect."""
 
     auth_method: str = ""
     state: str = ""
@@ -52,20 +52,20 @@ async def _token(ctx: Context, request: web.Request, asked: Verb[NewToken]) -> w
 
 @routes.add("POST", "/v1/acl/login", body=LoginBody, answer=TokenRow)
 async def login(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Give a token for the token of another system, as an auth method and its binding rules say."""
+    """Exchange an external bearer token for an ACL token, using an auth method and its binding rules."""
     body = await body_as(ctx, request, LoginBody)
     return await _token(ctx, request, Login(body.auth_method, body.bearer_token, body.meta or {}))
 
 
 @routes.add("POST", "/v1/acl/logout", answer=bool)
 async def logout(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Delete the request's own token, if it was given by a login."""
+    """Delete the request's own token, if it was created by a login."""
     return json_response(await ask(ctx.backend, Logout(shown_token(request))))
 
 
 @routes.add("POST", "/v1/acl/oidc/auth-url", body=AuthUrlBody, answer=AuthUrlRow)
 async def auth_url(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Where a browser logs in at the provider of an auth method."""
+    """Return the URL at which a browser logs in to an auth method's OIDC provider."""
     body = await body_as(ctx, request, AuthUrlBody)
     asked = LoginUrl(body.auth_method, body.redirect_uri, body.client_nonce, body.meta or {})
     return json_response({"AuthURL": await ask(ctx.backend, asked)})
@@ -73,6 +73,6 @@ async def auth_url(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("POST", "/v1/acl/oidc/callback", body=CallbackBody, answer=TokenRow)
 async def callback(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Give a token for the code that the provider gave the browser."""
+    """Exchange an OIDC authorization code for an ACL token."""
     body = await body_as(ctx, request, CallbackBody)
     return await _token(ctx, request, LoginCallback(body.auth_method, body.state, body.code, body.client_nonce))

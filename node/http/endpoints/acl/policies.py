@@ -69,6 +69,6 @@ add_endpoints(
         delete=c.DeleteRole,
         named=True,
     ),
-    listing="All roles; ``?policy=`` only those with that policy",
+    listing="All roles; ``?policy=`` filters by policy",
     deletion="Delete a role: its tokens lose the permissions that it granted",
 )

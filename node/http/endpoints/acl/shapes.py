@@ -1,4 +1,4 @@
-"""Tokens, policies and roles as ``/v1/acl`` takes and shows them: from bodies to rows, and from rows to answers."""
+"""Converts tokens, policies and roles from ``/v1/acl`` request bodies to rows, and from rows to responses."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from raftstate.model.input_warnings import warn
 from raftstate.model.wire import Wire, consul_name, made_from
 
 HIDDEN = "<hidden>"
-"""Stands for a secret that is not shown."""
+"""Placeholder for a redacted secret."""
 
 
 class Link(Wire, frozen=True):
@@ -80,7 +80,7 @@ class TokenBody(ReadBack, frozen=True):
     accessor_id: str = ""
     secret_id: str = ""
     name: str = ""
-    """Only taken when it is empty, as newer clients send it."""
+    """Accepted only if empty, which is how newer clients send it."""
     description: str | None = None
     policies: tuple[Link, ...] | None = ()
     roles: tuple[Link, ...] | None = ()
@@ -123,14 +123,14 @@ def templated(given: tuple[TemplatedPolicyBody, ...] | None) -> tuple[TemplatedP
             raise BadRequest(f"TemplatedPolicies: {error}") from None
         if one.template_id not in ("", TEMPLATES[one.template_name].id):
             raise BadRequest(
-                f"TemplatedPolicies: TemplateID {one.template_id[:80]!r} is not that of {one.template_name}"
+                f"TemplatedPolicies: TemplateID {one.template_id[:80]!r} does not match {one.template_name}"
             )
         rows[TemplatedPolicy(one.template_name, variables, one.datacenters or ())] = None
     return tuple(rows)
 
 
 def linked(what: str, links: Sequence[Link] | None, names: dict[str, str]) -> tuple[str, ...]:
-    """Return the ids of linked rows. Raises BadRequest for a link to none."""
+    """Return the IDs of linked rows. Raises BadRequest if a linked row does not exist."""
     by_name = {name: id for id, name in names.items()}
     ids: dict[str, None] = {}
     for link in links or ():
@@ -143,7 +143,7 @@ def linked(what: str, links: Sequence[Link] | None, names: dict[str, str]) -> tu
 
 
 def made_policy(id: str, body: PolicyBody) -> Policy:
-    """Return the policy that a body makes. Raises BadRequest that names the rule which is wrong."""
+    """Build a policy from a request body. Raises BadRequest, naming the invalid rule."""
     try:
         parse_rules(body.rules, new=True)
     except BadRules as error:
@@ -152,7 +152,7 @@ def made_policy(id: str, body: PolicyBody) -> Policy:
 
 
 def made_role(id: str, body: RoleBody, policies: dict[str, str]) -> Role:
-    """Return the role that a body makes. ``policies``: names by id."""
+    """Build a role from a request body. ``policies`` maps IDs to names."""
     return Role(
         id,
         body.name,
@@ -165,12 +165,12 @@ def made_role(id: str, body: RoleBody, policies: dict[str, str]) -> Role:
 
 
 def _hash(*parts: Any) -> str:
-    """Return a digest of a row's content, by which clients see whether it has changed."""
+    """Return a digest of a row's content, which clients use to detect changes."""
     return base64.b64encode(hashlib.blake2b(json.dumps(parts).encode(), digest_size=32).digest()).decode()
 
 
 def _identities(row: Token | Role) -> dict[str, Any]:
-    """Return the fields of an answer that say what a row grants beside its policies."""
+    """Return the response fields for a row's identities and templated policies."""
     return {
         "service_identities": tuple(made_from(ServiceIdentityRow, one) for one in row.service_identities),
         "node_identities": row.node_identities,
@@ -183,25 +183,25 @@ def _plain(fields: dict[str, Any]) -> dict[str, Any]:
 
 
 def _links(ids: tuple[str, ...], names: Mapping[str, str]) -> tuple[LinkRow, ...]:
-    """Return links without those to deleted rows."""
+    """Return links, omitting those to deleted rows."""
     return tuple(LinkRow(id=one, name=names[one]) for one in ids if one in names)
 
 
 def policy_row(row: Policy, *, listed: bool = False) -> PolicyRow:
-    """Return a policy as answers have it; in a list it has no rules."""
+    """Return the response for a policy. Lists omit the rules."""
     digest = _hash(row.name, row.description, row.rules, row.datacenters)
     return made_from(PolicyRow, row, rules=UNSET if listed else row.rules, hash=digest)
 
 
 def role_row(row: Role, policies: Mapping[str, str]) -> RoleRow:
-    """Return a role as answers have it. ``policies``: names by id."""
+    """Return the response for a role. ``policies`` maps IDs to names."""
     granted = _identities(row)
     digest = _hash(row.name, row.description, row.policies, _plain(granted))
     return made_from(RoleRow, row, policies=_links(row.policies, policies), hash=digest, **granted)
 
 
 def token_row(row: Token, policies: Mapping[str, str], roles: Mapping[str, str], secret: str = "") -> TokenRow:
-    """Return a token as answers have it. ``policies``, ``roles``: names by id."""
+    """Return the response for a token. ``policies`` and ``roles`` map IDs to names."""
     granted = _identities(row)
     return made_from(
         TokenRow,

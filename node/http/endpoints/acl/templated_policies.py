@@ -1,4 +1,4 @@
-"""``/v1/acl/templated-polic…``: the policy templates that every cluster has."""
+"""``/v1/acl/templated-polic…``: the built-in policy templates."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def templated_policy(ctx: Context, request: web.Request) -> web.StreamResp
 
 @routes.add("POST", "/v1/acl/templated-policy/preview/{name:.+}", body=TemplateVariables, answer=PolicyRow)
 async def preview(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The policy that a template becomes with these variables; nothing is written."""
+    """Preview the policy that a template produces with these variables, without writing it."""
     name = request.match_info["name"]
     _template(name)
     variables = await body_as(ctx, request, TemplateVariables, optional=True)

@@ -49,10 +49,10 @@ from raftstate.state import commands as c
 
 routes = Routes("tokens", when_enabled, read=ACL_READ, write=ACL_WRITE)
 TTL_MIN_S, TTL_MAX_S = 60.0, 24 * 3600.0
-"""Consul's bounds of a token's time (``acl.token_ttl`` cannot be set here)."""
+"""Consul's limits on a token's TTL (``acl.token_ttl`` is not configurable here)."""
 
 RESERVED = "00000000-0000-0000-0000-0000000000"
-"""Beginning of the ids of what every cluster has."""
+"""The ID prefix of built-in objects."""
 
 POSTED = frozenset({"login", "logout", "oidc/auth-url", "oidc/callback"})
 
@@ -65,9 +65,11 @@ class BootstrapBody(Wire, frozen=True):
 
 @routes.add("PUT", "/v1/acl/bootstrap", access=OPEN_WHOLE, body=BootstrapBody, answer=TokenRow)
 async def bootstrap(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Create the first token, which has all permissions; once, and over loopback only."""
+    """Create the initial management token. Allowed only once, and only over loopback."""
     if not _from_this_host(request):
-        raise HttpError(403, "Permission denied: the first token is made on the host of an agent, over loopback")
+        raise HttpError(
+            403, "Permission denied: ACL bootstrap is allowed only over loopback; run it on an agent's host"
+        )
     body = await body_as(ctx, request, BootstrapBody, optional=True)
     secret = _uuid(body.bootstrap_secret, "BootstrapSecret") if body.bootstrap_secret else str(uuid.uuid4())
     row = Token(
@@ -94,23 +96,23 @@ def _from_this_host(request: web.Request) -> bool:
 
 
 def _uuid(given: str, what: str) -> str:
-    """Return an id in the letters in which it was given, as clients look for it in these. Raises BadRequest."""
+    """Validate a UUID and return it in its original case, which clients match on. Raises BadRequest."""
     try:
         plain = str(uuid.UUID(given))
     except ValueError:
-        raise BadRequest(f"{what} must be a UUID: leave it out to have one made") from None
+        raise BadRequest(f"{what} must be a UUID; omit it to have one generated") from None
     if plain.startswith(RESERVED):
         raise BadRequest(f"Invalid Token: {what} - UUIDs with the prefix {RESERVED!r} are reserved")
     return given if given.lower() == plain else plain
 
 
 async def show_token(ctx: Context, request: web.Request, accessor_id: str, secret: str = "") -> web.Response:
-    """Answer with a token that was written; without ``secret`` it is shown to those who may write tokens."""
+    """Respond with a token that was just written. Unless ``secret`` is passed, showing it requires ``acl:write``."""
     return json_response(await _shown(ctx, request, await _token(ctx, accessor_id), secret))
 
 
 async def _read_token(ctx: Context, request: web.Request, accessor_id: str, secret: str = "") -> web.Response:
-    """Answer with a token as the request's parameters say."""
+    """Respond with a token, honoring the request's query options."""
     reading = await read(ctx, request, "acl.token", {"accessor_id": accessor_id}, rows=False)
     row = _live(reading.optional(Token), reading.headers)
     return answer(reading, await _shown(ctx, request, row, secret))
@@ -128,7 +130,7 @@ async def _secrets(ctx: Context, request: web.Request, rows: Sequence[Token]) ->
 
 
 async def _expanded(ctx: Context, row: Token, shown: TokenRow) -> TokenRow:
-    """Return a token's answer with its policies and roles in full."""
+    """Return a token's response with its policies and roles expanded."""
     policies = {one.id: one for one in (await ctx.backend.query("acl.policies")).decode(list[Policy])}
     roles = {one.id: one for one in (await ctx.backend.query("acl.roles")).decode(list[Role])}
     held = [roles[id] for id in row.roles if id in roles]
@@ -144,7 +146,7 @@ async def _expanded(ctx: Context, row: Token, shown: TokenRow) -> TokenRow:
 
 
 def _services(row: Token) -> Iterator[str]:
-    """Yield the services that a token is an identity of."""
+    """Yield the names of a token's service identities."""
     yield from (one.service_name for one in row.service_identities)
     for one in row.templated_policies:
         if one.template_name == "builtin/service" and one.template_variables is not None:
@@ -157,7 +159,7 @@ async def _token(ctx: Context, accessor_id: str) -> Token:
 
 
 def _live(row: Token | None, headers: dict[str, str] | None = None) -> Token:
-    """Return a token that there is and that has not expired. Raises HttpError with these headers."""
+    """Return the token if it exists and has not expired. Otherwise raise HttpError with these headers."""
     if row is None or (row.expiration_time and expired(row.expiration_time, utc_now())):
         raise HttpError(403, NOT_FOUND, headers)  # Consul's status and text
     return row
@@ -165,7 +167,7 @@ def _live(row: Token | None, headers: dict[str, str] | None = None) -> Token:
 
 @routes.add("GET", "/v1/acl/tokens", answer=list[TokenRow])
 async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """All tokens; ``?policy=``, ``?role=``, ``?authmethod=`` and ``?servicename=`` narrow them."""
+    """All tokens, optionally filtered by ``?policy=``, ``?role=``, ``?authmethod=`` and ``?servicename=``."""
     reading = await read(ctx, request, "acl.list", rows=False)
     policies, roles, now = await policy_names(ctx), await role_names(ctx), utc_now()
     wanted = {name: request.query.get(name, "").lower() for name in ("policy", "role")}
@@ -195,7 +197,7 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     if body.accessor_id:
         accessor = _uuid(body.accessor_id, "AccessorID")
         held = await ctx.backend.query("acl.token", {"accessor_id": accessor})
-        if held.raw is not None and held.decode(Token).accessor_id != accessor:  # the same one in other letters
+        if held.raw is not None and held.decode(Token).accessor_id != accessor:  # differs only in case
             raise BadRequest(f"Invalid Token: AccessorID {accessor} is already in use")
     else:
         accessor = new_id(request, "acl token")
@@ -211,7 +213,7 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 async def _row(ctx: Context, body: TokenBody, accessor: str, secret_hash: str, *, local: bool) -> Token:
     if body.name:
-        raise BadRequest("Name: tokens have no names: use Description")
+        raise BadRequest("Name: tokens do not have names; use Description")
     return Token(
         accessor,
         secret_hash,
@@ -226,7 +228,7 @@ async def _row(ctx: Context, body: TokenBody, accessor: str, secret_hash: str, *
 
 
 def _require_kept(body: TokenBody, old: Token) -> None:
-    """Refuse an update of what a token keeps for life. Raises BadRequest."""
+    """Reject changes to a token's immutable fields. Raises BadRequest."""
     if body.local is not None and body.local != old.local:
         raise BadRequest(f"Cannot toggle local mode of {old.accessor_id}")
     if body.auth_method not in ("", old.auth_method):
@@ -245,7 +247,7 @@ def _same_time(given: str, old: Token) -> bool:
 
 
 def _expiration(body: TokenBody) -> str:
-    """Return when a token ends, RFC 3339, or an empty text. Raises BadRequest."""
+    """Return a token's expiration time in RFC 3339, or an empty string. Raises BadRequest."""
     if body.expiration_time and body.expiration_ttl:
         raise BadRequest("Token Expiration TTL and Expiration Time cannot both be set")
     if body.expiration_ttl:
@@ -261,7 +263,7 @@ def _expiration(body: TokenBody) -> str:
     else:
         return ""
     if not TTL_MIN_S <= ttl_s <= TTL_MAX_S:
-        raise BadRequest("a token's time (ExpirationTTL, ExpirationTime) must be between 1m and 24h from now")
+        raise BadRequest("a token's expiration (ExpirationTTL, ExpirationTime) must be between 1m and 24h from now")
     return (utc_now() + datetime.timedelta(seconds=ttl_s)).isoformat().replace("+00:00", "Z")
 
 
@@ -272,12 +274,12 @@ async def own(ctx: Context, request: web.Request) -> web.StreamResponse:
     secret = shown_token(request)
     bearer = await ctx.access.bearer(secret)
     accessor_id = bearer.accessor_id
-    if not accessor_id:  # the secret of this host's acl_token_file, which is valid whatever the state says
+    if not accessor_id:  # this host's acl_token_file secret, which is valid regardless of cluster state
         params = {"secret_hash": ctx.access.hash_for(secret), "datacenter": ctx.agent.options.datacenter}
         found = await ctx.backend.query("acl.resolve", params)
         if found.raw is None:
             raise NotFound(
-                "this secret is valid on this host alone, by its acl_token_file: the cluster has no such token"
+                "this secret is valid only on this host, through its acl_token_file; the cluster has no such token"
             )
         accessor_id = found.decode(Grants).accessor_id
     return await _read_token(ctx, request, accessor_id, secret)
@@ -293,7 +295,7 @@ async def clone(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest("Cannot clone a token created from an auth method: log in again")
     body = await body_as(ctx, request, TokenBody, optional=True)
     if body.name:
-        raise BadRequest("Name: tokens have no names: use Description")
+        raise BadRequest("Name: tokens do not have names; use Description")
     secret = str(uuid.uuid4())
     row = msgspec.structs.replace(
         old,
@@ -317,7 +319,7 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("PUT", "/v1/acl/token/{id}", body=TokenBody, answer=TokenRow)
 async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Replace a token's permissions. Its secret and expiration stay."""
+    """Replace a token's permissions. Its secret and expiration time do not change."""
     body = await body_as(ctx, request, TokenBody)
     old = await _token(ctx, given_id(request, "token"))
     accessor = old.accessor_id
@@ -331,7 +333,8 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     kept = {"expiration_time": old.expiration_time, "create_time": old.create_time, "auth_method": old.auth_method}
     row = msgspec.structs.replace(row, **kept)
     stored = accessor != ANONYMOUS_ID or old.create_index > 1
-    # With the secret, that of a token which an older version wrote is sealed now, and shown from then on.
+    # If the request includes the secret of a token written by an older version, it is stored encrypted and can be
+    # shown in later reads.
     command = c.UpsertToken(row, cas_index=old.modify_index if stored else 0)
     await replace(ctx, request, f"Token {accessor}", command, secret)
     return await show_token(ctx, request, accessor)
@@ -355,17 +358,18 @@ async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/acl/replication", access=OPEN, answer=Replication)
 async def replication(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Replication between datacenters: off, as there is one."""
+    """The ACL replication status: always disabled, because there is only one datacenter."""
     return json_response(Replication())
 
 
 @routes.add("GET PUT POST DELETE", "/v1/acl/{path:.*}", access=OPEN, answer=Never)
 async def left_out(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """An endpoint that is not supported, or not with this method."""
+    """Reject an unsupported ACL endpoint or method."""
     path = request.match_info["path"]
     if path in POSTED or path.startswith("templated-policy/preview/"):
         raise HttpError(405, f"method {request.method} not allowed", {"Allow": "POST"})
     raise NotSupported(
         f"/v1/acl/{path[:80]}",
-        "there are bootstrap, login, logout, token, policy, role, auth-method, binding-rule and templated-policy",
+        "the supported endpoints are bootstrap, login, logout, token, policy, role, auth-method, binding-rule "
+        "and templated-policy",
     )

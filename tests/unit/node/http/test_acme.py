@@ -40,7 +40,10 @@ async def test_why_there_is_no_certificate_is_said_where_people_look(
             await node.put("/v1/config", entry)
         await node.put("/v1/agent/service/register", {"Name": "shop", "Port": 80, "Connect": {"SidecarService": {}}})
         code, text = await typed("why", "shop")
-        assert (code, "waits for its certificate shop: it is being ordered" in text) == (CAUSES["certificate"], True)
+        assert (code, "is waiting for its certificate shop: it is being ordered" in text) == (
+            CAUSES["certificate"],
+            True,
+        )
         (await node.backend.apply(SetPublicCertificate(FAILED))).unwrap()
         found = await node.get("/v1/config/acme-certificate/shop")
         (condition,) = found["Status"]["Conditions"]

@@ -265,7 +265,7 @@ async def test_agent_self_members_status(tmp_path: Path) -> None:
         assert me["Stats"]["consul"]["acl"] == "disabled"
         assert await node.get("/v1/status/peers") == ["127.0.0.1:8300"]
         page = (await text(node, "GET", "/v1/agent/metrics?format=prometheus"))[1]
-        assert "# HELP lictor_agent_services Services registered at this agent.\n# TYPE lictor_agent" in page
+        assert "# HELP lictor_agent_services Services registered with this agent.\n# TYPE lictor_agent" in page
         assert page.count("# HELP ") == page.count("# TYPE ")
         assert 'lictor_api_requests_total{method="GET",path="/v1/agent/self",status="200"}' in page
         # Consul's own names, which are here for its dashboards, are not in the form that the linter asks for.
@@ -297,7 +297,7 @@ async def test_members_without_a_leader_keep_their_roles_and_say_so(tmp_path: Pa
     async with serving(tmp_path, backend=Leaderless()) as node:
         (own,) = await node.get("/v1/agent/members")
         assert (own["Tags"]["role"], own["Port"]) == ("consul", 8300)
-        assert "no leader is known here" in own["Tags"]["warning"]
+        assert "knows of no leader" in own["Tags"]["warning"]
         assert [one["Name"] for one in await node.get("/v1/agent/members?wan=1")] == ["n1.dc1"]
 
 

@@ -275,10 +275,10 @@ async def test_endpoints_that_are_not_here_say_why(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for path, why in (
             ("operator/keyring", "there is no gossip"),
-            ("operator/license", "there is nothing to license"),
+            ("operator/license", "no license is needed"),
             ("operator/area/1", "one datacenter"),
             ("operator/other", "see /v1/openapi.json"),
-            ("namespaces", "there is one namespace"),
+            ("namespaces", "only the 'default' namespace"),
         ):
             status, said = await text(node, "GET", f"/v1/{path}")
             assert (status, why in said) == (501, True), said

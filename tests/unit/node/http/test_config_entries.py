@@ -102,7 +102,7 @@ async def test_an_intention_that_is_misspelt_opens_nothing(tmp_path: Path) -> No
             async with node.http.put(node.url + "/v1/config", json=entry) as answer:
                 assert (answer.status, said in await answer.text()) == (400, True), await answer.text()
         for permission, said in (
-            ({"Action": "allow"}, "Permissions[0].HTTP must say"),
+            ({"Action": "allow"}, "Permissions[0].HTTP must not be empty"),
             ({**allow, "JWT": {"Providers": []}}, "Permissions[0].JWT.Providers"),
             ({"Action": "allow", "HTTP": {"Header": [{"Name": "x", "Regex": "a", "IgnoreCase": True}]}}, "case"),
             ({**allow, "HTP": {}}, "HTP"),

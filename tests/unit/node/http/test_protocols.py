@@ -31,7 +31,9 @@ HTTP = {"Kind": "service-defaults", "Protocol": "http"}
 def test_to_whom_requests_can_be_copied(others: list[dict[str, Any]], refused: str) -> None:
     tests = {"Kind": "request-tests", "Name": "api", "Mirrors": [{"Service": "next"}]}
     found = faults({(one["Kind"], one["Name"]): one for one in (tests, *others)}, ())
-    assert "gets these requests already" in str(faults({("request-tests", "next"): tests | {"Name": "next"}}, ()))
+    assert "cannot mirror requests to itself" in str(
+        faults({("request-tests", "next"): tests | {"Name": "next"}}, ())
+    )
     assert [refused in one for one in found] == ([True] if refused else [])
 
 

@@ -71,10 +71,10 @@ def test_one_dead_database_is_one_trouble() -> None:
     (one,) = found(pairs, [app("db", output="connection refused"), sidecar("db")])
     assert (one.cause, one.level, one.service, one.callers) == ("unhealthy", STOPPED, "db", ("api", "app", "web"))
     assert one.text == (
-        "no instance of db is healthy: db-1 on n1 fails its check 'http': connection refused. "
-        "Calls of api, app and web fail"
+        "no instance of db is healthy: db-1 on n1 is failing health check 'http': connection refused. "
+        "Calls from api, app and web are failing"
     )
-    assert one.remedy == "mend the app, or its check: lictor health db"
+    assert one.remedy == "fix the application or its health check: lictor health db"
 
 
 def test_limits_that_an_agent_of_an_older_release_does_not_know_are_named() -> None:
@@ -83,7 +83,7 @@ def test_limits_that_an_agent_of_an_older_release_does_not_know_are_named() -> N
     traffic = {"Pairs": [], "Sidecars": rows, "Silent": []}
     (one,) = found(traffic=traffic, entries=entries)
     assert (one.cause, one.level, one.service, one.node) == ("older", NOTED, "api", "n1")
-    assert one.text.startswith("RateLimits of service-defaults 'api': not in force at ")
+    assert one.text.startswith("RateLimits of service-defaults 'api': not applied by ")
     assert found(traffic=traffic, entries={("service-defaults", "api"): {"Protocol": "http"}}) == []
 
 
@@ -100,23 +100,27 @@ def test_errors_of_its_own_are_not_blamed_on_a_trickle_of_refusals() -> None:
     errors, denied = found(pairs)
     assert (errors.cause, errors.service, errors.level) == ("errors", "api", STOPPED)
     assert (
-        errors.text == "90 % of the calls to api end in errors; the last one: api-1 answered 500. Calls of web fail"
+        errors.text
+        == "90 % of the calls to api are failing; last error: api-1 answered 500. Calls from web are failing"
     )
     assert (denied.cause, denied.source, denied.service, denied.level) == ("denied", "api", "stats", REFUSED)
 
 
 def test_the_remedy_of_errors_shows_calls_that_there_are() -> None:
     for how, remedy in (
-        ("answered 503", "see its log, and the requests that fail: lictor tap api -status 5xx"),
+        ("answered 503", "check the application's log, and watch the failing requests: lictor tap api -status 5xx"),
         (
             "answered 503 on purpose, by request-tests",
-            "to end it sooner: lictor config delete -kind request-tests -name api",
+            "to stop the test early: lictor config delete -kind request-tests -name api",
         ),
-        ("gave no whole answer", "it may hang: see its log, or restart it; its calls as they end: lictor tap api"),
-        ("answered with the gRPC status 14", "see its log, and its calls as they end: lictor tap api"),
+        (
+            "gave no whole answer",
+            "the application may be hung: check its log or restart it; to watch its calls: lictor tap api",
+        ),
+        ("answered with the gRPC status 14", "check the application's log, and watch its calls: lictor tap api"),
         (
             "took no connection: Connection refused",
-            "start it, and compare its port with the registered one: lictor catalog instances api",
+            "start the application, and check that it listens on the registered port: lictor catalog instances api",
         ),
     ):
         pair = meshes.pair("web", "api", 10.0, 5.0, errors=5.0) | {"FailedBy": f"api-1 {how}"}
@@ -132,7 +136,7 @@ def test_a_revoked_identity_is_the_trouble_of_the_caller() -> None:
     pairs = [unavailable("web", name, 9.0) for name in ("api", "db")]
     (one,) = found([pair | {"RefusedBy": pair["RefusedBy"] | {"Text": text}} for pair in pairs])
     assert (one.service, one.level) == ("web", STOPPED)
-    assert one.text.startswith("web can call nobody: its identity is revoked: service web is revoked")
+    assert one.text.startswith("web cannot reach its upstreams: its identity is revoked: service web is revoked")
     coded = {"Reason": "revoked", "IntentionID": "", "Text": "no instance: in other words: service web is revoked."}
     assert found([pair | {"RefusedBy": coded} for pair in pairs]) == [one]
 
@@ -156,7 +160,7 @@ def test_a_sidecar_that_is_down_is_told_from_a_dead_app() -> None:
     assert one.text.startswith("nobody can call db: the sidecar of db-1 on n1 is down")
     assert "lictor connect" in one.remedy
     (one,) = found((), [app("web", port=0), sidecar("web", output="the sidecar's stream has ended")])
-    assert one.text.startswith("web can call nobody: the sidecar of web-1 on n1 is down")
+    assert one.text.startswith("web cannot reach its upstreams: the sidecar of web-1 on n1 is down")
 
 
 def test_what_is_in_maintenance_is_told_from_what_fails() -> None:
@@ -164,13 +168,15 @@ def test_what_is_in_maintenance_is_told_from_what_fails() -> None:
     row = msgspec.structs.replace(app("db"), checks=(check,))
     (one,) = found((), [row, sidecar("db")])
     assert one.text == "no instance of db is healthy: db-1 on n1 is in maintenance mode: new disk"
-    assert one.remedy == "when that is over, on n1: lictor maint -disable -service db-1"
+    assert one.remedy == "when maintenance is finished, on n1: lictor maint -disable -service db-1"
 
 
 def test_a_service_outside_of_the_mesh_needs_no_sidecar() -> None:
     (one,) = found((), [app("ntp"), app("ntp", "n2", output="timeout")])
     assert (one.cause, one.level) == ("unhealthy", WEAKENED)
-    assert one.text.startswith("1 of 2 instances of ntp take no calls: ntp-1 on n2 fails its check 'http': timeout")
+    assert one.text.startswith(
+        "1 of 2 instances of ntp are unavailable: ntp-1 on n2 is failing health check 'http': timeout"
+    )
 
 
 def test_a_silent_agent_is_one_trouble_for_all_its_services() -> None:
@@ -178,7 +184,7 @@ def test_a_silent_agent_is_one_trouble_for_all_its_services() -> None:
     silent = Check("n1", SERF_HEALTH, status=CRITICAL, output="no heartbeat")
     (one,) = found([unavailable("web", "cart", 2.0)], rows, checks=[silent])
     assert (one.cause, one.node, one.level, one.callers) == ("agent", "n1", STOPPED, ("web",))
-    assert "Nobody can call cart and db. Calls of web fail" in one.text
+    assert "Unreachable as a result: cart and db. Calls from web are failing" in one.text
 
 
 def test_without_a_quorum_that_comes_first_and_its_servers_have_no_trouble_of_their_own() -> None:
@@ -192,7 +198,7 @@ def test_without_a_quorum_that_comes_first_and_its_servers_have_no_trouble_of_th
     assert [one.node for one in found(servers=servers, silent_servers=frozenset({"s3"}))] == ["s3"]
     (one,) = found(servers=servers, checks=down[:1])
     assert (one.cause, one.level) == ("server", WEAKENED)
-    assert one.text == "server s2 is down; the others go on, and need 2 of 3 servers"
+    assert one.text == "server s2 is down; the cluster is still available, and needs 2 of 3 servers for quorum"
     assert one.remedy == "on s2: systemctl start lictor-agent"
     (one,) = found(servers=servers, checks=down[:1], is_local=True)
     assert one.remedy == "lictor cluster up"
@@ -209,7 +215,7 @@ def test_a_refusal_goes_with_its_cause() -> None:
 def test_one_intention_is_one_trouble() -> None:
     pairs = [meshes.refused(f"web-{n}", "db", 1.0, "all-to-db") for n in range(5)]
     (one,) = found(pairs)
-    assert one.text.startswith("web-0, web-1, web-2 and 2 more may not call db: ")
+    assert one.text.startswith("calls from web-0, web-1, web-2 and 2 more to db are denied: ")
     assert one.failing_per_second == 5.0
 
 
@@ -219,7 +225,7 @@ def test_an_instance_that_callers_leave_out_is_named_unless_its_service_fails() 
     sidecars = [meshes.sidecar(name) | {"LeftOut": out} for name in ("cart", "web")]
     (one,) = found(traffic=meshes.traffic([meshes.pair("web", "api", 9.0, 5.0)], sidecars))
     assert (one.cause, one.level, one.service) == ("left-out", WEAKENED, "api")
-    assert one.text.startswith("api-2 answered 500 too often in a row: cart and web will not call it for a while")
+    assert one.text.startswith("api-2 answered 500 too often in a row: it is temporarily ejected by cart and web")
     (one,) = found(traffic=meshes.traffic([meshes.pair("web", "api", 9.0, 5.0, errors=9.0)], sidecars))
     assert one.cause == "errors"
     assert found(traffic=meshes.traffic([], sidecars), now=time.time() + 60) == []
@@ -241,9 +247,9 @@ def test_services_outside_are_named_that_are_not_reached_or_whose_certificate_en
     assert outside() == outside(CertificateExpires="") == []
     (refused,) = outside(Trouble="bank.example:443: Connection refused")
     assert (refused.level, refused.service) == (WEAKENED, "bank")
-    assert "finds it: bank.example:443: Connection refused" in refused.text
+    assert "): bank.example:443: Connection refused" in refused.text
     (ending,) = outside(CertificateExpires="2001-01-01T00:00:00Z")
-    assert (ending.level, "its certificate ends on 2001-01-01" in ending.text) == (NOTED, True)
+    assert (ending.level, "its certificate expires on 2001-01-01" in ending.text) == (NOTED, True)
 
 
 def test_what_is_done_on_purpose_is_named_with_how_copies_compare_and_why_they_are_lost() -> None:
@@ -261,5 +267,5 @@ def test_what_is_done_on_purpose_is_named_with_how_copies_compare_and_why_they_a
         "api: all requests are copied to next, by request-tests 'api'; next answered 8 copies, 75 % with the same "
         "status (the last other one: 404 in place of 200), on average after 20.0 ms in place of 10.0 ms"
     )
-    assert one.remedy == "to end it sooner: lictor config delete -kind request-tests -name api"
+    assert one.remedy == "to stop the test early: lictor config delete -kind request-tests -name api"
     assert tested(CopyCounts("next", lost=4)).remedy == "lictor why api next"

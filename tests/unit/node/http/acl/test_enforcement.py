@@ -50,7 +50,7 @@ async def test_an_endpoint_that_does_not_say_what_it_needs_is_refused(
     monkeypatch.setattr("node.http.app.routes_by_name", lambda: routes)
     async with guarded(tmp_path) as node:
         status, text, _ = await ask(node, "GET", "/v1/catalog/nodes", ROOT)
-        assert (status, "does not say what it needs" in text) == (403, True)
+        assert (status, "declares no required permissions" in text) == (403, True)
 
 
 async def test_whoever_may_write_a_node_may_clean_it_up(tmp_path: Path) -> None:
