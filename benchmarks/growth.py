@@ -28,11 +28,12 @@ from typing import NamedTuple
 from dnslib import DNSRecord
 
 from benchmarks import http_api, state_snapshot, wide_service
-from benchmarks.http_filter import WEB, l7_policy
 from node.dns.server import DnsServer
-from proxy.authz import Request
+from proxy.authz import Policy, Request, compile_policy
 from raftstate.freed_memory import give_back_freed_memory
 from raftstate.model.catalog import ServiceInstance
+from raftstate.model.identity import Identity
+from raftstate.model.intention import HTTPMatch, Intention, Permission
 from raftstate.state import commands as c
 from raftstate.state.machine import StateMachine
 from tests.support.acl import ROOT, guarded, token_with
@@ -101,12 +102,20 @@ def _memory_mib(what: str) -> float:
     return next(int(line.split()[1]) / 1024 for line in lines if line.startswith(what))
 
 
+def l7_policy(size: int) -> Policy:
+    """Return a policy of ``size`` intentions, one of which has permissions for calls from web to db."""
+    others = [Intention(f"s{n % 100}", f"d{n // 100}", action="allow") for n in range(size - 1)]
+    denied = Permission("deny", HTTPMatch(path_prefix="/admin"))
+    allowed = Permission("allow", HTTPMatch(path_prefix="/api/", methods=("GET", "POST")))
+    return compile_policy([*others, Intention("web", "db", permissions=(denied, allowed))], default_allow=False)
+
+
 async def intentions(size: int) -> Figures:
     """A file of intentions is applied, and then a request is decided by as many."""
-    policy, request = l7_policy(size), Request("GET", "/api/v1/users/42")
+    policy, caller, request = l7_policy(size), Identity("web", "web-1"), Request("GET", "/api/v1/users/42")
     cpu = Cpu()
     for _ in range(10_000):
-        policy.decide_request(WEB, "db", "db-1", request)
+        policy.decide_request(caller, "db", "db-1", request)
     decision_us = cpu.ms() / 10
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "mesh.json"

@@ -38,6 +38,8 @@ from benchmarks.data_plane_lictor import ROOT
 from cli.client import Api
 from tests.support.certs import TestCA
 
+PROFILE_S = 8
+
 
 class Product(NamedTuple):
     """The two paths to the service."""
@@ -137,7 +139,7 @@ def haproxy(stack: contextlib.ExitStack, directory: Path, app_port: int) -> Prod
 @contextlib.contextmanager
 def _recording(path: Path, target: Target) -> Iterator[None]:
     pids = ",".join(map(str, target.pids()))
-    with subprocess.Popen(["perf", "record", "-q", "-o", str(path), "-p", pids]) as perf:
+    with subprocess.Popen(["perf", "record", "-q", "-e", "cpu-clock", "-o", str(path), "-p", pids]) as perf:
         try:
             yield
         finally:
@@ -171,7 +173,7 @@ def main() -> None:
     parser.add_argument("--mix", choices=traffic.MIXES, default="typical")
     parser.add_argument("--only", default=",".join(CASES))
     parser.add_argument("--checkout", type=Path, action="append", default=[])
-    parser.add_argument("--perf", type=Path, help="after the rounds, profile the first case for --seconds")
+    parser.add_argument("--perf", type=Path, help="after the rounds, profile the first case")
     parser.set_defaults(apart=False)
     options = parser.parse_args()
     cases = [CASES[name] for name in options.only.split(",")]
@@ -190,7 +192,7 @@ def main() -> None:
         report(cases, products, options)
         if options.perf:
             with _recording(options.perf, cases[0].target(products[1])):
-                cases[0].run(products[1], options.seconds, options.mix)
+                cases[0].run(products[1], PROFILE_S, options.mix)
 
 
 if __name__ == "__main__":

@@ -300,15 +300,6 @@ PARTS = {
         partial(program, "raft_write --calls --writes 300 --rounds 1", r"(?=\d+ (calls a write))(\d+)"),
         0.2,
     ),
-    "http_filter": Part(
-        partial(
-            program,
-            "http_filter --requests 5000",
-            r"(?m)^(.+?) +([\d.]+) µs CPU per request",
-        ),
-        0.6,
-    ),
-    "http2_calls": Part(partial(program, "http2_calls", r"(?m)^(.+): +([\d.]+) µs of CPU a call"), 0.6),
     "propagation": Part(partial(program, "propagation -changes 100", r"(seen by a sidecar).*(p50) ([\d.]+) ms"), 0.6),
     "parked": Part(
         partial(

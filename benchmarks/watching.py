@@ -16,8 +16,9 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import aiohttp
 import psutil
@@ -28,6 +29,8 @@ from cli.client import Api
 from cli.sidecar.config_stream import UpdateStream
 from cli.sidecar.startup import PatientApi
 from cli.sidecar.traffic_reports import TrafficReports
+from proxy.config.configuration import Configuration
+from proxy.roles.report import ProxyReport
 from raftstate.model.traffic import CallerCounts, Tap, TappedCall
 from tests.support.ports import free_ports
 
@@ -38,19 +41,21 @@ SETTLE_S, READY_S = 10.0, 60.0
 class Counts:
     """The counters of one sidecar."""
 
-    mode = ""
+    config = Configuration()
 
-    def traffic(self) -> Iterable[CallerCounts]:
+    def report(self) -> ProxyReport:
         """Return the counts by calling service."""
         now = time.time()
-        yield CallerCounts(CALLERS[0], "http", int(now * 100), 7, 0, 3, (0, 5, int(now * 100)), now)
-        yield from (CallerCounts(name, "http", 1000, last_call=1.0) for name in CALLERS[1:])
+        busy = CallerCounts(CALLERS[0], "http", int(now * 100), 7, 0, 3, (0, 5, int(now * 100)), now)
+        return ProxyReport(traffic=(busy, *(CallerCounts(name, "http", 1000, last_call=1.0) for name in CALLERS[1:])))
 
-    def nothing(self) -> tuple[()]:
-        """Return no instance that is left out, and nothing of what few sidecars have."""
+    def take_demands(self) -> tuple[()]:
+        """Return no demand for a rate limit."""
         return ()
 
-    left_out = demands = copied = outside = nothing
+    def unknown_keys(self) -> tuple[()]:
+        """Return no JWT key that is missing."""
+        return ()
 
     def tap(self, taps: Sequence[Tap], take: Callable[[TappedCall], None]) -> None:
         """Pass no calls."""
@@ -68,7 +73,8 @@ async def sidecar(api: Api, number: int) -> None:
     }
     await asyncio.to_thread(api.put, "/v1/agent/service/register", {"Name": name, "Port": 40_000 + number})
     traffic = TrafficReports(Counts(), time.time())
-    stream = UpdateStream(api, f"{name}-proxy", definition, say=print, applied=lambda: None, traffic=traffic)
+    trials = Mock(close=AsyncMock(), outcomes=tuple)
+    stream = UpdateStream(api, f"{name}-proxy", definition, traffic, trials, say=print, applied=lambda: None)
     await stream.open(60.0)
     try:
         async for _ in stream.updates():

@@ -93,6 +93,7 @@ async def measure(instances: int, changes: int, *, whole: bool = False) -> Costs
     me = ServiceInstance("n1", "web-1-proxy", "web-proxy", kind="connect-proxy", port=20000, proxy=proxy)
     with tempfile.TemporaryDirectory() as folder:
         agent = LocalAgent(backend, options(Path(folder)))
+        await agent.leaves.start()
         views = agent.cache.views_for(me.id, me.service, "")
         feed = SidecarFeed(agent.options, views, agent.leaves, me, key_sets=agent.key_sets)
         updates = feed.updates()

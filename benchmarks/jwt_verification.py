@@ -1,10 +1,10 @@
-"""What it costs to check the tokens of requests: CPU of the called sidecar, beside one that checks none.
+"""The cost of JWT verification: CPU time of a sidecar that verifies tokens, and of one that does not.
 
-    python -m benchmarks.tokens [--seconds 3] [--rounds 5] [--tokens 1000] [--callers 1] [--http2]
+    python -m benchmarks.jwt_verification [--seconds 3] [--rounds 5] [--tokens 1000] [--callers 1] [--http2]
 
-Both called sidecars get the same requests, from so many calling ones each. The requests show so many tokens in turn
-(RS256, 900 bytes), over HTTP/2 one. The app is told one claim. Rounds are interleaved, the figures are medians. Needs
-nginx and wrk or h2load.
+Both sidecars get the same requests, from ``--callers`` sidecars each. The requests cycle through ``--tokens`` tokens
+(RS256, 900 bytes); over HTTP/2 they all have the same one. One claim is forwarded to the app. The figures are medians
+of interleaved rounds. Needs nginx, and wrk or h2load.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ LOAD = """
 local requests, next = {}, 0
 init = function()
   for token in io.lines("%s") do
-    requests[#requests + 1] = wrk.format("GET", "/", {Authorization = "Bearer " .. token})
+    requests[#requests + 1] = wrk.format("GET", "/api/" .. #requests, {Authorization = "Bearer " .. token})
   end
 end
 request = function() next = next %% #requests + 1 return requests[next] end
