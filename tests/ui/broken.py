@@ -318,7 +318,7 @@ async def denied_by_request(shown: Stage) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def in_maintenance(shown: Stage) -> AsyncIterator[None]:
-    """Somebody has taken ``db`` out of service, and forgotten it."""
+    """Someone else has taken ``db`` out of service, and forgotten it."""
     path = "/v1/agent/service/maintenance/db-1?enable="
     await shown.nodes["client-2"].put(f"{path}true&reason=new%20disk")
     try:

@@ -61,10 +61,10 @@ async def test_faults_stand_beside_the_text(empty: Node, page: Page) -> None:
     await text.fill(json.dumps(DEFAULTS | {"Protocoll": "<b>http</b>"}))
     await expect(verdict).to_contain_text("Protocoll")
     await text.fill(json.dumps(DEFAULTS | {"Name": "api"}))
-    await expect(verdict).to_contain_text("Kind and Name stay as they are.")
+    await expect(verdict).to_contain_text("Kind and Name cannot be changed.")
     await text.fill('{\n  "Kind": "service-defaults",\n  "Name" "web"\n}')
-    await expect(verdict).to_contain_text("Line 3: this is not JSON.")
-    await verdict.get_by_role("button", name="Go there").click()
+    await expect(verdict).to_contain_text("Line 3: invalid JSON.")
+    await verdict.get_by_role("button", name="Go to error").click()
     await expect(text).to_be_focused()
     assert await text.evaluate("field => field.value.slice(field.selectionStart, field.selectionEnd)") == '"'
     await page.get_by_role("button", name="Save").click()

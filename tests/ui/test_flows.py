@@ -97,7 +97,7 @@ async def test_the_mesh_leads_to_a_pair_and_to_a_services_neighbours(shop: Node,
     graph = page.get_by_role("group", name="Services and their calls")
     await expect(graph.get_by_role("button")).to_have_count(3)  # itself, its caller, and what it calls
     await page.get_by_role("button", name="List").click()
-    await page.get_by_role("button", name=re.compile("^Refused \\d")).click()
+    await page.get_by_role("button", name=re.compile("^Rejected \\d")).click()
     await expect(page.get_by_role("table", name="Calls").get_by_role("row")).to_have_count(2)
 
 
@@ -107,7 +107,7 @@ async def test_five_hundred_services_are_shown_in_groups(empty: Node, page: Page
     cards = page.get_by_role("group", name="Services and their calls").get_by_role("button")
     await expect(cards).to_have_count(25)
     await page.get_by_role("button", name=re.compile("^audit, 20 services")).click()
-    await page.get_by_role("button", name="Look inside").click()
+    await page.get_by_role("button", name="Expand group").click()
     member = page.get_by_role("button", name=re.compile("^audit-admin,"))
     await expect(member).to_be_visible()
     await expect(member).to_have_css("opacity", "1")
@@ -118,7 +118,7 @@ async def test_a_service_shows_its_instances_routes_and_callers(shop: Node, page
     await page.get_by_role("button", name=re.compile("^Failing \\d")).click()
     await page.get_by_role("link", name="catalog").click()
     await expect(page.get_by_role("heading", name="catalog", exact=True)).to_be_visible()
-    chain = page.get_by_role("img", name=re.compile("Everything else leads to catalog · v1 .90 %."))
+    chain = page.get_by_role("img", name=re.compile("Everything else routes to catalog · v1 .90 %."))
     await expect(chain).to_contain_text("/find…")
     for text in ("Called bystorefront", "Callsstock", "Who may call itmobile-apiAllowed"):
         await expect(page.locator(".card", has_text=text)).to_have_count(1)
@@ -150,12 +150,12 @@ async def test_a_node_shows_what_runs_on_it(shop: Node, page: Page) -> None:
 
 async def test_the_cluster_shows_its_servers_and_tells_what_happens(shop: Node, page: Page) -> None:
     await page.goto("/ui/cluster")
-    await expect(page.get_by_text("server-2 leads in term 4.")).to_be_visible()
+    await expect(page.get_by_text("server-2 is the leader in term 4.")).to_be_visible()
     await expect(page.locator(".card", has_text="server-3")).to_contain_text("2 entries")
     backend_of(shop).health = servers("server-1", ill="server-2")
     events = page.locator(".card", has=page.get_by_role("heading", name="Events"))
-    await expect(events).to_contain_text("server-1 leads now")
-    await expect(events).to_contain_text("server-2 does not answer or lags behind")
+    await expect(events).to_contain_text("server-1 is now the leader")
+    await expect(events).to_contain_text("server-2 is not responding or is lagging")
     await shop.put("/v1/event/fire/deploy")
     await expect(events).to_contain_text("Event deploy")
 
@@ -167,9 +167,9 @@ async def test_an_intention_is_made_after_a_look_at_what_it_does(shop: Node, pag
     await panel.get_by_label("From").fill("storefront")
     await panel.get_by_label("To", exact=True).fill("cart")
     await panel.get_by_role("radio", name="Denied").check()
-    await expect(panel).to_contain_text("Cuts live calls")
+    await expect(panel).to_contain_text("Blocks live calls")
     await panel.get_by_label("To", exact=True).fill("ledger")
-    await expect(panel).to_contain_text("No call that was seen would be cut or newly allowed.")
+    await expect(panel).to_contain_text("No observed call would be blocked or newly allowed.")
     await panel.get_by_role("button", name="Create").click()
     await expect(panel).to_have_count(0)
     made = await shop.get("/v1/connect/intentions/exact?source=storefront&destination=ledger")
@@ -227,7 +227,7 @@ async def test_a_node_without_an_agent_shows_who_checks_it(shop: Node, page: Pag
         {"Node": "rented", "Address": "127.0.0.1", "NodeMeta": {"external-node": "true"}, "Check": definition},
     )
     await page.goto("/ui/nodes/rented")
-    checks = page.locator("section").filter(has_text="Who checks it").get_by_role("listitem")
+    checks = page.locator("section").filter(has_text="External health checks").get_by_role("listitem")
     await expect(checks.filter(has_text="Orders answer").get_by_role("link")).to_have_text(shop.agent.options.node)
 
 
@@ -237,7 +237,7 @@ async def test_what_is_not_there_is_said(shop: Node, page: Page) -> None:
     await page.goto("/ui/nodes/none")
     await expect(page.get_by_text("No node is named none.")).to_be_visible()
     await page.goto("/ui/nowhere")
-    await expect(page.get_by_text("No view has this address.")).to_be_visible()
+    await expect(page.get_by_text("There is no page at this address.")).to_be_visible()
 
 
 async def test_a_token_is_asked_for_once_and_kept_for_the_tab(browser: Browser, tmp_path: Path) -> None:
@@ -248,10 +248,10 @@ async def test_a_token_is_asked_for_once_and_kept_for_the_tab(browser: Browser, 
         await page.goto("/ui/cluster")
         asked = page.get_by_role("dialog", name="Access token")
         await asked.get_by_label("Secret ID").fill("no token")
-        await asked.get_by_role("button", name="Use it").click()
-        await expect(asked).to_contain_text("This is no token of this cluster.")
+        await asked.get_by_role("button", name="Use token").click()
+        await expect(asked).to_contain_text("This token is not valid in this cluster.")
         await asked.get_by_label("Secret ID").fill(ROOT)
-        await asked.get_by_role("button", name="Use it").click()
+        await asked.get_by_role("button", name="Use token").click()
         await expect(asked).to_have_count(0)
         await expect(page.get_by_role("button", name="Token in use")).to_be_visible()
         assert ROOT not in await page.evaluate("JSON.stringify([localStorage, document.cookie])")
@@ -304,7 +304,7 @@ async def test_a_token_that_was_deleted_meanwhile_is_asked_for_anew(browser: Bro
         asked = page.get_by_role("dialog", name="Access token")  # the page's waiting query ends with the token
         await expect(asked).to_contain_text("Your token has expired or was deleted.")
         await asked.get_by_label("Secret ID").fill(ROOT)
-        await asked.get_by_role("button", name="Use it").click()
+        await asked.get_by_role("button", name="Use token").click()
         await page.get_by_role("link", name="Nodes").click()
         await expect(page.get_by_role("table", name="Nodes")).to_be_visible()
         await context.close()
@@ -322,7 +322,7 @@ async def test_an_agent_that_is_stopped_and_holds_its_connections_is_told(shop: 
         while not held:
             await page.clock.run_for(1000)
     await page.clock.fast_forward(45_000)
-    await expect(trouble).to_contain_text("This node does not answer.")
+    await expect(trouble).to_contain_text("This node is not responding.")
     await page.unroute("**/v1/**")
     await page.clock.run_for(10_000)
     await expect(trouble).to_be_hidden()
@@ -372,7 +372,7 @@ async def test_a_service_outside_shows_where_it_is_and_its_certificate(shop: Nod
     backend_of(shop).traffic = meshes.traffic([meshes.pair("checkout", "bank", 3)], gateways)
     await page.goto("/ui/services/bank")
     ways = page.get_by_role("listitem").filter(has_text="api.bank.example:443")
-    await expect(ways.first).to_contain_text("By TLS")
+    await expect(ways.first).to_contain_text("api.bank.example:443TLS")
     await expect(ways.first).to_contain_text("Gateway egress-0. Its certificate, for api.bank.example, expires in")
     await expect(ways.last).to_contain_text("its certificate has expired")
     await expect(page.get_by_role("link", name="checkout")).to_be_visible()

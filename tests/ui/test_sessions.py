@@ -29,7 +29,7 @@ async def test_a_session_shows_what_it_holds_and_is_ended(empty: Node, page: Pag
     await panel.get_by_role("button", name="End this session").click()
     asked = page.get_by_role("dialog", name="End this session?")
     await expect(asked).to_contain_text("2 keys it holds will be released")
-    await asked.get_by_role("button", name="End it").click()
+    await asked.get_by_role("button", name="End session").click()
     await expect(page.get_by_role("dialog")).to_have_count(0)
     await expect(page.get_by_text("Nothing matches.")).to_be_visible()
     assert [row["Name"] for row in await empty.get("/v1/session/list")] == ["idle"]

@@ -63,6 +63,6 @@ async def test_the_mesh_of_five_thousand_services_is_drawn_within_a_second(empty
     print(f"drawn with {await worked_s():.2f} s of processor time")
     assert await worked_s() < USABLE_S
     await cards.filter(has_text="shop-29").click()
-    await page.get_by_role("button", name="Look inside").click()
+    await page.get_by_role("button", name="Expand group").click()
     await expect(page.get_by_role("button", name="All services")).to_be_visible()
     assert await cards.count() <= 64

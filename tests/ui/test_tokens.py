@@ -73,7 +73,7 @@ async def test_a_policy_a_role_and_a_token_are_made(node: Node, manager: Page) -
     await page.get_by_role("combobox", name="Roles").fill("ci")
     await page.get_by_role("combobox", name="Service identities").fill("web")
     await page.get_by_role("button", name="Create").click()
-    given = page.get_by_role("dialog", name="The token is made")
+    given = page.get_by_role("dialog", name="Token created")
     secret = await given.locator("code").inner_text()
     await given.get_by_role("button", name="Done").click()
     row = next(row for row in await known(node, "/v1/acl/tokens") if row["Description"] == "<b>robot</b>")
@@ -123,7 +123,7 @@ async def test_a_policys_change_by_another_is_not_overwritten(node: Node, manage
     await expect(page.get_by_label("Rules", exact=True)).to_have_value(policy["Rules"])
     await page.get_by_label("Description").fill("mine")
     await ask(node, "PUT", f"/v1/acl/policy/{id}", ROOT, json=policy | {"Description": "theirs"})
-    await expect(page.get_by_text("Somebody has changed this policy since you began.")).to_be_visible()
+    await expect(page.get_by_text("Someone else has changed this policy since you started editing.")).to_be_visible()
     await page.get_by_role("button", name="Save").click()
     await expect(page.get_by_role("alert").filter(has_text=re.compile("."))).to_be_visible()
     assert (await known(node, f"/v1/acl/policy/{id}"))["Description"] == "theirs"

@@ -20,7 +20,7 @@ async def test_without_a_quorum_the_page_says_who_is_down_and_what_it_last_knew(
     backend_of(shop).lost = "2 of 3 servers are down: server-2, server-3"
     await page.goto("/ui/services")
     told = page.get_by_role("alert").filter(has_text="2 of 3 servers are down: server-2, server-3")
-    await expect(told).to_contain_text("What is shown here is what this node last knew")
+    await expect(told).to_contain_text("This page shows the last known state")
     await expect(told).to_contain_text("systemctl start lictor-agent")
     await expect(page.get_by_role("link", name="cart")).to_be_visible()
     await page.get_by_role("link", name="Intentions").click()
@@ -45,12 +45,12 @@ async def test_without_a_token_the_page_says_that_it_needs_one(browser: Browser,
         context.set_default_timeout(PATIENCE_S * 1000)
         page = await context.new_page()
         await page.goto(f"/ui/{view}")
-        await expect(page.get_by_role("heading", name="A token is needed")).to_be_visible()
+        await expect(page.get_by_role("heading", name="A token is required")).to_be_visible()
         await page.locator("#main .state").get_by_role("button", name="Use a token").click()
         asked = page.get_by_role("dialog", name="Access token")
         await asked.get_by_label("Secret ID").fill(ROOT)
-        await asked.get_by_role("button", name="Use it").click()
-        await expect(page.get_by_role("heading", name="A token is needed")).to_have_count(0)
+        await asked.get_by_role("button", name="Use token").click()
+        await expect(page.get_by_role("heading", name="A token is required")).to_have_count(0)
         await context.close()
 
 
@@ -82,7 +82,7 @@ async def test_one_card_for_one_cause_with_its_cure_until_it_is_gone(empty: Node
     await expect(needs).to_contain_text(
         "no instance of db is healthy: db-1 on client-1 is failing health check 'tcp'"
     )
-    await expect(needs).to_contain_text("Calls of api and web fail")
+    await expect(needs).to_contain_text("Calls from api and web are failing")
     await expect(needs.locator("code")).to_have_text("lictor health db")
     await expect(page.get_by_role("link", name="1 problem")).to_be_visible()
     await register(empty, db("passing"))
@@ -97,7 +97,7 @@ async def test_a_service_whose_calls_fail_is_failing_whatever_its_checks_say(emp
     await expect(page.get_by_role("button", name="api, critical")).to_be_visible()
     await page.goto("/ui/services")
     row = page.get_by_role("row").filter(has_text="api")
-    await expect(row).to_contain_text("Calls fail")
+    await expect(row).to_contain_text("Calls failing")
     backend_of(empty).traffic = meshes.traffic([meshes.pair("web", "api", 10.0, 9.0)])
     await expect(row).to_contain_text("Healthy")
 

@@ -2,9 +2,9 @@
 //
 //     const rows = await get("/v1/catalog/nodes");
 //     await send("PUT", "/v1/kv/a", "text");                       // an object is sent as JSON
-//     follow("/v1/health/state/any", (rows) => …, page.signal);    // again with each change, by blocking queries
+//     follow("/v1/health/state/any", (rows) => …, page.signal);    // repeats on each change, with blocking queries
 //
-// A path is put together with `path`, which escapes what users have named: path`/v1/kv/${key}`.
+// Build paths with `path`, which escapes user-supplied names: path`/v1/kv/${key}`.
 
 const TOKEN = "lictor-token";
 const WAIT_S = 25;
@@ -12,11 +12,11 @@ const ANSWER_S = 15;
 const PAUSE_MS = 250;
 const PAUSE_MS_MAX = 8000;
 const NO_LEADER = /^No cluster leader: /;
-/** What each node can answer from what it knows. */
+/** Paths that any node can serve with a stale read. */
 const CATALOG = /^\/v1\/(?!agent|mesh|status|operator)/;
 const LARGE = /[:,[]\s*\d{16}/;
 
-/** What the API answered instead of a result. `status` is 0 when there was no answer. */
+/** An error response from the API. `status` is 0 if there was no response. */
 export class ApiError extends Error {
   constructor(status, text) {
     super(text);
@@ -24,13 +24,13 @@ export class ApiError extends Error {
   }
 }
 
-/** Tells the frame of the page: events `state` (detail: what is wrong, or ""), and `access` (see `access`). */
+/** Events for the page frame: `state` (detail: the connection error, or "") and `access` (see `access`). */
 export const events = new EventTarget();
 
-/** What is known of access control: whether it is on, and whether answers were cut for want of permissions. */
+/** ACL status: whether ACLs are enabled, and whether they have filtered any results. */
 export const access = { on: false, cut: false };
 
-/** `lost`: why the servers have no leader; empty: they have one. Until then this node answers with what it last knew. */
+/** `lost`: why there is no leader, or empty if there is one. Without a leader, reads are stale. */
 export const quorum = { lost: "" };
 
 let askToken = async () => false;
@@ -38,10 +38,10 @@ let asking = null;
 /** Set the function that asks the user for a token; it returns whether there is a new one. */
 export const onTokenNeeded = (ask) => (askToken = ask);
 
-/** Ask the user for a token; the view is opened anew if there is another one. */
+/** Ask the user for a token, and reload the view if it changes. */
 export const offerToken = () => askToken();
 
-/** The token is kept for this tab alone, and only until it is closed. */
+/** The token is stored for this tab only, until the tab is closed. */
 export const token = {
   get: () => sessionStorage.getItem(TOKEN) ?? "",
   set(secret) {
@@ -52,15 +52,15 @@ export const token = {
   },
 };
 
-/** Return a path whose inserted values are escaped; slashes stay, because ids and keys may have them. */
+/** Return a path with its interpolated values escaped. Slashes are kept, because IDs and keys may contain them. */
 export function path(texts, ...values) {
   return texts.reduce((made, text, n) => made + encodeURIComponent(values[n - 1]).replaceAll("%2F", "/") + text);
 }
 
-/** Return the decoded answer of a GET. Throws ApiError. `quiet`: a missing permission does not ask for a token. */
+/** Return the decoded response to a GET. Throws ApiError. `quiet`: do not prompt for a token on a 403. */
 export const get = async (where, { signal, quiet } = {}) => read(await request("GET", where, { signal, quiet }));
 
-/** Send a PUT, POST or DELETE and return the decoded answer. Throws ApiError. */
+/** Send a PUT, POST or DELETE and return the decoded response. Throws ApiError. */
 export const send = async (method, where, body, { signal } = {}) =>
   read(await request(method, where, { signal, body }));
 
@@ -70,10 +70,10 @@ async function read(response) {
   return LARGE.test(text) ? JSON.parse(text, exact) : JSON.parse(text);
 }
 
-/** Keep a whole number that JavaScript cannot hold as text. */
+/** Keep integers that are too large for JavaScript as strings. */
 const exact = (key, value, context) => (Number.isInteger(value) && !Number.isSafeInteger(value) ? (context?.source ?? value) : value);
 
-/** Note why there is no leader, or that there is one (""). */
+/** Record why there is no leader; "" means that there is one. */
 export function noteQuorum(lost) {
   if (lost === quorum.lost) return;
   quorum.lost = lost;
@@ -109,17 +109,17 @@ async function ask(method, where, { signal, body, quiet, missing }) {
       });
     } catch (error) {
       if (signal?.aborted) throw error;
-      throw new ApiError(0, "This node does not answer.");
+      throw new ApiError(0, "This node is not responding.");
     }
     note(response);
     if (response.ok || (missing && response.status === 404)) return response;
     const text = (await response.text()).trim() || response.statusText || `Status ${response.status}`;
     if (response.status === 403 && !quiet) {
-      if (secret !== token.get()) continue; // there is another token since
+      if (secret !== token.get()) continue; // the token has changed since
       const lost = secret && text.includes("ACL not found");
       if (lost) token.set("");
       if (lost || (!secret && /permission|token|acl/i.test(text))) {
-        asking ??= askToken(lost ? "Your token has expired or was deleted." : `The API says: ${text}`).finally(() => (asking = null));
+        asking ??= askToken(lost ? "Your token has expired or was deleted." : `API error: ${text}`).finally(() => (asking = null));
         if (await asking) continue;
       }
     }
@@ -138,13 +138,14 @@ function note(response) {
 }
 
 /**
- * Call `onData` with the answer now and after each change, until `signal` is aborted.
+ * Call `onData` with the response now and after each change, until `signal` is aborted.
  *
- * It asks with blocking queries, and every `everyS` seconds where the endpoint has none or `block` is false. Browsers
- * allow six connections to a host for all their tabs, so a hidden tab has none, and a view should block on three paths
- * at most. What may pass (no answer, no leader) is tried again and shown by the frame; other errors are thrown. An agent
- * that is stopped, or whose host is gone, keeps the connection open: it has some seconds more than it was given.
- * `missing`: what is not there is awaited, and given as null.
+ * It uses blocking queries, or polls every `everyS` seconds if the endpoint has none or `block` is false. Browsers
+ * allow six connections per host across all tabs, so a hidden tab uses none, and a view should block on at most three
+ * paths. Transient errors (no response, no leader) are retried and shown by the frame; other errors are thrown. A
+ * frozen agent or a dead host leaves the connection open, so a request times out a few seconds after its wait time.
+ *
+ * `missing`: treat a 404 as null, and keep waiting.
  */
 export async function follow(where, onData, signal, { everyS = 3, block = true, missing = false } = {}) {
   let index = 0;
@@ -159,7 +160,7 @@ export async function follow(where, onData, signal, { everyS = 3, block = true, 
     signal.addEventListener("abort", stop);
     document.addEventListener("visibilitychange", hide);
     try {
-      // Any server may answer what is held for long: held by the leader it would fail with it, an error in the console.
+      // Long polls use stale reads: one held by the leader would fail with it, and log an error in the console.
       const change = `index=${index}&wait=${WAIT_S}s${CATALOG.test(where) ? "&stale" : ""}`;
       const asked = index ? `${where}${where.includes("?") ? "&" : "?"}${change}` : where;
       const response = await request("GET", asked, { signal: held.signal, missing });
@@ -173,7 +174,7 @@ export async function follow(where, onData, signal, { everyS = 3, block = true, 
       pause = PAUSE_MS;
       await sleep(next ? PAUSE_MS : everyS * 1000, signal);
     } catch (thrown) {
-      const error = late ? new ApiError(0, "This node does not answer.") : thrown;
+      const error = late ? new ApiError(0, "This node is not responding.") : thrown;
       if (signal.aborted) return;
       if (held.signal.aborted && !late) continue;
       if (!(error instanceof ApiError)) throw error;
@@ -191,12 +192,12 @@ export async function follow(where, onData, signal, { everyS = 3, block = true, 
   }
 }
 
-const troubles = new Map();
-function tell(where, trouble) {
-  if ((troubles.get(where) ?? "") === trouble) return;
-  if (trouble) troubles.set(where, trouble);
-  else troubles.delete(where);
-  events.dispatchEvent(new CustomEvent("state", { detail: [...troubles.values()][0] ?? "" }));
+const problems = new Map();
+function tell(where, problem) {
+  if ((problems.get(where) ?? "") === problem) return;
+  if (problem) problems.set(where, problem);
+  else problems.delete(where);
+  events.dispatchEvent(new CustomEvent("state", { detail: [...problems.values()][0] ?? "" }));
 }
 
 function visible(signal) {

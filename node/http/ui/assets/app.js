@@ -1,20 +1,20 @@
-// The page's frame: navigation, the router, and what is shown of connection and access.
+// The page's frame: navigation, the router, and the connection and ACL status.
 //
-// How a view is written. One module in views/, one line in VIEWS below, and:
+// To add a view, add a line to VIEWS below and a module in views/:
 //
 //     import { follow, get, path, send } from "../api.js";     // the API; `path` escapes names
 //     import { h } from "../dom.js";                           // elements; strings are always text
 //     export async function show(page) {
 //       page.title("Keys", h("button", { class: "button primary", onclick: add }, "New key"));
 //       const rows = table({ … });                             // parts/: table, form, dialog, toast, badge, states,
-//       page.root.append(rows.element);                        // format, icon; each says how at its top
-//       await page.follow("/v1/kv/?recurse", rows.update);     // at once, and with each change
+//       page.root.append(rows.element);                        // format, icon; see the comment at the top of each
+//       await page.follow("/v1/kv/?recurse", rows.update);     // now, and on each change
 //     }
 //
-// `page.root` is empty and ours, `page.params` are the path's parameters, `page.signal` is aborted when the user leaves.
-// `page.unsaved` may be set to a function that says whether something would be lost: the user is asked then.
-// An error that `show` throws is shown in place of the content. `go("/ui/keys")` leads elsewhere; links just work.
-// Styles: use the classes of style.css; colours are its custom properties, so that both colour schemes fit.
+// `page.root` is an empty container, `page.params` are the path's parameters, `page.signal` is aborted when the user leaves.
+// `page.unsaved` may be set to a function that reports unsaved changes, so that leaving needs confirmation.
+// An error that `show` throws is shown in place of the content. `go("/ui/keys")` navigates; so do ordinary links.
+// Styles: use the classes of style.css; colours are its custom properties, so both colour schemes work.
 import { access, events, follow, get, noteQuorum, onTokenNeeded, quorum, token } from "./api.js";
 import { fill, h } from "./dom.js";
 import { confirm, dialog } from "./parts/dialog.js";
@@ -24,7 +24,7 @@ import { failed, loading } from "./parts/states.js";
 import { plural } from "./parts/format.js";
 import { beat, onBeat } from "./pulse.js";
 
-// Path, module in views/, and for the navigation: label and icon. A path without a label is part of the one above it.
+// Path, module in views/, and navigation label and icon. A path without a label belongs to the entry above it.
 const VIEWS = [
   ["mesh", "mesh", "Mesh", "mesh"],
   ["services", "services", "Services", "services"],
@@ -47,7 +47,7 @@ let leave = new AbortController();
 let unsaved = () => false;
 let opened = false;
 
-/** Lead to another view. `replace`: without a step to go back to. */
+/** Navigate to another view. `replace`: do not add a history entry. */
 export function go(to, { replace = false } = {}) {
   history[replace ? "replaceState" : "pushState"](null, "", to);
   return open();
@@ -58,7 +58,7 @@ function match(pattern, parts) {
   const params = {};
   for (const [n, name] of names.entries()) {
     if (name.startsWith("*")) {
-      params[name.slice(1)] = parts.slice(n).join("/"); // the rest, for what may have slashes in its name
+      params[name.slice(1)] = parts.slice(n).join("/"); // the rest of the path, for names with slashes
       return parts.length > n ? params : null;
     }
     if (name.startsWith(":") && parts[n]) params[name.slice(1)] = parts[n];
@@ -107,15 +107,15 @@ async function open() {
   title(view ? (view[2] ?? parts.at(-1)) : "Not found");
   scrollTo(0, 0);
   beat(parts[0] === "mesh" ? 2 : 4);
-  if (opened) heading.focus({ preventScroll: true }); // what had the focus is gone; the browser itself places the first
+  if (opened) heading.focus({ preventScroll: true }); // the focused element is gone; on first load the browser sets focus
   opened = true;
   try {
-    if (!view) throw Object.assign(new Error("No view has this address."), { status: 404 });
+    if (!view) throw Object.assign(new Error("There is no page at this address."), { status: 404 });
     const { show } = await import(`./views/${view[1]}.js`);
     if (!signal.aborted) await show(page);
   } catch (error) {
     if (!(error instanceof Error) || !signal.aborted) fail(error);
-    if (!("status" in error)) throw error; // a fault of ours: the browser's console has the place
+    if (!("status" in error)) throw error; // a bug: rethrow so that the console shows where
   } finally {
     clearTimeout(wait);
     root.querySelector(":scope > .loading")?.remove();
@@ -166,7 +166,7 @@ function setTheme(name) {
   document.documentElement.dataset.theme = name;
   localStorage.setItem("lictor-theme", name);
   fill(theme.lastChild, THEMES[name]);
-  theme.title = "Change between the system's, light and dark colours";
+  theme.title = "Switch between system, light and dark colours";
 }
 setTheme(localStorage.getItem("lictor-theme") in THEMES ? localStorage.getItem("lictor-theme") : "auto");
 
@@ -177,7 +177,7 @@ events.addEventListener("state", ({ detail }) => {
   fill(trouble, detail && [icon("warning"), h("b", {}, "Not connected. "), `${detail} Trying again…`]);
 });
 
-// How the mesh is
+// Mesh status
 
 let remedy = "";
 onBeat(({ Troubles }) => {
@@ -192,12 +192,12 @@ onBeat(({ Troubles }) => {
 });
 events.addEventListener("quorum", showQuorum);
 function showQuorum() {
-  const text = `${quorum.lost}. What is shown here is what this node last knew.`;
+  const text = `${quorum.lost}. This page shows the last known state.`;
   main.classList.toggle("past", Boolean(quorum.lost));
   leaderless.hidden = !quorum.lost;
   if (!quorum.lost || leaderless.dataset.text === text + remedy) return;
   leaderless.dataset.text = text + remedy;
-  fill(leaderless, icon("warning"), h("p", {}, h("b", {}, text)), remedy && h("p", {}, `To mend it: ${remedy}`));
+  fill(leaderless, icon("warning"), h("p", {}, h("b", {}, text)), remedy && h("p", {}, `To fix it: ${remedy}`));
 }
 
 events.addEventListener("access", showAccess);
@@ -205,11 +205,11 @@ function showAccess() {
   login.hidden = !access.on && !token.get();
   fill(login.lastChild, token.get() ? "Token in use" : "Use a token");
   cut.hidden = !access.cut;
-  fill(cut, icon("access"), "What your token may not read is left out here. ", h("button", { class: "link", type: "button", onclick: () => askForToken() }, "Use another token"));
+  fill(cut, icon("access"), "Some results are hidden because your token lacks permission to read them. ", h("button", { class: "link", type: "button", onclick: () => askForToken() }, "Use another token"));
 }
 showAccess();
 
-/** Ask for a token; return whether another one is in use now. `why`: a sentence. */
+/** Ask for a token, and return whether it changed. `why`: a sentence that explains the prompt. */
 async function askForToken(why = "") {
   const changed = await dialog("Access token", (close) => [
     why && h("p", { class: "hint" }, why),
@@ -217,19 +217,19 @@ async function askForToken(why = "") {
       fields: [
         field("secret", "Secret ID", {
           type: "password", required: !token.get(),
-          hint: "It is kept for this tab alone, until the tab is closed.",
+          hint: "Stored in this tab only, until you close it.",
         }),
       ],
-      action: token.get() ? "Change" : "Use it",
+      action: token.get() ? "Change" : "Use token",
       submit: async ({ secret }) => {
         const before = token.get();
         token.set(secret.trim());
         try {
           if (secret) await get("/v1/acl/token/self", { quiet: true });
         } catch (error) {
-          if (error.status !== 404) { // 404: the secret of this node's acl_token_file, which no token of the cluster has
+          if (error.status !== 404) { // 404: the secret of this node's acl_token_file, which is not a cluster token
             token.set(before);
-            throw error.status === 403 ? new Error("This is no token of this cluster.") : error;
+            throw error.status === 403 ? new Error("This token is not valid in this cluster.") : error;
           }
         }
         close(true);
@@ -255,7 +255,7 @@ document.addEventListener("click", async (event) => {
   const to = new URL(link.href, location.href);
   if (to.origin !== location.origin || !to.pathname.startsWith("/ui/") || link.target || to.hash) return;
   event.preventDefault();
-  const stays = unsaved() && !(await confirm("Leave without saving?", "What you have written here will be lost.", "Leave"));
+  const stays = unsaved() && !(await confirm("Leave without saving?", "Your unsaved changes will be lost.", "Leave"));
   if (!stays) go(to.pathname + to.search);
 });
 addEventListener("popstate", open);

@@ -1,11 +1,11 @@
-// Elements for HTML (`h`) and SVG (`s`). A string child is a text node, whatever stands in it: markup in a name stays
+// Elements for HTML (`h`) and SVG (`s`). A string child always becomes a text node, so markup in a name stays
 // text.
 //
 //     h("a", {class: "button", href: "/ui/keys", onclick: open}, "Keys", count && h("b", {}, count))
 //
-// Attributes: null, undefined and false leave one out, true sets an empty one; `on…` takes a function, `style` an
+// Attributes: null, undefined and false omit one, true sets an empty one; `on…` takes a function, `style` an
 // object of custom properties, `data` an object of data attributes. Children: nodes, texts, numbers, lists of them;
-// null, undefined and false are left out.
+// null, undefined and false are skipped.
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -52,5 +52,5 @@ function nodes(children) {
 }
 
 let ids = 0;
-/** Return an id that no other element has, to refer to one by `for` or `aria-…`. */
+/** Return a unique element ID, for use with `for` or `aria-…`. */
 export const uid = (name) => `${name}-${++ids}`;

@@ -1,14 +1,14 @@
-// How the whole mesh is, as `lictor status` says it: asked again and again while somebody looks, for the frame and for
-// the view of the mesh.
+// Polls the mesh status (the data behind `lictor status`) while the page is visible, for the page frame and for
+// the mesh view.
 //
-//     onBeat((status) => …, page.signal);    // at once, if something is known, and with each answer
+//     onBeat((status) => …, page.signal);    // now, if a status is known, and on each response
 import { ApiError, follow } from "./api.js";
 
 const beats = new EventTarget();
 let latest = null;
 let asking = new AbortController();
 
-/** Ask every so many seconds from now on. */
+/** Start polling at this interval, in seconds. */
 export async function beat(everyS) {
   asking.abort();
   asking = new AbortController();
@@ -19,11 +19,11 @@ export async function beat(everyS) {
   try {
     await follow("/v1/mesh/status", told, asking.signal, { everyS, block: false });
   } catch (error) {
-    if (!(error instanceof ApiError)) throw error; // the token may not ask
+    if (!(error instanceof ApiError)) throw error; // the token lacks permission
   }
 }
 
-/** Call `act` with each answer, until `signal` is aborted. */
+/** Call `act` with each response, until `signal` is aborted. */
 export function onBeat(act, signal) {
   if (latest) act(latest);
   beats.addEventListener("beat", () => act(latest), { signal });

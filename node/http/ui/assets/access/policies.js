@@ -1,10 +1,10 @@
-// Policies: the list, and one with its rules, which the server checks while one types.
+// Policies: the list, and an editor whose rules the server validates as the user types.
 import { get, path, send } from "../api.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { checkedText } from "../editing/checked.js";
 import { draft } from "../editing/draft.js";
-import { way } from "../editing/way.js";
+import { breadcrumbs } from "../editing/breadcrumbs.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { plural } from "../parts/format.js";
@@ -15,10 +15,10 @@ import { accessLink, listLink, oneLine } from "./grants.js";
 const MANAGEMENT = "00000000-0000-0000-0000-000000000001";
 const FRESH = 'service "web" {\n  policy = "write"\n}\nkey_prefix "web/" {\n  policy = "read"\n}\n';
 const EXAMPLES = [
-  ['service "web" { policy = "write" }', "register web, and its sidecar's certificate"],
+  ['service "web" { policy = "write" }', "register web and get its sidecar's certificate"],
   ['service_prefix "" { policy = "read" }', "see all services"],
   ['node_prefix "" { policy = "read" }', "see all nodes"],
-  ['key_prefix "app/" { policy = "write" }', "read and write keys below app/"],
+  ['key_prefix "app/" { policy = "write" }', "read and write keys under app/"],
   ['session_prefix "" { policy = "write" }', "hold locks"],
   ['operator = "read"', "see servers and their state"],
 ];
@@ -34,16 +34,16 @@ export const policyTable = {
   open: (row) => accessLink("policy", row.ID),
 };
 
-/** Show a policy; without an id the form of a new one. */
+/** Show a policy, or the form for a new one if there is no ID. */
 export async function editPolicy(page, id) {
   const fixed = id === MANAGEMENT;
-  const name = field("name", "Name", { required: true, check: (text) => (/^[\w-]{1,128}$/.test(text.trim()) ? "" : "Letters, digits, - and _, 128 at most.") });
+  const name = field("name", "Name", { required: true, check: (text) => (/^[\w-]{1,128}$/.test(text.trim()) ? "" : "Use up to 128 letters, digits, hyphens and underscores.") });
   const description = field("description", "Description", {});
   const rules = checkedText({
     label: "Rules",
     hint: "HCL or JSON",
     lines: 14,
-    async judge(text) {
+    async validate(text) {
       if (!text.trim()) return "Without rules the policy grants nothing.";
       try {
         await send("PUT", "/v1/batch/check", [{ Policy: { Name: "checked", Rules: text } }]);
@@ -80,7 +80,7 @@ export async function editPolicy(page, id) {
   }
 
   async function remove() {
-    if (!(await confirm(`Delete the policy ${mine.row().Name}?`, "Tokens that have it lose at once what it grants.", "Delete", { danger: true }))) return;
+    if (!(await confirm(`Delete the policy ${mine.row().Name}?`, "Tokens that use it lose its permissions immediately.", "Delete", { danger: true }))) return;
     try {
       await send("DELETE", path`/v1/acl/policy/${id}`);
       toast("Policy deleted");
@@ -99,9 +99,9 @@ export async function editPolicy(page, id) {
   const here = h("span", {}, id ? "Policy" : "New policy");
   const examples = h("dl", { class: "fields" }, EXAMPLES.map(([rule, text]) => [h("dt", {}, h("code", {}, rule)), h("dd", {}, text)]));
   page.root.append(
-    way([[listLink("policies"), "Policies"]], here),
+    breadcrumbs([[listLink("policies"), "Policies"]], here),
     mine.element,
-    h("div", { class: "editor wide-side" }, h("section", { class: "card" }, element), h("div", { class: "beside-text" }, rules.verdict, id && h("section", { class: "card facts" }, h("h2", {}, "Used by"), users), h("aside", { class: "card facts" }, h("h2", {}, "Rules that are often needed"), examples))),
+    h("div", { class: "editor wide-side" }, h("section", { class: "card" }, element), h("div", { class: "beside-text" }, rules.verdict, id && h("section", { class: "card facts" }, h("h2", {}, "Used by"), users), h("aside", { class: "card facts" }, h("h2", {}, "Common rules"), examples))),
   );
   if (!id) return rules.load(FRESH);
 

@@ -1,9 +1,9 @@
-// Roles: the list, and one with what it grants.
+// Roles: the list, and an editor for a role's grants.
 import { path, send } from "../api.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { draft } from "../editing/draft.js";
-import { way } from "../editing/way.js";
+import { breadcrumbs } from "../editing/breadcrumbs.js";
 import { confirm } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
 import { icon } from "../parts/icon.js";
@@ -22,7 +22,7 @@ export const roleTable = {
   open: (row) => accessLink("role", row.ID),
 };
 
-/** Show a role; without an id the form of a new one. */
+/** Show a role, or the form for a new one if there is no ID. */
 export async function editRole(page, id) {
   const name = field("name", "Name", { required: true });
   const description = field("description", "Description", {});
@@ -53,7 +53,7 @@ export async function editRole(page, id) {
   }
 
   async function remove() {
-    if (!(await confirm(`Delete the role ${mine.row().Name}?`, "Tokens that have it lose at once what it grants.", "Delete", { danger: true }))) return;
+    if (!(await confirm(`Delete the role ${mine.row().Name}?`, "Tokens that use it lose its permissions immediately.", "Delete", { danger: true }))) return;
     try {
       await send("DELETE", path`/v1/acl/role/${id}`);
       toast("Role deleted");
@@ -66,7 +66,7 @@ export async function editRole(page, id) {
   page.title(id ? "Role" : "New role", id && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
   const here = h("span", {}, id ? "Role" : "New role");
   page.root.append(
-    way([[listLink("roles"), "Roles"]], here),
+    breadcrumbs([[listLink("roles"), "Roles"]], here),
     mine.element,
     h("section", { class: "card" }, form({ fields: [name, description, ...grants.fields], action: id ? "Save" : "Create", submit: save, cancel: () => go(listLink("roles")) })),
   );

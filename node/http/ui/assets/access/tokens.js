@@ -1,9 +1,9 @@
-// Tokens: the list, one token with its secret, and a new one.
+// Tokens: the list, and an editor that can reveal the secret.
 import { get, path, send, token } from "../api.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { draft } from "../editing/draft.js";
-import { way } from "../editing/way.js";
+import { breadcrumbs } from "../editing/breadcrumbs.js";
 import { badge } from "../parts/badge.js";
 import { confirm, dialog } from "../parts/dialog.js";
 import { field, form } from "../parts/form.js";
@@ -22,7 +22,7 @@ export const tokenTable = {
   columns: [
     { title: "Token", cell: (row) => [h("span", { dir: "auto" }, nameOf(row)), h("code", { class: "under-name" }, row.AccessorID)], sort: nameOf },
     { title: "Grants", cell: grantTags, sort: (row) => grantsOf(row).join(" ") },
-    { title: "Ends", cell: (row) => (row.ExpirationTime ? ago(row.ExpirationTime) : h("span", { class: "faint" }, "never")), sort: (row) => row.ExpirationTime ?? "9", wide: true },
+    { title: "Expires", cell: (row) => (row.ExpirationTime ? ago(row.ExpirationTime) : h("span", { class: "faint" }, "never")), sort: (row) => row.ExpirationTime ?? "9", wide: true },
     { title: "Created", cell: (row) => ago(row.CreateTime), sort: (row) => row.CreateTime, wide: true },
   ],
   key: (row) => row.AccessorID,
@@ -30,7 +30,7 @@ export const tokenTable = {
   open: (row) => accessLink("token", row.AccessorID),
 };
 
-/** A secret that is shown when one asks for it. */
+/** A secret that stays hidden until the user reveals it. */
 function secretField(secret, { open = false } = {}) {
   const shown = h("code", { class: "secret" }, open ? secret : "••••••••-••••-••••-••••-••••••••••••");
   const copy = async () => {
@@ -51,16 +51,16 @@ function secretField(secret, { open = false } = {}) {
 }
 
 const handOver = (row) =>
-  dialog("The token is made", (close) => [
-    h("p", {}, "Whoever has this secret has the token's permissions. Give it to the program that needs it, and to nobody else."),
+  dialog("Token created", (close) => [
+    h("p", {}, "Anyone who has this secret has the token's permissions. Share it only with the application that needs it."),
     secretField(row.SecretID, { open: true }),
     h("div", { class: "actions" }, h("button", { class: "button primary", type: "button", onclick: () => close() }, "Done")),
   ]);
 
-/** Show a token; without an id the form of a new one. */
+/** Show a token, or the form for a new one if there is no ID. */
 export async function editToken(page, id) {
   const description = field("description", "Description", { hint: "Who or what uses it" });
-  const ends = field("ends", "Ends", { options: TTLS, value: "", hint: "This cannot be changed later." });
+  const ends = field("ends", "Expires", { options: TTLS, value: "", hint: "This cannot be changed later." });
   const grants = grantFields(page.signal, { roles: true });
   const secret = h("div", {});
   const facts = h("dl", { class: "terms" });
@@ -80,19 +80,19 @@ export async function editToken(page, id) {
     const body = { Description: description.read().trim(), ...grants.read() };
     if (id) {
       const now = await get(path`/v1/acl/token/${id}`);
-      if (now.ModifyIndex !== mine.index()) throw new Error("Somebody has changed this token meanwhile. See above.");
+      if (now.ModifyIndex !== mine.index()) throw new Error("Someone else has changed this token. See above.");
       await send("PUT", path`/v1/acl/token/${id}`, { ...body, Local: now.Local });
       mine.saved();
       return toast("Token saved");
     }
     const made = await send("PUT", "/v1/acl/token", { ...body, ...(ends.read() && { ExpirationTTL: ends.read() }) });
-    go(accessLink("token", made.AccessorID), { replace: true }); // not awaited: a view ends when one leaves it
+    go(accessLink("token", made.AccessorID), { replace: true }); // not awaited: a view runs until the user leaves it
     return handOver(made);
   }
 
   async function remove() {
     const own = mine.row()?.SecretID === token.get();
-    const text = own ? "This is the token that you use here. You will need another one." : "Programs that use it lose its permissions at once.";
+    const text = own ? "You are logged in with this token, and will need another one." : "Applications that use it lose access immediately.";
     if (!(await confirm(`Delete the token ${nameOf(mine.row())}?`, text, "Delete", { danger: true }))) return;
     try {
       await send("DELETE", path`/v1/acl/token/${id}`);
@@ -122,15 +122,15 @@ export async function editToken(page, id) {
   );
   const element = form({ fields: [description, ...grants.fields, ...(id ? [] : [ends])], action: id ? "Save" : "Create", submit: save, cancel: () => go(listLink("tokens")) });
   const card = h("section", { class: "card" }, element);
-  page.root.append(way([[listLink("tokens"), "Tokens"]], id || "New token"), mine.element);
+  page.root.append(breadcrumbs([[listLink("tokens"), "Tokens"]], id || "New token"), mine.element);
   if (!id) return page.root.append(card);
   page.root.append(h("div", { class: "editor wide-side" }, card, h("aside", { class: "card facts", "aria-label": "About this token" }, secret, facts)));
 
   function tell(row) {
     const term = (name, text) => [h("dt", {}, name), h("dd", {}, text)];
     const own = row.SecretID === token.get();
-    fill(secret, h("h2", {}, "Secret"), fixed ? h("p", { class: "hint" }, "This token counts for all who show none.") : row.SecretID === HIDDEN ? h("p", { class: "hint" }, "Only who may write tokens may see it.") : secretField(row.SecretID), own && badge("You use this one", "note"));
-    fill(facts, term("Ends", row.ExpirationTime ? ago(row.ExpirationTime) : "never"), term("Created", ago(row.CreateTime)), row.AuthMethod && term("Made by a login with", row.AuthMethod));
+    fill(secret, h("h2", {}, "Secret"), fixed ? h("p", { class: "hint" }, "This token applies to requests that have no token.") : row.SecretID === HIDDEN ? h("p", { class: "hint" }, "Viewing the secret requires acl:write.") : secretField(row.SecretID), own && badge("Your current token", "note"));
+    fill(facts, term("Expires", row.ExpirationTime ? ago(row.ExpirationTime) : "never"), term("Created", ago(row.CreateTime)), row.AuthMethod && term("Auth method", row.AuthMethod));
   }
 
   let known = "";

@@ -1,13 +1,13 @@
-// The kinds of configuration entries: what each is for, what one looks like, and its usual fields.
+// The kinds of configuration entries: each one's purpose, template and common fields.
 import { plural } from "../parts/format.js";
 
 const asked = await fetch("/ui/assets/configuration/kinds.json");
-if (!asked.ok) throw new Error(`The kinds of entries can't be loaded: ${asked.status}`);
+if (!asked.ok) throw new Error(`Cannot load the configuration entry kinds: status ${asked.status}`);
 
-/** By name, as `Page` in raftstate/chain/kinds/record.py has it. */
+/** By name; see `Page` in raftstate/chain/kinds/record.py. */
 export const KINDS = await asked.json();
 
-/** What an entry says, in short. */
+/** A short summary of an entry, by kind. */
 const SAID = {
   "service-defaults": (row) => [row.Protocol, row.MaxInboundConnections && `${plural(row.MaxInboundConnections, "connection")} at most`],
   "service-splitter": (row) => [(row.Splits ?? []).map((one) => `${one.Weight} % ${one.ServiceSubset || one.Service || row.Name}`).join(", ")],
@@ -16,14 +16,14 @@ const SAID = {
   "acme-certificate": (row) => [...row.Hosts, row.Status?.Conditions[0].Message],
 };
 
-/** For the other kinds: how many there are of what stands in lists, such as "2 routes". */
+/** For other kinds, the summary counts the items in each list, such as "2 routes". */
 const counted = (row) => Object.entries(row).filter(([, value]) => Array.isArray(value)).map(([name, items]) => plural(items.length, name.toLowerCase().replace(/s$/, "")));
 
 export const said = (row) => (SAID[row.Kind] ?? counted)(row).filter(Boolean).join(", ");
 
 export const entryLink = (kind, name) => `/ui/configuration?${new URLSearchParams({ kind, name })}`;
 
-/** An entry as people edit it: without its indexes, and without the empty objects that the API adds. */
+/** Return an entry for editing, without its indexes and the empty objects that the API adds. */
 export function shown({ CreateIndex, ModifyIndex, ...entry }) {
   return Object.fromEntries(Object.entries(entry).filter(([, value]) => !(value && typeof value === "object" && !Object.keys(value).length)));
 }

@@ -1,14 +1,14 @@
-// A text with what the server says of it beside it, while one types.
+// A text area that the server validates as the user types, with the result shown next to it.
 import { fill, h, uid } from "../dom.js";
 import { icon } from "../parts/icon.js";
 
 const PAUSE_MS = 400;
 
 /**
- * Return `{element, input, verdict, valid, check}`. `judge(text)` returns a promise of what is right about the text, and throws
- * what is wrong with it; an error may have a `place`, the offset in the text.
+ * Return `{element, input, verdict, valid, check}`. `validate(text)` resolves to a success message or throws an
+ * error. The error may have a `place`, its offset in the text.
  */
-export function checkedText({ label, lines = 18, judge, value = "", hint }) {
+export function checkedText({ label, lines = 18, validate, value = "", hint }) {
   const id = uid("text");
   const input = h("textarea", {
     id, class: "code", rows: lines, dir: "ltr", spellcheck: "false", autocomplete: "off", autocapitalize: "off", value, "aria-describedby": `${id}-hint`, oninput: later,
@@ -35,19 +35,19 @@ export function checkedText({ label, lines = 18, judge, value = "", hint }) {
       input.focus();
       input.setSelectionRange(place, place + 1);
     };
-    fill(said, h("h2", {}, icon(sign), title), text && h("p", { dir: "auto" }, text), place !== undefined && h("button", { class: "link", type: "button", onclick: jump }, "Go there"));
+    fill(said, h("h2", {}, icon(sign), title), text && h("p", { dir: "auto" }, text), place !== undefined && h("button", { class: "link", type: "button", onclick: jump }, "Go to error"));
   }
 
-  /** Ask what is to be said of the text as it is. */
+  /** Validate the current text. */
   async function check() {
     clearTimeout(timer);
     const number = ++asked;
     try {
-      const found = await judge(input.value);
+      const found = await validate(input.value);
       if (number === asked) tell("good", "check", "Valid", found);
       return true;
     } catch (error) {
-      if (number === asked) tell(...(error.status === 0 || error.status >= 500 ? ["note", "info", "Not checked"] : ["bad", "cross", "Not valid"]), error.message, error.place);
+      if (number === asked) tell(...(error.status === 0 || error.status >= 500 ? ["note", "info", "Not validated"] : ["bad", "cross", "Invalid"]), error.message, error.place);
       return false;
     }
   }
@@ -63,7 +63,7 @@ export function checkedText({ label, lines = 18, judge, value = "", hint }) {
   };
 }
 
-/** Return a text's JSON object. Throws an error with the `place` where it is none. */
+/** Parse text as a JSON object. A syntax error is thrown with its `place`. */
 export function parsed(text) {
   let value;
   try {
@@ -72,8 +72,8 @@ export function parsed(text) {
     const at = /position (\d+)/.exec(error.message);
     const place = at ? Number(at[1]) : text.length;
     const line = text.slice(0, place).split("\n").length;
-    throw Object.assign(new Error(`Line ${line}: this is not JSON. ${error.message.replace(/ in JSON at position.*/, "")}`), { place });
+    throw Object.assign(new Error(`Line ${line}: invalid JSON. ${error.message.replace(/ in JSON at position.*/, "")}`), { place });
   }
-  if (!value || typeof value !== "object" || Array.isArray(value)) throw new Error("An object is needed: { … }");
+  if (!value || typeof value !== "object" || Array.isArray(value)) throw new Error("Expected a JSON object: { … }");
   return value;
 }

@@ -1,23 +1,23 @@
-// What a user edits, while others may change it as well.
+// Tracks a user's edits to a row that others may change concurrently.
 //
 //     const mine = draft({ what: "key", load: (row) => …, content: (row) => [row.Value, row.Flags], current: () => […] });
-//     page.root.append(mine.element);          // says when somebody has changed it, and offers both ways out
-//     page.follow(…, mine.arrives);            // the row as it is in the cluster; null when there is none
+//     page.root.append(mine.element);          // reports a conflict, and lets the user choose a version
+//     page.follow(…, mine.arrives);            // the current row; null if there is none
 //     page.unsaved = mine.edited;
-//     await send("PUT", `…?cas=${mine.index()}`, …);    // refused if there is a change that the user has not seen
+//     await send("PUT", `…?cas=${mine.index()}`, …);    // fails if there is a change that the user has not seen
 //     mine.saved();
 import { fill, h } from "../dom.js";
 import { icon } from "../parts/icon.js";
 
 /**
- * Return a draft. `load` puts a row into the fields; `content` is what a change of a row is a change of, and `current`
- * the same of the fields; `what` is its noun.
+ * Return a draft. `load` fills the fields from a row. `content` extracts a row's editable values, and `current`
+ * returns the same values from the fields. `what` is the noun used in messages.
  */
 export function draft({ what, load, content, current }) {
   const element = h("div", { class: "changed", role: "status", hidden: true });
-  let seen; // the row that the user's text began with, or has been compared with; null: there was none
-  let now; // the row as it is
-  let own; // the fields as they were saved, until that arrives
+  let seen; // the version that the user's edits are based on; null: there was none
+  let now; // the current row
+  let own; // the saved values, until their update arrives
   const text = (row) => JSON.stringify(row ? content(row) : null);
 
   function settle(row) {
@@ -31,7 +31,7 @@ export function draft({ what, load, content, current }) {
     fill(
       element,
       icon("warning"),
-      h("p", {}, now ? `Somebody has changed this ${what} since you began.` : `Somebody has deleted this ${what}. Saving makes it anew.`),
+      h("p", {}, now ? `Someone else has changed this ${what} since you started editing.` : `Someone else has deleted this ${what}. Saving will recreate it.`),
       now && h("button", { class: "button small", type: "button", onclick: () => (load(now), settle(now)) }, "Show the change"),
       now && h("button", { class: "button small", type: "button", onclick: () => settle(now) }, "Keep my text"),
     );
@@ -39,16 +39,16 @@ export function draft({ what, load, content, current }) {
 
   return {
     element,
-    /** The ModifyIndex that the row must still have; 0: there must be none. */
+    /** The ModifyIndex that the row must still have; 0 means that it must not exist. */
     index: () => seen?.ModifyIndex ?? 0,
-    /** Whether the fields have something that is not saved. */
+    /** Whether the fields have unsaved changes. */
     edited() {
       const mine = JSON.stringify(current());
       return Boolean(seen) && mine !== text(seen) && mine !== own;
     },
-    /** The row as it is in the cluster; undefined until something has arrived. */
+    /** The row's current state in the cluster; undefined until the first update. */
     row: () => now,
-    /** The fields have been saved: what arrives next is how the cluster writes them. */
+    /** Mark the fields as saved. The next update is their stored form. */
     saved() {
       if (now && now.ModifyIndex !== seen?.ModifyIndex) {
         load(now);

@@ -1,14 +1,14 @@
-// A field for `form` of which several values are chosen: each stands as a tag that a button removes.
+// A multi-select field for `form`. Each selected value is a tag with a remove button.
 import { fill, h, uid } from "../dom.js";
 import { icon } from "../parts/icon.js";
 
 /**
- * Return the field. `offer(options)` says which are offered while one types; with `free` other texts are taken as well.
- * `value` is the list of what is chosen at first, `noun` what one of them is called.
+ * Return the field. `offer(options)` sets the suggestions, and `free` also accepts other values. `value` is the
+ * initial selection, and `noun` names one item.
  */
 export function picks(name, label, { noun, value = [], free = false, hint }) {
   let chosen = [...value];
-  let known = null; // until then the server judges what is written
+  let known = null; // until the options load, the server validates the input
   const id = uid(name);
   const list = h("datalist", { id: `${id}-list` });
   const problem = h("p", { class: "problem", id: `${id}-problem`, "aria-live": "polite" });
@@ -16,7 +16,7 @@ export function picks(name, label, { noun, value = [], free = false, hint }) {
     id, type: "text", list: list.id, dir: "auto", spellcheck: "false", autocomplete: "off", placeholder: `Add a ${noun}`,
     "aria-describedby": `${id}-problem${hint ? ` ${id}-hint` : ""}`,
     oninput: ({ inputType }) => (inputType === "insertReplacementText" || !inputType) && known?.includes(input.value) && add(),
-    // Not when the field is left: the new tag would move the button that one is about to click.
+    // Do not add on blur: the new tag would move the button that the user is about to click.
     onkeydown: (event) => event.key === "Enter" && input.value.trim() && (event.preventDefault(), add()),
   });
   const tags = h("ul", { class: "picked", "aria-label": label });
@@ -24,15 +24,15 @@ export function picks(name, label, { noun, value = [], free = false, hint }) {
 
   function add() {
     const text = input.value.trim();
-    if (!free && known && !known.includes(text)) return judge(`There is no ${noun} ${text}.`);
+    if (!free && known && !known.includes(text)) return showError(`There is no ${noun} ${text}.`);
     if (!chosen.includes(text)) chosen.push(text);
     input.value = "";
-    judge("");
+    showError("");
     draw();
     return true;
   }
 
-  function judge(text) {
+  function showError(text) {
     fill(problem, text);
     input.setAttribute("aria-invalid", text ? "true" : "false");
     return !text;

@@ -1,7 +1,7 @@
-// What intentions say of a pair of services, for the matrix.
+// Finds the intention that applies to a pair of services, for the matrix.
 //
-// It follows the rule by which sidecars decide: of the intentions that match, the one with the exact destination counts,
-// then the one with the exact source. Intentions on single instances are left out: traffic is known by service.
+// It uses the sidecars' precedence: an exact destination wins first, then an exact source. Intentions for individual
+// instances are ignored, because traffic is recorded per service.
 
 export const ANY = "*";
 export const PAIR = (source, destination) => `${source}\n${destination}`;
@@ -9,7 +9,7 @@ export const PAIR = (source, destination) => `${source}\n${destination}`;
 /** Return what an intention does: "allow", "deny", or "requests" when its permissions decide each request. */
 export const effect = (row) => (row.Permissions?.length ? "requests" : row.Action === "allow" ? "allow" : "deny");
 
-/** Whether an intention speaks of one instance of a service, on either side. */
+/** Whether an intention names an individual instance, on either side. */
 export const ofInstance = (row) => Boolean(row.SourceService || row.DestinationService);
 
 /** Return a function that finds the intention which decides a pair; null where none matches. */

@@ -1,4 +1,4 @@
-// The panel in which an intention is made, changed and deleted.
+// The panel for creating, editing and deleting an intention.
 import { path, send } from "../api.js";
 import { h } from "../dom.js";
 import { dialog } from "../parts/dialog.js";
@@ -15,14 +15,14 @@ const nameOf = (name, service) => (name === ANY ? "all services" : service ? `${
 export const pairOf = (row) => `${nameOf(row.SourceName, row.SourceService)} → ${nameOf(row.DestinationName, row.DestinationService)}`;
 
 /**
- * Show the panel. `given`: an intention, or a new one's `SourceName` and `DestinationName`.
- * `state`: `{intentions, traffic, byDefault, names}` as they are known now; `live`: called with each change of it.
+ * Show the panel. `given`: an intention, or the `SourceName` and `DestinationName` of a new one. `state`: the current
+ * `{intentions, traffic, byDefault, names}`. `live`: a set of callbacks that run when it changes.
  */
 export function edit(given, state, live) {
   const isNew = !given.ID;
   let known = given;
   const shown = preview(state);
-  const action = choice("action", "Calls are", {
+  const action = choice("action", "Action", {
     options: [["allow", "Allowed"], ["deny", "Denied"], ["requests", "By request"]],
     value: isNew && !given.Action ? "allow" : effect(given),
     hint: "By request: HTTP requests are allowed or denied by path and method.",
@@ -63,10 +63,10 @@ export function edit(given, state, live) {
   };
   const requireSame = () => {
     const now = state.intentions.find((one) => one.ID === given.ID);
-    if (!now) throw new Error("Somebody has deleted this intention meanwhile.");
+    if (!now) throw new Error("Someone else has deleted this intention.");
     if (now.ModifyIndex === known.ModifyIndex) return;
     known = now;
-    throw new Error("Somebody has changed this intention meanwhile. Save again to replace that change.");
+    throw new Error("Someone else has changed this intention. Save again to overwrite their change.");
   };
 
   const closed = dialog(
@@ -91,7 +91,7 @@ export function edit(given, state, live) {
   return closed.finally(() => live.delete(update));
 }
 
-/** Ask whether an intention is to be deleted, with what that does to live calls, and delete it. */
+/** Confirm deleting an intention, showing the effect on live calls, then delete it. */
 async function ask(given, state) {
   const shown = preview(state);
   shown.show(state.intentions, state.intentions.filter((one) => one.ID !== given.ID));

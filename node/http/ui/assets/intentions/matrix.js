@@ -1,5 +1,5 @@
-// Who may call whom as a matrix: a row for each source, a column for each destination. Only services that an intention
-// names, or that were seen calling, are there.
+// The intentions matrix: a row for each source and a column for each destination. It includes only services that
+// appear in an intention or in observed calls.
 import { fill, h, set } from "../dom.js";
 import { count, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
@@ -19,7 +19,7 @@ export function matrix(open) {
   const grid = h("table", { class: "matrix", "aria-label": "Intentions by source and destination" }, h("thead", {}, head), body);
   const line = h("p", { class: "telling faint" });
   const more = h("p", { class: "hint" });
-  const rest = "Choose a field to allow or deny calls from the service on its left to the one above it.";
+  const rest = "Select a cell to allow or deny calls from the service in its row to the service in its column.";
   const element = h("div", { class: "matrix-frame" }, h("div", { class: "scroll" }, grid), line, more);
   const cells = new Map();
   let shape = "";
@@ -79,12 +79,12 @@ export function matrix(open) {
   function draw(cell, source, destination, own, calls, decided, byDefault) {
     const same = source === destination;
     const result = decided ? effect(decided) : byDefault;
-    // Rates are of the last ten seconds: what is allowed meanwhile is refused no more.
+    // Rates cover the last ten seconds, so ignore rejections for a pair that has since been allowed.
     const refused = result !== "allow" && calls?.RefusalsPerSecond > 0;
     const live = refused ? calls.RefusalsPerSecond : (calls?.CallsPerSecond ?? 0);
     const state = own ? `own ${result}` : calls || refused ? `seen ${result}` : decided ? `implied ${result}` : "none";
     const why = own ? `${WORDS[result]} by this intention` : decided ? `${WORDS[result]} by ${named(decided.SourceName)} → ${named(decided.DestinationName)}` : `no intention: ${WORDS[byDefault] ?? "the default decides"}`;
-    const flow = live ? `, ${rate(live)} ${refused ? "refused" : "calls"} a second` : calls ? ", calls were seen" : "";
+    const flow = live ? `, ${rate(live)} ${refused ? "rejected" : "calls"} per second` : calls ? ", calls were seen" : "";
     const text = `${named(source)} → ${named(destination)}: ${why}${flow}`;
     const mark = `${state}|${text}`;
     if (cell.dataset.mark === mark) return;

@@ -1,4 +1,4 @@
-// A field for `form`: the permissions of an intention, in their order. The first that covers a request decides.
+// A field for `form` that edits an intention's ordered permissions. The first match decides.
 import { fill, h, uid } from "../dom.js";
 import { icon } from "../parts/icon.js";
 
@@ -14,7 +14,7 @@ export function summary({ HTTP = {} }) {
 
 const kindOf = (http) => PATHS.find(([name]) => name && http[name])?.[0] ?? "";
 
-/** Return the field. `value`: the permissions there are. */
+/** Return the field. `value`: the existing permissions. */
 export function permissions(value = []) {
   let rows = value.map((one) => structuredClone(one));
   const list = h("ol", { class: "permissions" });
@@ -25,7 +25,7 @@ export function permissions(value = []) {
     "div",
     { class: "field", role: "group", "aria-labelledby": label },
     h("h3", { id: label }, "Permissions"),
-    h("p", { class: "hint" }, "The first one that covers a request decides. What none covers is denied."),
+    h("p", { class: "hint" }, "The first permission that matches a request applies. Requests that match none are denied."),
     list,
     problem,
     h("div", {}, add),
@@ -56,7 +56,7 @@ export function permissions(value = []) {
     const select = h(
       "select",
       {
-        "aria-label": `What permission ${n + 1} looks at`,
+        "aria-label": `Match type of permission ${n + 1}`,
         onchange: () => {
           for (const [name] of PATHS) delete http[name];
           if (select.value) http[select.value] = path.value || "/";
@@ -101,7 +101,7 @@ export function permissions(value = []) {
       ),
       path,
       h("div", { class: "methods", role: "group", "aria-label": `Methods of permission ${n + 1}; none chosen: all` }, methods, any),
-      http.Header?.length > 0 && h("p", { class: "hint" }, "Only with the headers ", h("bdi", {}, http.Header.map((one) => one.Name).join(", ")), "; this stays as it is."),
+      http.Header?.length > 0 && h("p", { class: "hint" }, "Only with the headers ", h("bdi", {}, http.Header.map((one) => one.Name).join(", ")), "; this condition is preserved."),
     );
   }
 

@@ -1,4 +1,4 @@
-// What a change to intentions would do to the calls that are really made. The node decides, as sidecars do.
+// Previews the effect of a change of intentions on live calls. The node evaluates it as the sidecars would.
 import { send } from "../api.js";
 import { fill, h } from "../dom.js";
 import { plural, rate } from "../parts/format.js";
@@ -7,31 +7,31 @@ import { icon } from "../parts/icon.js";
 const SHOWN = 6;
 const PAUSE_MS = 200;
 const GROUPS = [
-  ["cut", "bad", "cross", "Cuts live calls"],
-  ["allowed", "good", "check", "Lets calls pass that are refused now"],
-  ["depends", "note", "info", "Decided request by request"],
+  ["cut", "bad", "cross", "Blocks live calls"],
+  ["allowed", "good", "check", "Allows calls that are currently denied"],
+  ["depends", "note", "info", "Depends on the request"],
 ];
 
 const figures = (effect, traffic) => {
   if (effect.Path) return `${effect.Method} ${effect.Path}`;
   const pair = traffic?.Pairs.find((one) => one.Source === effect.Source && one.Destination === effect.Destination);
-  if (pair?.RefusalsPerSecond) return `${rate(pair.RefusalsPerSecond)} refused/s`;
+  if (pair?.RefusalsPerSecond) return `${rate(pair.RefusalsPerSecond)} rejected/s`;
   if (pair?.CallsPerSecond) return `${rate(pair.CallsPerSecond)} calls/s`;
   return plural(effect.Calls || pair?.Refusals || 0, "call");
 };
 
-/** Return what makes `after` of `before`, as `/v1/mesh/simulate` takes it. */
+/** Return the difference from `before` to `after`, as the body for `/v1/mesh/simulate`. */
 const change = (before, after) => {
   const kept = new Set(after);
   return { Intentions: after.filter((row) => !before.includes(row)), Delete: before.filter((row) => !kept.has(row)).map((row) => row.ID) };
 };
 
 /**
- * Return a preview: its `element`, and `show(before, after)` with the intentions as they are and as they would be.
- * `state`: `{traffic}` as it is known now.
+ * Return a preview: its `element`, and `show(before, after)`, which takes the current and proposed intentions.
+ * `state`: the current `{traffic}`.
  */
 export function preview(state) {
-  const element = h("section", { class: "preview", "aria-live": "polite", "aria-label": "What this does to live calls" });
+  const element = h("section", { class: "preview", "aria-live": "polite", "aria-label": "Effect on live calls" });
   const say = (...text) => fill(element, h("p", { class: "hint" }, ...text));
   let asked = "";
   let timer = 0;
@@ -40,12 +40,12 @@ export function preview(state) {
     try {
       effects = await send("PUT", "/v1/mesh/simulate", body);
     } catch (error) {
-      if (body === asked) say(`Nothing can be said of live calls: ${error.message}`);
+      if (body === asked) say(`Cannot preview the effect on live calls: ${error.message}`);
       return;
     }
     if (body !== asked) return;
     const content = GROUPS.map(([name, ...how]) => [effects.filter((one) => one.Effect === name), how]).filter(([found]) => found.length);
-    if (!content.length) return say(icon("check"), " No call that was seen would be cut or newly allowed.");
+    if (!content.length) return say(icon("check"), " No observed call would be blocked or newly allowed.");
     fill(element, content.map(([found, how]) => group(...how, found, state.traffic)));
   };
   return {

@@ -1,4 +1,4 @@
-// The keys of a folder, its folders, and a search through all that is below it.
+// The key browser: a folder's keys and subfolders, with a recursive search.
 import { get, send } from "../api.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
@@ -40,7 +40,7 @@ export async function browse(page, folder) {
     key: (row) => row.name,
     text: (row) => row.name,
     open: (row) => (row.folder ? folderLink(row.name) : keyLink(row.name)),
-    empty: () => (input.value.trim() ? h("p", { class: "nothing" }, "No key matches.") : folder ? empty("This folder is empty", "It goes when nothing is in it.") : empty("No keys yet", "Keys hold configuration and locks for your programs: ", h("code", {}, "lictor kv put app/timeout 5s"))),
+    empty: () => (input.value.trim() ? h("p", { class: "nothing" }, "No key matches.") : folder ? empty("This folder is empty", "A folder exists only while it contains keys.") : empty("No keys yet", "Keys hold configuration and locks for your programs: ", h("code", {}, "lictor kv put app/timeout 5s"))),
   });
   page.title(
     "Keys",
@@ -70,7 +70,7 @@ export async function browse(page, folder) {
     else draw();
   }
 
-  /** Follow this folder's names or, while one searches, those of all that is below. */
+  /** Watch the names in this folder or, during a search, all names under it. */
   function watch() {
     following?.abort();
     following = new AbortController();
@@ -85,7 +85,7 @@ export async function browse(page, folder) {
 
   async function remove() {
     const all = (await get(`${ofKey(folder)}?keys`).catch(() => [])).length;
-    if (!(await confirm(`Delete the folder ${folder}?`, `${plural(all, "key")} in it will be deleted. Locks on them end.`, "Delete", { danger: true }))) return;
+    if (!(await confirm(`Delete the folder ${folder}?`, `${plural(all, "key")} in it will be deleted. Their locks will be released.`, "Delete", { danger: true }))) return;
     try {
       await send("DELETE", `${ofKey(folder)}?recurse`);
       toast(`Folder ${folder} deleted`);

@@ -1,4 +1,4 @@
-// One key: its value, edited; its lock; and a new key.
+// The editor for a new or existing key: its value, flags and lock.
 import { get, path, send } from "../api.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
@@ -15,13 +15,13 @@ import { toBase64, valueField } from "./value.js";
 const OWN = "_lictor/";
 const FLAGS_MAX = 2n ** 64n - 1n;
 
-const badName = (name) => (name.startsWith(OWN) ? `Keys below ${OWN} are Lictor's own.` : name.endsWith("/") ? "A key's name follows the last slash." : "");
-const badFlags = (text) => (/^\d{0,20}$/.test(text) && BigInt(text || 0) <= FLAGS_MAX ? "" : "Flags are a whole number from 0 to 2⁶⁴ − 1.");
+const badName = (name) => (name.startsWith(OWN) ? `Keys under ${OWN} are reserved for Lictor.` : name.endsWith("/") ? "A key cannot end with a slash." : "");
+const badFlags = (text) => (/^\d{0,20}$/.test(text) && BigInt(text || 0) <= FLAGS_MAX ? "" : "Flags must be an integer from 0 to 2⁶⁴ − 1.");
 
-/** Show a key; with an empty one the form of a new key in `folder`. */
+/** Show a key or, if `key` is empty, the form for a new key in `folder`. */
 export async function edit(page, key, folder = "") {
   const own = key.startsWith(OWN);
-  const name = field("name", "Key", { value: folder, required: true, check: badName, hint: "Slashes make folders: app/web/timeout" });
+  const name = field("name", "Key", { value: folder, required: true, check: badName, hint: "Slashes create folders: app/web/timeout" });
   const value = valueField(() => {});
   const flags = field("flags", "Flags", { value: "0", check: badFlags, hint: "A number for your programs to use" });
   const lock = h("div", {});
@@ -42,8 +42,8 @@ export async function edit(page, key, folder = "") {
   async function save() {
     const to = key || name.read().trim();
     const done = await send("PUT", `${ofKey(to)}?cas=${mine.index()}&flags=${flags.read().trim() || 0}`, new Blob([value.read()]));
-    if (!done && !key) throw new Error("There is a key of this name already.");
-    if (!done) throw new Error("Somebody has changed this key meanwhile. See above.");
+    if (!done && !key) throw new Error("A key with this name already exists.");
+    if (!done) throw new Error("Someone else has changed this key. See above.");
     toast(key ? `Key ${to} saved` : `Key ${to} created`);
     if (key) mine.saved();
     else go(keyLink(to), { replace: true });
@@ -51,7 +51,7 @@ export async function edit(page, key, folder = "") {
 
   async function remove() {
     const held = mine.row()?.Session;
-    const text = held ? "A session holds its lock, so a program may be at work with it." : "Programs that read it will find none.";
+    const text = held ? "A session holds its lock, so an application may be using it." : "Applications will no longer be able to read it.";
     if (!(await confirm(`Delete the key ${key}?`, text, "Delete", { danger: true }))) return;
     try {
       await send("DELETE", ofKey(key));
@@ -70,7 +70,7 @@ export async function edit(page, key, folder = "") {
     cancel: () => go(folderLink(folderOf(key || folder))),
   });
   if (own) {
-    fill(element.querySelector(".actions"), h("p", { class: "hint" }, "This key is Lictor's own and cannot be changed."));
+    fill(element.querySelector(".actions"), h("p", { class: "hint" }, "This key is reserved for Lictor and cannot be changed."));
     for (const input of element.querySelectorAll("input, textarea")) input.readOnly = true;
   }
   const card = h("section", { class: "card" }, element);
@@ -85,8 +85,8 @@ export async function edit(page, key, folder = "") {
 
   function tell(row) {
     const term = (label, text) => [h("dt", {}, label), h("dd", {}, text)];
-    fill(facts, row && [term("Changed at index", count(row.ModifyIndex)), term("Created at index", count(row.CreateIndex)), term("Locked so far", plural(row.LockIndex, "time"))]);
-    if (!row?.Session) return fill(lock, h("h2", {}, "Not locked"), h("p", { class: "hint" }, "A session may lock a key, so that one program alone works on what it stands for."));
+    fill(facts, row && [term("Changed at index", count(row.ModifyIndex)), term("Created at index", count(row.CreateIndex)), term("Lock acquired", plural(row.LockIndex, "time"))]);
+    if (!row?.Session) return fill(lock, h("h2", {}, "Not locked"), h("p", { class: "hint" }, "A session can lock a key, to give one application exclusive access to a resource."));
     fill(lock, h("h2", {}, badge("Locked", "note")), holder(row.Session, page.signal));
   }
 
@@ -102,7 +102,7 @@ export async function edit(page, key, folder = "") {
   );
 }
 
-/** Say who holds a lock. */
+/** Show the session that holds a lock. */
 function holder(session, signal) {
   const element = h("p", {}, "by session ", h("a", { href: `/ui/sessions?${new URLSearchParams({ q: session })}` }, h("code", {}, session)));
   get(path`/v1/session/info/${session}`, { signal, quiet: true })

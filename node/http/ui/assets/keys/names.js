@@ -1,7 +1,7 @@
-// Keys as folders: where each is shown, and how the API is asked for it.
-import { way } from "../editing/way.js";
+// Treats keys as paths in folders, and builds their UI links and API paths.
+import { breadcrumbs } from "../editing/breadcrumbs.js";
 
-/** The path of a key in the API. Its slashes are escaped as well: browsers resolve "a/../b" otherwise. */
+/** A key's API path. Slashes are escaped too, because browsers would otherwise normalize "a/../b". */
 export const ofKey = (key) => `/v1/kv/${encodeURIComponent(key)}`;
 
 export const folderLink = (folder) => (folder ? `/ui/keys?${new URLSearchParams({ in: folder })}` : "/ui/keys");
@@ -10,10 +10,10 @@ export const keyLink = (key) => `/ui/keys?${new URLSearchParams({ key })}`;
 /** The folder that a key or folder is in: "a/b/c" → "a/b/", "a/b/" → "a/". */
 export const folderOf = (key) => key.slice(0, key.lastIndexOf("/", key.length - 2) + 1);
 
-/** Return the way to a folder or key: a link for each folder above it. */
+/** Return the breadcrumbs for a folder or key. */
 export function crumbs(name) {
   const above = [];
   for (let at = folderOf(name); at; at = folderOf(at)) above.unshift([folderLink(at), at.slice(folderOf(at).length, -1) || "(no name)"]);
-  if (!name) return way([], "All keys");
-  return way([[folderLink(""), "All keys"], ...above], name.slice(folderOf(name).length).replace(/(.)\/$/, "$1"));
+  if (!name) return breadcrumbs([], "All keys");
+  return breadcrumbs([[folderLink(""), "All keys"], ...above], name.slice(folderOf(name).length).replace(/(.)\/$/, "$1"));
 }

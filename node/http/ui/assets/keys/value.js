@@ -1,4 +1,4 @@
-// The value of a key as text or, where it is none, as base64 with a picture of its bytes.
+// Edits a key's value as text or, if it is binary, as base64 with a hex dump.
 import { fill, h, uid } from "../dom.js";
 import { size } from "../parts/format.js";
 import { toast } from "../parts/toast.js";
@@ -8,7 +8,7 @@ const DUMP_BYTES = 256;
 const CONTROL = /[\0-\x08\x0b\x0c\x0e-\x1f]/;
 const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-/** Return the bytes that base64 stands for. Throws where it is not base64. */
+/** Decode base64 to bytes. Throws if it is invalid. */
 export const fromBase64 = (text) => Uint8Array.from(atob(text), (one) => one.charCodeAt(0));
 
 export function toBase64(bytes) {
@@ -18,8 +18,8 @@ export function toBase64(bytes) {
 }
 
 /**
- * Return the text that bytes stand for and what ends its lines; null where they are no text that a text field keeps.
- * A text field ends lines with \n alone, so a text of which all lines end in \r\n gets that back when it is saved.
+ * Return bytes as text, with its line ending; null if a text area cannot preserve them. A text area uses only \n, so
+ * text whose lines all end in \r\n is converted back when it is saved.
  */
 export function asText(bytes) {
   try {
@@ -80,8 +80,8 @@ export function valueField(changed) {
     if (next === binary) return;
     const bytes = read();
     const found = bytes && asText(bytes);
-    if (!bytes) return judge("This is not valid base64.");
-    if (!next && !found) return judge("These bytes are no text.");
+    if (!bytes) return showError("This is not valid base64.");
+    if (!next && !found) return showError("This value is binary and cannot be shown as text.");
     binary = next;
     end = found?.end ?? "\n";
     input.value = next ? toBase64(bytes) : found.text;
@@ -93,7 +93,7 @@ export function valueField(changed) {
     changed();
   }
 
-  function judge(text) {
+  function showError(text) {
     fill(problem, text);
     input.setAttribute("aria-invalid", text ? "true" : "false");
     return !text;
@@ -106,8 +106,8 @@ export function valueField(changed) {
     format.hidden = !json || json.problem !== "" || !JSON.rawJSON;
     dump.hidden = !binary || !bytes?.length;
     if (!dump.hidden) fill(dump, hex(bytes.subarray(0, DUMP_BYTES)), bytes.length > DUMP_BYTES && `\n… ${size(bytes.length - DUMP_BYTES)} more`);
-    judge(bytes ? "" : "This is not valid base64.");
-    fill(note, bytes && size(bytes.length), json && (json.problem ? h("span", { class: "warn-text" }, ` · looks like JSON, but is not: ${json.problem}`) : " · valid JSON"), end !== "\n" && " · lines end in CR LF");
+    showError(bytes ? "" : "This is not valid base64.");
+    fill(note, bytes && size(bytes.length), json && (json.problem ? h("span", { class: "warn-text" }, ` · invalid JSON: ${json.problem}`) : " · valid JSON"), end !== "\n" && " · lines end in CR LF");
   }
 
   function pretty() {
@@ -121,7 +121,7 @@ export function valueField(changed) {
     if (!chosen) return;
     put(new Uint8Array(await chosen.arrayBuffer()));
     file.value = "";
-    toast(`${chosen.name} is in the field. Save to write it.`);
+    toast(`${chosen.name} is loaded. Save to store it.`);
     changed();
   }
 
@@ -133,10 +133,10 @@ export function valueField(changed) {
     setTimeout(() => URL.revokeObjectURL(to), 10_000);
   }
 
-  return { element, input, read, load: (base64) => put(fromBase64(base64 ?? "")), valid: () => judge(read() ? "" : "This is not valid base64.") };
+  return { element, input, read, load: (base64) => put(fromBase64(base64 ?? "")), valid: () => showError(read() ? "" : "This is not valid base64.") };
 }
 
-/** What is wrong with a text that looks like JSON ("" if nothing is); null if it does not. */
+/** Return the parse error for text that looks like JSON ("" if it is valid); null for other text. */
 function jsonState(text) {
   if (!/^\s*(\{\s*["}]|\[\s*["{[\]\d-])/.test(text)) return null;
   try {
@@ -149,7 +149,7 @@ function jsonState(text) {
 
 const two = (one) => one.toString(16).padStart(2, "0");
 
-/** 16 bytes a line: offset, bytes, and the letters among them. */
+/** A hex dump with 16 bytes per line: offset, bytes and printable characters. */
 function hex(bytes) {
   const lines = [];
   for (let at = 0; at < bytes.length; at += 16) {

@@ -1,4 +1,4 @@
-// The intention that lets refused calls pass.
+// A button that writes the intention to allow denied calls.
 import { get, path, send } from "../api.js";
 import { h } from "../dom.js";
 import { decider, effect } from "../intentions/decide.js";
@@ -12,13 +12,13 @@ import { toast } from "../parts/toast.js";
 const REPORTED_MS = 15000;
 const allowed = new Map();
 
-const granted = () => h("p", { class: "granted" }, badge("Allowed from its next call on", "good"));
+const granted = () => h("p", { class: "granted" }, badge("Allowed from the next call", "good"));
 
 /** Return a button "Allow web to call api", or null where no intention would help. */
 export function allowButton({ Source, Destination, RefusedBy }) {
   if (!["denied", ""].includes(RefusedBy.Reason)) return null;
   const pair = `${Source}\n${Destination}`;
-  // What sidecars report is some seconds old: the pair still counts as refused until its next call is reported.
+  // Sidecar reports lag by a few seconds, so the pair still appears denied until its next call is reported.
   if (Date.now() - (allowed.get(pair) ?? 0) < REPORTED_MS) return granted();
   const act = async (event) => {
     const button = event.currentTarget;
@@ -51,7 +51,7 @@ async function allow(source, destination) {
   const outcome = own ? "It will be changed to allow them." : "A new one for exactly this pair will take precedence.";
   if (deciding && !(await confirm(question, `The intention ${pairOf(deciding)} denies these calls. ${outcome}`, "Allow"))) return false;
   const body = { SourceName: source, DestinationName: destination, Action: "allow", JWT: own?.JWT ?? overridden?.JWT };
-  // Both requests fail if somebody has written the pair's intention meanwhile.
+  // Both requests fail if the pair's intention was changed concurrently.
   if (own) await send("PUT", "/v1/batch", [{ Index: own.ModifyIndex, Intention: { ...body, ID: own.ID, Description: own.Description, Meta: own.Meta } }]);
   else await send("POST", "/v1/connect/intentions", body);
   return true;

@@ -1,4 +1,4 @@
-// What is wrong in the mesh, as cards: one for each cause, the worst first, with what to do.
+// The mesh's problems as cards: one per cause, worst first, each with a suggested fix.
 import { path } from "../api.js";
 import { h } from "../dom.js";
 import { count } from "../parts/format.js";
@@ -7,20 +7,20 @@ import { pairName } from "./panel.js";
 
 const LISTED_MAX = 3;
 const COMMAND = /((?:lictor|systemctl) [^;,()]*)/;
-/** By the level of a trouble. */
+/** By problem level. */
 const MOODS = ["bad", "bad", "warn", "warn"];
 
-/** Return the cards; false: all is well. `all`: also those beyond the first few. */
-export function cards(troubles, traffic, select, { all, showAll }) {
-  const rest = all ? 0 : troubles.length - LISTED_MAX;
-  return troubles.length > 0 && [
-    h("ul", { class: "alerts" }, troubles.slice(0, all ? troubles.length : LISTED_MAX).map((one) => card(one, traffic, select))),
+/** Return the cards, or false if there are no problems. `all`: do not truncate the list. */
+export function cards(problems, traffic, select, { all, showAll }) {
+  const rest = all ? 0 : problems.length - LISTED_MAX;
+  return problems.length > 0 && [
+    h("ul", { class: "alerts" }, problems.slice(0, all ? problems.length : LISTED_MAX).map((one) => card(one, traffic, select))),
     rest > 0 && h("p", {}, h("button", { class: "link", type: "button", onclick: showAll }, `Show ${count(rest)} more`)),
   ];
 }
 
-function card(trouble, { Pairs }, select) {
-  const { Source, Service, Node, Callers, Cause, Level, Text, Remedy } = trouble;
+function card(problem, { Pairs }, select) {
+  const { Source, Service, Node, Callers, Cause, Level, Text, Remedy } = problem;
   const pair = Source && Pairs.find((one) => one.Source === Source && one.Destination === Service);
   const because = pair && (Cause === "audited" ? pair.AuditedBy : pair.RefusedBy);
   const allows = pair && Callers.length < 2 && allowButton({ ...pair, RefusedBy: because });

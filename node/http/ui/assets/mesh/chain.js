@@ -1,4 +1,4 @@
-// Where calls to a service go: its compiled discovery chain as a picture, from the routes to the instances.
+// Draws a service's compiled discovery chain, from its routes to its targets.
 import { h, s } from "../dom.js";
 import { fit } from "./fit.js";
 import { HEIGHT, WIDTH } from "./layout.js";
@@ -46,7 +46,7 @@ export function parts(chain) {
   return { nodes, edges };
 }
 
-/** Return where each card stands: routes in their order, targets beside what leads to them. Pure. */
+/** Return each card's position: routes in order, and targets next to the routes that point to them. Pure. */
 function stand(nodes, edges) {
   const height = new Map();
   const [routes, targets] = [1, 2].map((column) => nodes.filter((one) => one.column === column));
@@ -72,20 +72,20 @@ function stand(nodes, edges) {
   );
 }
 
-/** Return a subset's filter without what stands in each. */
+/** Return a subset's filter without the common prefixes and quotes. */
 const readable = (filter) => filter.replaceAll(/Service\.(Meta\.)?/g, "").replaceAll(/[`"]/g, "");
 
-/** Return what a route's match asks for, as words. */
+/** Describe a route's match conditions. */
 function matches(http) {
   if (!http || JSON.stringify(http) === '{"PathPrefix":"/"}') return ["Everything else"];
   const words = [];
   if (http.PathExact) words.push(http.PathExact);
   if (http.PathPrefix) words.push(`${http.PathPrefix}…`);
-  if (http.PathRegex) words.push(`path like ${http.PathRegex}`);
+  if (http.PathRegex) words.push(`path matches ${http.PathRegex}`);
   if (http.Methods?.length) words.push(http.Methods.join(" or "));
   for (const one of http.Header ?? []) {
     const [how, value] = ["Exact", "Prefix", "Suffix", "Regex", "Contains"].map((name) => [name, one[name]]).find(([, held]) => held) ?? [];
-    const test = how === "Exact" ? ` is ${value}` : how ? ` ${how.toLowerCase()} ${value}` : " is there";
+    const test = how === "Exact" ? ` is ${value}` : how ? ` ${how.toLowerCase()} ${value}` : " is present";
     words.push(`${one.Name}${one.Invert ? " not" : ""}${test}`);
   }
   for (const one of http.QueryParam ?? []) words.push(`?${one.Name}${one.Exact ? `=${one.Exact}` : one.Regex ? `~${one.Regex}` : ""}`);
@@ -131,7 +131,7 @@ export function chainPicture(chain) {
   const [top, bottom] = [Math.min(...all.map(({ y }) => y)) - HEIGHT / 2 - MARGIN, Math.max(...all.map(({ y }) => y)) + HEIGHT / 2 + MARGIN];
   const spoken = edges.map((edge) => {
     const name = (id) => nodes.find((node) => node.id === id).title;
-    return `${name(edge.from)} leads to ${name(edge.to)}${edge.label ? ` (${edge.label})` : ""}`;
+    return `${name(edge.from)} routes to ${name(edge.to)}${edge.label ? ` (${edge.label})` : ""}`;
   });
   const size = { viewBox: `${left} ${top} ${right - left} ${bottom - top}`, width: right - left, height: bottom - top };
   return h("div", { class: "chain", tabindex: "0", role: "group", "aria-label": "Discovery chain" }, s("svg", { role: "img", "aria-label": spoken.join("; "), ...size }, drawn, cards));

@@ -1,17 +1,17 @@
-// Which services the graph shows one by one, and which as a group. Pure.
+// Decides which services the graph shows individually and which it groups. Pure.
 //
-// Up to `SHOWN_MAX` services stand alone. Beyond, those whose names begin alike ("pay-api", "pay-db") are one group, and
-// what is still too much, those with the fewest neighbours first, is a last group. A service or a group in focus is shown
-// with those around it alone; its members are grouped in turn if they are too many.
+// Up to `SHOWN_MAX` services are shown individually. Beyond that, services with a common prefix ("pay-api", "pay-db")
+// form a group. If there are still too many, those with the fewest neighbours form one last group. A focused service
+// or group is shown with only its neighbours, and its members are grouped again if there are too many.
 
 export const SHOWN_MAX = 64;
-/** Of so many lines the busiest are drawn, and all that belong to what is selected. */
+/** Only this many of the busiest lines are drawn, plus all lines of the selection. */
 export const LINES_MAX = 160;
 const REST = "group:";
 const SEPARATOR = /[-_.:/]/;
 const WORDS_MAX = 6;
 
-/** Return the edges to draw: refused calls, those of the selected node, then those with the most calls so far. */
+/** Return the edges to draw: rejected calls, those of the selected node, then those with the most calls. */
 export function busiest(edges, selected) {
   if (edges.length <= LINES_MAX) return edges;
   const rank = (edge) => (edge.figures.refused || [edge.id, edge.from, edge.to].includes(selected) ? Infinity : edge.figures.made);
@@ -23,7 +23,7 @@ export function busiest(edges, selected) {
 /** Return the first words of a name, by which services are grouped. */
 const family = (name, words) => name.split(/([-_.:/])/).slice(0, 2 * words - 1).join("") || name;
 
-/** Return names by how they begin: by one word, and by more where most of them share the first. */
+/** Group names by prefix: by the first word, or by more words if most names share the first. */
 function families(names) {
   const found = Map.groupBy(names, (name) => family(name, 1));
   for (let words = 2; words <= WORDS_MAX; words++) {
@@ -35,7 +35,7 @@ function families(names) {
   return found;
 }
 
-/** Whether an id is a group's. */
+/** Whether an ID refers to a group. */
 export const isGroup = (id) => id.startsWith(REST);
 
 /**
@@ -75,7 +75,7 @@ function memberTest(calling, pairs, focus) {
   return (name) => rest.get(name) === REST;
 }
 
-/** Return the group of each service that does not stand alone. */
+/** Return the group of each grouped service. */
 function grouped(names, pairs, inFocus) {
   const groups = new Map();
   if (names.length <= SHOWN_MAX) return groups;

@@ -1,11 +1,11 @@
-// What a pair of services, or several pairs together, amount to; and the colour that it has everywhere.
+// Statistics for one or more pairs of services, and the colour that represents them.
 import { ms, rate, share } from "../parts/format.js";
 
 const ERRORS_WARN = 0.01;
 const RECENT_MS = 15 * 60 * 1000;
 const REPORTED_MS = 15000;
 
-/** Add up pairs. Of the times, the longest count. */
+/** Sum the statistics of pairs. Latencies take the maximum. */
 export function total(pairs) {
   const sum = (name) => pairs.reduce((found, pair) => found + pair[name], 0);
   const most = (name) => Math.max(0, ...pairs.map((pair) => pair[name]));
@@ -25,43 +25,43 @@ export function total(pairs) {
   };
 }
 
-/** Whether it is known how calls end: of a protocol that is no HTTP only connections are seen that an app does not take. */
+/** Whether the error rate is known. For TCP, the only visible errors are connections that the app does not accept. */
 const isMeasured = (pair) => pair.Protocol !== "tcp" || pair.ErrorsPerSecond > 0;
 
-/** Return the share of errors in words. */
+/** Format the error rate. */
 export const errorsOf = (figures) => (figures.measured ? share(figures.errorShare) : "not measured");
 
 const refusedPairs = new Set();
 
-/** Note which pairs may not call, as the servers' troubles say. */
-export function noteRefused(troubles) {
+/** Record which pairs are denied, according to the problems that the servers report. */
+export function noteRefused(problems) {
   refusedPairs.clear();
-  for (const one of troubles.filter(({ Cause }) => Cause === "denied")) {
+  for (const one of problems.filter(({ Cause }) => Cause === "denied")) {
     for (const caller of one.Callers) refusedPairs.add(`${caller}\n${one.Service}`);
   }
 }
 
-/** Whether the calls of a pair are refused: now, or when they are made again. */
+/** Whether a pair's calls are being rejected, or would be if retried. */
 export const isRefused = (pair) => pair.RefusalsPerSecond > 0 || refusedPairs.has(`${pair.Source}\n${pair.Destination}`);
 
-/** Whether audit mode let the last calls of a pair pass that intentions deny. A call is counted some seconds after it. */
+/** Whether a pair's latest calls passed only because of audit mode. Calls are counted a few seconds late. */
 export const isAudited = (pair) =>
   Date.now() - new Date(pair.LastAudited || 0) < RECENT_MS && new Date(pair.LastCall) - new Date(pair.LastAudited) < REPORTED_MS;
 
-/** Return the tone of figures: bad for refused calls, warn for errors and audited calls, else live, or still when nothing is called. */
+/** Return the tone: bad for rejected calls, warn for errors and audited calls, otherwise live, or still if idle. */
 export function tone({ refused, audited, errorShare, calls, active }) {
   if (refused) return "bad";
   if (audited || errorShare >= ERRORS_WARN) return "warn";
   return calls || active ? "live" : "still";
 }
 
-/** Return figures as words, for those who hear them. */
+/** Describe statistics for screen readers. */
 export function spoken(figures) {
   const words = [`${rate(figures.calls)} calls per second`];
   if (figures.errorShare) words.push(`${share(figures.errorShare)} errors`);
-  if (figures.refusals) words.push(`${rate(figures.refusals)} refused per second`);
-  else if (figures.refused) words.push("refused");
-  if (figures.audited) words.push("let through by audit mode");
-  if (figures.p99) words.push(`99 of 100 within ${ms(figures.p99)}`);
+  if (figures.refusals) words.push(`${rate(figures.refusals)} rejected per second`);
+  else if (figures.refused) words.push("rejected");
+  if (figures.audited) words.push("allowed by audit mode");
+  if (figures.p99) words.push(`p99 latency ${ms(figures.p99)}`);
   return words.join(", ");
 }

@@ -1,10 +1,10 @@
-// Texts that fit into a card of a drawing, which does not wrap or cut them by itself.
+// Fits text into the cards of an SVG drawing, which does not wrap or truncate automatically.
 const FONT = 'px system-ui, "Noto Sans", sans-serif';
 const pen = document.createElement("canvas").getContext("2d");
 const letters = new Intl.Segmenter();
 const fitted = new Map();
 
-/** Return a text cut to a width, with an ellipsis; it is cut between letters as readers see them. */
+/** Truncate text to a width with an ellipsis, at a grapheme boundary. */
 export function fit(text, width, size = 14.5) {
   const key = `${width} ${size} ${text}`;
   if (!fitted.has(key)) {

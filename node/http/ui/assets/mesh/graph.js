@@ -1,7 +1,7 @@
-// The graph as a picture: services are cards, calls are lines from left to right, as thick as there are many.
+// Draws the service graph. Services are cards, and calls are left-to-right lines whose width shows their volume.
 //
-// What stays between two updates keeps its element, so that the focus, a hover and the flow of the lines go on. With the
-// keyboard the graph is one stop: the arrows lead from card to card, Enter selects one.
+// Elements are reused between updates, so focus, hover and line animations are preserved. The graph is a single tab
+// stop: the arrow keys move between cards, and Enter selects one.
 import { fill, h, s, set } from "../dom.js";
 import { icon } from "../parts/icon.js";
 import { rate } from "../parts/format.js";
@@ -12,7 +12,7 @@ import { isGroup } from "./compose.js";
 
 const MARGIN = 28;
 const [LABEL_WIDTH, LABEL_HEIGHT] = [54, 13];
-/** With more cards than the second number they are small, until there are fewer than the first. */
+/** Cards become small when their number exceeds the second value, and large again when it falls to the first. */
 const SMALL_FROM = [20, 26];
 const ZOOM_MIN = 0.35;
 const ZOOM_MAX = 1.6;
@@ -25,7 +25,7 @@ const MARKS = {
   none: "M-4 0H4",
 };
 
-/** Return a graph. `select` is called with the id of a node or an edge, or "" for the ground. */
+/** Return a graph. `select` is called with the ID of a node or edge, or "" for the background. */
 export function graph({ select }) {
   const nodes = new Map();
   const edges = new Map();
@@ -37,9 +37,9 @@ export function graph({ select }) {
   const tools = h(
     "div",
     { class: "zoom", role: "group", "aria-label": "Zoom" },
-    button("Smaller", "−", () => zoom(scale / STEP)),
+    button("Zoom out", "−", () => zoom(scale / STEP)),
     button("Fit", icon("focus"), () => ((own = false), adapt())),
-    button("Larger", "+", () => zoom(scale * STEP)),
+    button("Zoom in", "+", () => zoom(scale * STEP)),
   );
   const element = h("div", { class: "graph" }, scroller, tools);
   let card = LARGE;
@@ -52,7 +52,7 @@ export function graph({ select }) {
   new ResizeObserver(() => adapt()).observe(scroller);
 
   function adapt() {
-    // The room is wider than the graph where details may open beside it: it keeps its size then.
+    // Measure the outer container, so that the graph keeps its scale when the details panel opens next to it.
     const room = element.closest("[data-room]")?.clientWidth;
     if (!own && room) scale = Math.min(1, Math.max(FIT_MIN, (room - 2) / (size.width + 2 * MARGIN)));
     measure();
@@ -72,7 +72,7 @@ export function graph({ select }) {
     set(picture, { viewBox: `${-MARGIN} ${size.top - MARGIN} ${width} ${height}`, width: width * scale, height: height * scale });
   }
 
-  /** Draw these nodes and edges. `all`: also the edges that are not drawn, but count for where the nodes stand. */
+  /** Draw these nodes and edges. `all` also includes the hidden edges, which still affect the layout. */
   function update(next, marked) {
     const { nodes: wanted, edges: links, all } = next;
     const names = wanted.map((node) => node.id);
@@ -95,7 +95,7 @@ export function graph({ select }) {
     seen = marked.selected;
   }
 
-  /** Take cards of another size, and draw everything anew. */
+  /** Switch the card size, and redraw everything. */
   function resize(next) {
     if (next === card) return;
     card = next;
@@ -106,7 +106,7 @@ export function graph({ select }) {
     edges.clear();
   }
 
-  /** Show what passes on the lines of the card that is pointed at. */
+  /** Show the labels on the lines of the hovered card. */
   function point({ target }) {
     const id = target.closest(".node")?.dataset.id;
     for (const { element, from, to } of edges.values()) element.classList.toggle("named", id === from || id === to);
@@ -140,7 +140,7 @@ export function graph({ select }) {
     }
   }
 
-  /** Show what is selected or found, and step back with the rest. */
+  /** Highlight the selection or the search results, and dim the rest. */
   function mark({ nodes: all, edges: links }, { selected: asked, found }) {
     const selected = nodes.has(asked) || edges.has(asked) ? asked : ""; // a group in focus shows its members, not itself
     const near = new Set(selected ? [selected] : found);
@@ -188,7 +188,7 @@ export function graph({ select }) {
     write(held.line, card === SMALL ? "" : node.line);
   }
 
-  /** Return the edges whose label covers no label of a busier one; the others show theirs when they are pointed at. */
+  /** Return the edges whose labels do not overlap a busier edge's label. The others show theirs on hover. */
   function readable(links, lines) {
     const taken = [];
     const rank = ({ figures }) => (figures.refused ? Infinity : figures.calls);
@@ -216,7 +216,7 @@ export function graph({ select }) {
     const { d, end, middle } = line(places.get(edge.from), places.get(edge.to), lanes, card);
     for (const one of [held.line, held.flow, held.reach]) set(one, { d });
     const { tone, figures } = edge;
-    if (["bad", "warn"].includes(tone) && held.tone !== tone) lines.append(held.element); // above the lines that are well
+    if (["bad", "warn"].includes(tone) && held.tone !== tone) lines.append(held.element); // on top of the healthy lines
     held.tone = tone;
     const named = held.element.classList.contains("named") ? " named" : "";
     held.element.setAttribute("class", `edge ${tone}${figures.refused ? " refused" : ""}${labelled ? "" : " crowded"}${named}`);
@@ -225,7 +225,7 @@ export function graph({ select }) {
     const [x, y, way] = end;
     set(held.tip, { d: figures.refused ? `M${x - 7 * way} ${y - 8}v16` : `M${x - 7 * way} ${y - 4.5}L${x} ${y}L${x - 7 * way} ${y + 4.5}` });
     set(held.label, { x: middle[0], y: middle[1] + 4 });
-    write(held.label, figures.refused ? "refused" : figures.calls ? `${rate(figures.calls)}/s` : "");
+    write(held.label, figures.refused ? "rejected" : figures.calls ? `${rate(figures.calls)}/s` : "");
   }
 
   function picked(event) {
@@ -254,7 +254,7 @@ export function graph({ select }) {
     event.preventDefault();
   }
 
-  /** Move the ground with the mouse; fingers scroll it by themselves. */
+  /** Pan with the mouse. Touch scrolling works natively. */
   function drag(event) {
     dragged = false;
     if (event.pointerType !== "mouse" || event.button || event.target.closest("[data-id]")) return;
@@ -271,7 +271,7 @@ export function graph({ select }) {
   return {
     element,
     update,
-    /** Arrange everything anew at the next update. */
+    /** Recompute the layout at the next update. */
     forget() {
       places = null;
       own = false;

@@ -1,13 +1,14 @@
-// Where services stand in the graph: callers to the left of what they call, in columns. Pure, and the same for the same
-// input; what had a place before keeps it.
+// Lays out the graph in columns, with callers to the left of the services they call. Pure and deterministic. Nodes
+// that already have a position keep it.
 //
-// The steps are those of Sugiyama, Tagawa and Toda, "Methods for visual understanding of hierarchical system structures"
-// (1981): columns by the longest way, order within them by the neighbours' mean, long lines led through the columns
-// between. Heights minimise the distance to the neighbours while nothing overlaps (pool adjacent violators).
+// The steps follow Sugiyama, Tagawa and Toda, "Methods for visual understanding of hierarchical system structures"
+// (1981): assign columns by longest path, order each column by the mean of the neighbours, and route long lines
+// through the columns in between. Vertical positions minimise the distance to neighbours without overlap (pool
+// adjacent violators).
 
 /**
- * Sizes of cards and of the room between them; `lane` is the height of lines that pass a column. `packed`: without gaps,
- * rather than beside what is called.
+ * Sizes of cards and gaps. `lane` is the height of a line that crosses a column. `packed`: stack cards without gaps,
+ * instead of aligning them with their callees.
  */
 export const LARGE = { width: 172, height: 58, gapX: 100, gapY: 22, lane: 26 };
 export const SMALL = { width: 142, height: 30, gapX: 70, gapY: 10, lane: 12, packed: true };
@@ -18,11 +19,10 @@ const COLUMNS_MAX = 7;
 const ROUNDS = 80;
 
 /**
- * Return `{ places, lines, width, top, bottom }`: the centre of each id, the points that each link leads through, and the
- * picture's bounds.
+ * Return `{ places, lines, width, top, bottom }`: each ID's centre, each link's waypoints, and the bounds.
  *
- * `links`: [from, to] of ids. `before`: the `places` of the last call, or null to arrange everything anew. `card`: the
- * sizes.
+ * `links`: [from, to] pairs of IDs. `before`: the `places` of the previous call, or null for a new layout. `card`:
+ * the sizes.
  */
 export function arrange(ids, links, before = null, card = LARGE) {
   const names = [...ids].sort();
@@ -52,7 +52,7 @@ function columnsOf(names, ways, known) {
   names.forEach(columnOf);
   for (const id of names) {
     const next = out.get(id).filter((to) => into.get(to).includes(id)).map((to) => columns.get(to));
-    if (!into.get(id).length && next.length) columns.set(id, Math.min(...next) - 1); // a caller stands beside the called
+    if (!into.get(id).length && next.length) columns.set(id, Math.min(...next) - 1); // keep a caller next to its callees
   }
   if (new Set(columns.values()).size > COLUMNS_MAX) press(names, ways, columns);
   if (known.size) {
@@ -69,8 +69,8 @@ function columnsOf(names, ways, known) {
 }
 
 /**
- * Press a dense graph into few columns of equal length. The level of a service is the mean of its neighbours', one more
- * than that of a caller and one less than that of what it calls.
+ * Compress a dense graph into a few columns of equal length. A service's level is the mean over its neighbours of a
+ * caller's level plus one, or a callee's level minus one.
  */
 function press(names, ways, columns) {
   const level = new Map(names.map((id) => [id, 0]));
@@ -90,7 +90,7 @@ function press(names, ways, columns) {
   sorted.forEach((id, n) => columns.set(id, Math.floor((n * count) / names.length)));
 }
 
-/** Return the links without those that close a circle. */
+/** Return the links, without those that close a cycle. */
 function forward(names, ways, out) {
   const called = new Set(ways.map(([, to]) => to));
   const state = new Map();
@@ -158,10 +158,10 @@ function order(layers, beside, card) {
       stack(layer, layer.map((cell) => wanted.get(cell)));
     }
   }
-  if (card.packed) for (const layer of layers) stack(layer, layer.map(() => 0)); // no gaps, all columns about one middle
+  if (card.packed) for (const layer of layers) stack(layer, layer.map(() => 0)); // no gaps, with all columns centred
 }
 
-/** Keep the heights that are known, and put what is new beside its neighbours. */
+/** Keep known vertical positions, and put new cells next to their neighbours. */
 function settle(layers, beside, known, card) {
   const heightOf = (cell) => {
     const near = beside.get(cell.id).map((other) => known.get(other.id)?.y).filter(Number.isFinite);
@@ -176,7 +176,7 @@ function settle(layers, beside, known, card) {
   }
 }
 
-/** Give the cells of a column, in their order, the heights nearest to the wanted ones at which none overlap. */
+/** Position a column's cells, in order, as close to their wanted heights as possible without overlap. */
 function stack(layer, wanted, weights = layer.map(() => 1)) {
   const tops = [0];
   for (let n = 1; n < layer.length; n++) tops.push(tops[n - 1] + (layer[n - 1].size + layer[n].size) / 2);

@@ -1,7 +1,7 @@
-// The course of a line between two cards. Pure.
+// The path of a line between two cards. Pure.
 import { LARGE } from "./layout.js";
 
-/** Share of the way between two columns on which lines to the same card have become one. */
+/** The fraction of the gap between columns in which lines to the same card are merged. */
 const TRUNK = 0.28;
 
 /** Return a line from card to card through its lanes, where it ends (and whether to the right), and where its label is. */

@@ -1,4 +1,4 @@
-// What stands beside the graph: the service or the pair that is selected.
+// The details panel next to the graph, for the selected service or pair.
 import { path } from "../api.js";
 import { h, s } from "../dom.js";
 import { badge, health } from "../parts/badge.js";
@@ -17,7 +17,7 @@ export const pairName = ({ Source, Destination }) => [
 
 const figure = (label, value, mood) => h("div", { class: mood ?? null }, h("dt", {}, label), h("dd", {}, value));
 
-/** Everything about the calls from one service to another. `past`: its calls and refusals per second until now. */
+/** Details of the calls from one service to another. `past`: the history of calls and rejections per second. */
 export function pairPanel(pair, past) {
   const figures = total([pair]);
   const refused = isRefused(pair);
@@ -25,33 +25,33 @@ export function pairPanel(pair, past) {
   const because = refused ? pair.RefusedBy : pair.AuditedBy;
   return [
     h("h2", { class: "pair" }, pairName(pair)),
-    h("p", {}, refused ? badge("Refused", "bad") : audited ? badge("Let through by audit mode", "warn") : badge("Allowed", "good"), " ", badge(pair.Protocol || "tcp")),
+    h("p", {}, refused ? badge("Rejected", "bad") : audited ? badge("Allowed by audit mode", "warn") : badge("Allowed", "good"), " ", badge(pair.Protocol || "tcp")),
     (refused || audited) && h("div", { class: refused ? "reason" : "reason warn" }, h("p", {}, because.Text), allowButton({ ...pair, RefusedBy: because })),
     h(
       "dl",
       { class: "figures" },
-      refused && figure("Refused", `${rate(figures.refusals)}/s`, "bad"),
+      refused && figure("Rejected", `${rate(figures.refusals)}/s`, "bad"),
       (figures.calls > 0 || !refused) && [
         figure("Calls", `${rate(figures.calls)}/s`),
         figure("Errors", errorsOf(figures), tone({ ...figures, refused: false, audited: false })),
         figures.p99 > 0 && [figure("p50", ms(figures.p50)), figure("p99", ms(figures.p99))],
-        figure("Open now", count(pair.Active)),
+        figure("Active", count(pair.Active)),
       ],
     ),
     chart(past),
     h(
       "dl",
       { class: "terms" },
-      h("dt", {}, "So far"), h("dd", {}, `${plural(pair.Calls, "call")}, ${plural(pair.Errors, "error")}, ${count(pair.Refusals)} refused`),
+      h("dt", {}, "Total"), h("dd", {}, `${plural(pair.Calls, "call")}, ${plural(pair.Errors, "error")}, ${count(pair.Refusals)} rejected`),
       pair.LastCall && [h("dt", {}, "Last call"), h("dd", {}, ago(pair.LastCall))],
       pair.LastError && [h("dt", {}, "Last error"), h("dd", {}, ago(pair.LastError), pair.FailedBy && `: ${pair.FailedBy}`)],
-      pair.LastRefusal && [h("dt", {}, "Last refusal"), h("dd", {}, ago(pair.LastRefusal), !refused && pair.RefusedBy.Text && `: ${pair.RefusedBy.Text}`)],
+      pair.LastRefusal && [h("dt", {}, "Last rejection"), h("dd", {}, ago(pair.LastRefusal), !refused && pair.RefusedBy.Text && `: ${pair.RefusedBy.Text}`)],
     ),
     h("p", { class: "actions" }, [pair.Source, pair.Destination].map((name) => h("a", { class: "button small", href: path`/ui/services/${name}`, dir: "auto" }, name))),
   ];
 }
 
-/** A service or a group: who calls it and whom it calls. */
+/** Details of a service or group: its callers and callees. */
 export function nodePanel(node, pairs, status, { select, focus, focused }) {
   const members = new Set(node.members);
   const callers = pairs.filter((pair) => members.has(pair.Destination) && !members.has(pair.Source));
@@ -63,12 +63,12 @@ export function nodePanel(node, pairs, status, { select, focus, focused }) {
           "ul",
           { class: "sides" },
           rows.slice(0, SIDES_MAX).map((pair) =>
-            h("li", {}, h("button", { class: `link ${tone(total([pair]))}`, type: "button", dir: "auto", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, isGroup(node.id) ? pairName(pair) : pair[name]), h("span", {}, isRefused(pair) ? "refused" : `${rate(pair.CallsPerSecond)}/s`)),
+            h("li", {}, h("button", { class: `link ${tone(total([pair]))}`, type: "button", dir: "auto", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, isGroup(node.id) ? pairName(pair) : pair[name]), h("span", {}, isRefused(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)),
           ),
         )
-      : h("p", { class: "faint" }, "None has been seen."),
+      : h("p", { class: "faint" }, "None observed."),
   ];
-  const button = h("button", { class: "button small", type: "button", onclick: () => focus(focused ? "" : node.id) }, icon("focus"), focused ? "Show all services" : isGroup(node.id) ? "Look inside" : "Only its neighbours");
+  const button = h("button", { class: "button small", type: "button", onclick: () => focus(focused ? "" : node.id) }, icon("focus"), focused ? "Show all services" : isGroup(node.id) ? "Expand group" : "Show only its neighbours");
   return [
     h("h2", { dir: "auto" }, node.name || "Others"),
     isGroup(node.id) ? h("p", { class: "faint" }, node.name ? `${plural(node.members.length, "service")} whose names begin with “${node.name}”` : plural(node.members.length, "service with few neighbours", "services with few neighbours")) : h("p", {}, health(status)),
@@ -81,10 +81,10 @@ export function nodePanel(node, pairs, status, { select, focus, focused }) {
 /** Several pairs between two groups. */
 export const edgePanel = (edge, select) => [
   h("h2", {}, plural(edge.pairs.length, "pair")),
-  h("ul", { class: "sides" }, edge.pairs.map((pair) => h("li", {}, h("button", { class: `link pair ${tone(total([pair]))}`, type: "button", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, pairName(pair)), h("span", {}, isRefused(pair) ? "refused" : `${rate(pair.CallsPerSecond)}/s`)))),
+  h("ul", { class: "sides" }, edge.pairs.map((pair) => h("li", {}, h("button", { class: `link pair ${tone(total([pair]))}`, type: "button", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, pairName(pair)), h("span", {}, isRefused(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)))),
 ];
 
-/** The last minutes as two areas, one above the other: served, and refused in red. */
+/** A stacked area chart of the last few minutes: served calls, and rejected calls in red. */
 function chart(past) {
   if (past.length < 3) return null;
   const [width, height] = [300, 56];
@@ -102,6 +102,6 @@ function chart(past) {
       s("path", { class: "served", d: area(([calls]) => calls, () => 0) }),
       s("path", { class: "refused", d: area(([calls, refusals]) => calls + refusals, ([calls]) => calls) }),
     ),
-    h("figcaption", {}, `Calls per second since this page was opened; at most ${rate(top)}`),
+    h("figcaption", {}, `Calls per second since this page was opened; peak ${rate(top)}`),
   );
 }

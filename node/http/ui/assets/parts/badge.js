@@ -1,15 +1,15 @@
-// Health as a colour, a form and a word, so that none of them is needed alone.
+// Health badges. Each uses a colour, an icon and a word, so that none of them has to work alone.
 import { h } from "../dom.js";
 import { icon } from "./icon.js";
 
-const WORDS = { passing: "Healthy", warning: "Warning", critical: "Failing", maintenance: "In maintenance", none: "No instance" };
+const WORDS = { passing: "Healthy", warning: "Warning", critical: "Failing", maintenance: "In maintenance", none: "No instances" };
 const ICONS = { passing: "check", warning: "warning", critical: "cross", maintenance: "info", none: "info" };
 
 /** Return a badge for a check's or an instance's status: passing, warning, critical, maintenance or none. */
 export const health = (status, word = WORDS[status] ?? status) =>
   h("span", { class: `badge ${status}` }, icon(ICONS[status] ?? "info"), word);
 
-/** Return a badge in a colour of meaning: good, note, warn, bad or plain. */
+/** Return a badge in a semantic colour: good, note, warn, bad or plain. */
 export const badge = (text, tone = "plain") => h("span", { class: `badge ${tone}` }, text);
 
 /** Return the worst status of health checks. */

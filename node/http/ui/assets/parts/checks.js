@@ -1,4 +1,4 @@
-// Health checks with what they said last, and an instance with all that is known of it.
+// Health checks with their latest output, and the details of an instance.
 import { path } from "../api.js";
 import { h } from "../dom.js";
 import { badge, health, tag, worst } from "./badge.js";
@@ -24,14 +24,14 @@ export const checkList = (checks) =>
       ),
   );
 
-/** Return metadata as terms. */
+/** Return metadata as definition list items. */
 export const metadata = (meta) =>
   Object.entries(meta ?? {}).filter(([, value]) => value !== "").map(([name, value]) => [h("dt", { dir: "auto" }, name), h("dd", { dir: "auto" }, value)]);
 
 /** Return a sidecar's state as badges; `sidecar` is a row of `/v1/mesh/traffic`, undefined where there is none. */
 export function sidecarBadge(sidecar) {
   if (!sidecar) return h("span", { class: "faint" }, "none");
-  const state = sidecar.Trouble ? badge("In trouble", "bad") : sidecar.Ready ? badge("Ready", "good") : badge("Not ready", "warn");
+  const state = sidecar.Trouble ? badge("Error", "bad") : sidecar.Ready ? badge("Ready", "good") : badge("Not ready", "warn");
   return [state, sidecar.Intentions === "audit" && [" ", badge("Audit mode", "warn")]];
 }
 

@@ -1,4 +1,4 @@
-// Dialogs on the browser's own <dialog>, which keeps the focus within and gives it back; Escape closes them.
+// Dialogs built on the native <dialog>, which traps and restores focus. Escape closes them.
 import { fill, h, uid } from "../dom.js";
 import { icon } from "./icon.js";
 
@@ -7,7 +7,7 @@ import { icon } from "./icon.js";
  *
  *     await dialog("New key", (close) => [h("p", {}, "…"), h("button", { onclick: () => close(true) }, "Done")]);
  *
- * `side`: at the page's edge, for what is looked at beside the content.
+ * `side`: show it as a side panel.
  */
 export function dialog(title, content, { side = false } = {}) {
   const name = uid("dialog");
@@ -39,7 +39,7 @@ export function dialog(title, content, { side = false } = {}) {
   });
 }
 
-/** Ask before something is done; return whether the user agrees. `action` names what the button does. */
+/** Ask for confirmation, and return whether the user agreed. `action` is the button's label. */
 export const confirm = async (title, text, action, { danger = false } = {}) =>
   (await dialog(title, (close) => [
     h("p", {}, text),
@@ -51,5 +51,5 @@ export const confirm = async (title, text, action, { danger = false } = {}) =>
     ),
   ])) === true;
 
-// A view that ends takes its dialogs with it.
+// Close open dialogs on navigation.
 addEventListener("lictor:navigate", () => document.querySelectorAll("dialog[open]").forEach((one) => one.close()));

@@ -1,10 +1,10 @@
-// The filters of a table, of which one is chosen: buttons side by side, or a list that opens if there are many.
+// A table's mutually exclusive filters: a row of buttons, or a dropdown if there are many.
 import { fill, h } from "../dom.js";
 import { count } from "./format.js";
 
 const BUTTONS = 6;
 
-/** `choose` gets the number of the title that is chosen; `update` takes it, and how many rows each filter leaves. */
+/** `choose` receives the index of the chosen filter. `update` takes that index and each filter's row count. */
 export const filterBar = (titles, choose) => (titles.length > BUTTONS ? list : row)(titles, choose);
 
 function row(titles, choose) {
@@ -19,7 +19,7 @@ function row(titles, choose) {
   };
 }
 
-/** It offers only what leaves rows. */
+/** The dropdown hides filters that match no rows. */
 function list(titles, choose) {
   const options = titles.map((title, n) => h("option", { value: n }));
   const element = h("select", { "aria-label": "Show", onchange: () => choose(Number(element.value)) }, options);

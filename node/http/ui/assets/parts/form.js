@@ -1,19 +1,19 @@
-// Forms: fields with a label, a hint and a message when they are not right.
+// Forms: fields with a label, a hint and a validation message.
 //
 //     form({
 //       fields: [
-//         field("name", "Name", { required: true, check: (text) => (text.includes(" ") ? "No blanks here" : "") }),
+//         field("name", "Name", { required: true, check: (text) => (text.includes(" ") ? "No spaces allowed" : "") }),
 //         field("action", "Action", { options: [["allow", "Allow"], ["deny", "Deny"]], value: "allow" }),
 //         field("rules", "Rules", { lines: 8, code: true, hint: "HCL or JSON" }),
 //         field("local", "Only in this datacenter", { checkbox: true }),
 //       ],
 //       action: "Save",
-//       submit: async (values) => { await send("PUT", …, values); close(); },   // what it throws is shown
+//       submit: async (values) => { await send("PUT", …, values); close(); },   // thrown errors are shown
 //       cancel: close,
 //     })
 import { fill, h, uid } from "../dom.js";
 
-/** Return a field for `form`. `suggestions`: texts offered while one types. */
+/** Return a field for `form`. `suggestions`: autocomplete values. */
 export function field(name, label, options = {}) {
   const { value, hint, required, check, options: choices, lines, code, checkbox, suggestions, type = "text" } = options;
   const id = uid(name);
@@ -39,12 +39,12 @@ export function field(name, label, options = {}) {
   }
   const problem = h("p", { class: "problem", id: errorId, "aria-live": "polite" });
   const read = () => (checkbox ? input.checked : input.value);
-  const judge = (text) => {
+  const showError = (text) => {
     fill(problem, text);
     input.setAttribute("aria-invalid", text ? "true" : "false");
     return !text;
   };
-  const valid = () => judge(required && !String(read()).trim() ? `${label} is needed.` : (check?.(read()) ?? ""));
+  const valid = () => showError(required && !String(read()).trim() ? `${label} is required.` : (check?.(read()) ?? ""));
   input.addEventListener("change", valid);
   input.addEventListener("input", () => problem.hasChildNodes() && valid());
   const caption = h("label", { for: id }, label, !required && !checkbox && !choices && h("span", { class: "faint" }, " optional"));
@@ -56,10 +56,10 @@ export function field(name, label, options = {}) {
     suggestions && h("datalist", { id: listId }, suggestions.map((one) => h("option", { value: one }))),
     problem,
   );
-  return { name, element, input, read, valid, judge };
+  return { name, element, input, read, valid, showError };
 }
 
-/** Return a field of a few `options` of which one is chosen, side by side. */
+/** Return a field that shows a few `options` as a row of radio buttons. */
 export function choice(name, label, { options, value, hint }) {
   const group = uid(name);
   const inputs = options.map(([key]) => h("input", { type: "radio", name: group, value: key, checked: key === value }));

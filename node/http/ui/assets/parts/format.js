@@ -1,4 +1,4 @@
-// Numbers, sizes and times as people read them.
+// Human-readable formats for numbers, sizes and times.
 import { h } from "../dom.js";
 
 const UNITS = [["year", 31557600], ["month", 2629800], ["day", 86400], ["hour", 3600], ["minute", 60], ["second", 1]];

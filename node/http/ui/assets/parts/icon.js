@@ -1,5 +1,5 @@
-// Icons, drawn with lines in a square of 20 units. They take the colour of the text and are hidden from screen readers:
-// what one means stands beside it, or in the button's label.
+// Line icons on a 20-unit grid. They use the text colour and are hidden from screen readers, because the adjacent
+// text or the button's label gives their meaning.
 import { s } from "../dom.js";
 
 const ICONS = {

@@ -1,5 +1,5 @@
-// A table of rows that is searched, sorted, and used with the keyboard; rows appear as one scrolls, so that thousands
-// are no burden.
+// A table with search, sorting and keyboard navigation. Rows are rendered as the user scrolls, so thousands of them
+// stay fast.
 //
 //     const shown = table({
 //       label: "Keys",
@@ -7,9 +7,9 @@
 //         { title: "Key", cell: (row) => row.Key, sort: (row) => row.Key },        // the first names the row
 //         { title: "Flags", cell: (row) => row.Flags, end: true, wide: true },     // end: numbers; wide: not on phones; short: on one line
 //       ],
-//       key: (row) => row.Key,                        // what a row keeps when it changes
-//       text: (row) => `${row.Key} ${row.Flags}`,     // what the search looks at
-//       open: (row) => path`/ui/keys/${row.Key}`,     // where a row leads; or it returns a function that opens it
+//       key: (row) => row.Key,                        // a row's stable identity
+//       text: (row) => `${row.Key} ${row.Flags}`,     // the searchable text
+//       open: (row) => path`/ui/keys/${row.Key}`,     // the row's link, or a function that opens it
 //       filters: [["Failing", (row) => row.bad]],     // buttons beside the search; a list if there are many
 //       empty: () => empty("No keys yet", "…"),
 //     });
@@ -112,7 +112,7 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
     show.update(only, [matching.length, ...filters.map(([, wanted]) => matching.filter(wanted).length)]);
     place(chosen.slice(0, limit));
     more.hidden = chosen.length <= limit;
-    fill(more, `Show more of ${count(chosen.length)}`);
+    fill(more, `Show more (${count(chosen.length)} total)`);
     fill(found, words.length ? `${count(chosen.length)} found` : "");
     grid.hidden = !chosen.length;
     bar.hidden = !rows.length;
@@ -122,7 +122,7 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
   const clear = () =>
     h("button", { class: "link", type: "button", onclick: () => ((input.value = ""), again(0), input.focus()) }, "Show all");
 
-  /** Put these rows into the table; rows that are as they were stay, and so does the focus. */
+  /** Render these rows, reusing unchanged ones and preserving focus. */
   function place(wanted) {
     const focus = body.contains(document.activeElement) ? document.activeElement.closest("tr")?.dataset.key : null;
     const kept = new Set();
@@ -179,7 +179,7 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
 
   return {
     element,
-    /** Show these rows instead of those before. */
+    /** Replace the rows. */
     update(next) {
       rows = next;
       draw();

@@ -4,7 +4,7 @@ import { icon } from "./icon.js";
 
 const SHOWN_MS = 5000;
 
-/** Show that something was done: toast("Key saved"). `tone`: good or bad. */
+/** Show a notification: toast("Key saved"). `tone`: good or bad. */
 export function toast(text, tone = "good") {
   const close = () => shown.remove();
   const shown = h(

@@ -1,4 +1,4 @@
-// Access control: /ui/access?show=tokens|policies|roles, ?token=ID, ?policy=ID, ?role=ID; without an id a new one.
+// ACLs: /ui/access?show=tokens|policies|roles, ?token=ID, ?policy=ID, ?role=ID. An empty ID creates a new one.
 import { editPolicy, policyTable } from "../access/policies.js";
 import { listLink } from "../access/grants.js";
 import { editRole, roleTable } from "../access/roles.js";
@@ -10,9 +10,9 @@ import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
 const PARTS = {
-  tokens: { one: "token", form: tokenTable, none: "A token is what a program shows to prove its permissions." },
-  policies: { one: "policy", form: policyTable, none: "A policy is a list of rules: what may be read and written." },
-  roles: { one: "role", form: roleTable, none: "A role is a set of policies that several tokens have." },
+  tokens: { one: "token", form: tokenTable, none: "A token authorizes an application's requests to the API." },
+  policies: { one: "policy", form: policyTable, none: "A policy is a list of rules that grant read and write access." },
+  roles: { one: "role", form: roleTable, none: "A role is a set of policies that several tokens can share." },
 };
 const EDITORS = { token: editToken, policy: editPolicy, role: editRole };
 
@@ -23,7 +23,7 @@ export async function show(page) {
   } catch (error) {
     if (error.status !== 401) throw error;
     page.title("Access");
-    return fill(page.root, empty("Access control is off", "Whoever reaches this node may do everything. To ask for tokens, set ", h("code", {}, "acl_enabled = true"), " in cluster.toml and restart the nodes; then ", h("code", {}, "lictor acl bootstrap"), " makes the first token."));
+    return fill(page.root, empty("Access control is off", "Anyone who can reach this node has full access. To require tokens, set ", h("code", {}, "acl_enabled = true"), " in cluster.toml and restart the nodes; then ", h("code", {}, "lictor acl bootstrap"), " creates the first token."));
   }
   const chosen = Object.keys(EDITORS).find((one) => asked.has(one));
   if (chosen) return EDITORS[chosen](page, asked.get(chosen));

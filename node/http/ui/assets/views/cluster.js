@@ -1,4 +1,4 @@
-// The servers and their agreement, the certificate authority, certificates that end soon, and what happens meanwhile.
+// The cluster view: servers and Raft status, the CA, certificates that expire soon, and live events.
 import { fill, h } from "../dom.js";
 import { badge, health } from "../parts/badge.js";
 import { ago, count, plural } from "../parts/format.js";
@@ -12,17 +12,17 @@ export async function show(page) {
   const standing = h("section", { class: "card standing" });
   const servers = h("div", { class: "cards servers" });
   const roots = h("section", { class: "card" }, h("h2", {}, "Certificate authority"));
-  const leaves = h("section", { class: "card" }, h("h2", {}, "Sidecars' certificates"));
+  const leaves = h("section", { class: "card" }, h("h2", {}, "Sidecar certificates"));
   const happened = h("ol", { class: "events", "aria-live": "polite" });
   const events = h("section", { class: "card" }, h("h2", {}, "Events"), happened);
   let before = null;
 
-  /** Add a line to what has happened since the page was opened. */
+  /** Add a line to the event list. */
   function tell(mood, ...text) {
     happened.prepend(h("li", { class: mood }, icon({ good: "check", bad: "cross" }[mood] ?? "info"), h("p", {}, text), ago(Date.now())));
     while (happened.childElementCount > SEEN_MAX) happened.lastChild.remove();
   }
-  tell("note", "Changes of servers, checks and certificate authorities, and users' events, show here as they happen.");
+  tell("note", "Changes to servers, checks and the CA appear here as they happen, along with user events.");
 
   function drawServers(state) {
     const all = Object.values(state.Servers).sort((a, b) => (a.Name < b.Name ? -1 : 1));
@@ -34,10 +34,10 @@ export async function show(page) {
   }
 
   function compare(old, now) {
-    if (old.Leader !== now.Leader) tell("note", h("b", {}, now.Servers[now.Leader]?.Name ?? "Nobody"), now.Leader ? " leads now" : " leads");
+    if (old.Leader !== now.Leader) tell("note", h("b", {}, now.Servers[now.Leader]?.Name ?? "No server"), now.Leader ? " is now the leader" : " is the leader");
     for (const [id, one] of Object.entries(now.Servers)) {
       if (!old.Servers[id]) tell("good", h("b", {}, one.Name), " has joined");
-      else if (old.Servers[id].Healthy !== one.Healthy) tell(one.Healthy ? "good" : "bad", h("b", {}, one.Name), one.Healthy ? " is healthy again" : " does not answer or lags behind");
+      else if (old.Servers[id].Healthy !== one.Healthy) tell(one.Healthy ? "good" : "bad", h("b", {}, one.Name), one.Healthy ? " is healthy again" : " is not responding or is lagging");
     }
     for (const [id, one] of Object.entries(old.Servers)) if (!now.Servers[id]) tell("bad", h("b", {}, one.Name), " was removed");
   }
@@ -54,8 +54,8 @@ export async function show(page) {
     page.follow("/v1/health/state/critical", changes((old, now) => {
       const name = (check) => `${check.Node} ${check.CheckID}`;
       const [then, these] = [new Set(old?.map(name)), new Set(now.map(name))];
-      for (const check of now) if (old && !then.has(name(check))) tell("bad", h("b", { dir: "auto" }, check.ServiceID || check.Node), " fails: ", h("span", { dir: "auto" }, check.Name));
-      for (const check of old ?? []) if (!these.has(name(check))) tell("good", h("b", { dir: "auto" }, check.ServiceID || check.Node), " fails no more: ", h("span", { dir: "auto" }, check.Name));
+      for (const check of now) if (old && !then.has(name(check))) tell("bad", h("b", { dir: "auto" }, check.ServiceID || check.Node), " is failing: ", h("span", { dir: "auto" }, check.Name));
+      for (const check of old ?? []) if (!these.has(name(check))) tell("good", h("b", { dir: "auto" }, check.ServiceID || check.Node), " has recovered: ", h("span", { dir: "auto" }, check.Name));
     })),
     page.follow("/v1/event/list", changes((old, now) => {
       const then = new Set(old?.map((one) => one.ID));
@@ -65,7 +65,7 @@ export async function show(page) {
   ]);
 }
 
-/** Return a function that calls `act` with the data before, null at first, and the data now. */
+/** Return a function that calls `act` with the previous data (null at first) and the current data. */
 function changes(act) {
   let old = null;
   return (now) => {
@@ -79,15 +79,15 @@ const decoded = (payload) => new TextDecoder().decode(Uint8Array.from(atob(paylo
 function stand(state, all, leader) {
   const spare = state.FailureTolerance;
   const words = !leader
-    ? "Without a leader nothing can be written. Calls between services go on."
+    ? "Writes fail without a leader. Traffic between services continues."
     : spare
-      ? `${plural(spare, "more server")} may fail, and the cluster goes on.`
+      ? `${plural(spare, "more server")} can fail without losing quorum.`
       : all.length === 1
-        ? "There is one server. If it fails, nothing can be written until it is back."
-        : "No further server may fail: then nothing could be written until one is back.";
+        ? "There is only one server. If it goes down, writes fail until it is back."
+        : "If another server goes down, the cluster loses quorum and writes fail until one is back.";
   return [
     health(!leader ? "critical" : state.Healthy ? "passing" : "warning", !leader ? "No leader" : state.Healthy ? "All servers are healthy" : "Not all servers are healthy"),
-    h("p", {}, leader && [h("b", {}, leader.Name), " leads in term ", h("b", {}, count(leader.LastTerm)), ". "], words),
+    h("p", {}, leader && [h("b", {}, leader.Name), " is the leader in term ", h("b", {}, count(leader.LastTerm)), ". "], words),
   ];
 }
 
@@ -98,7 +98,7 @@ function serverCard(one, leader) {
     "section",
     { class: "card" },
     h("h2", {}, one.Name),
-    h("p", {}, health(one.Healthy ? "passing" : "critical", one.Healthy ? "Healthy" : "Failing"), " ", one === leader ? badge("Leader", "note") : one.NodeType !== "voter" && badge("No vote yet")),
+    h("p", {}, health(one.Healthy ? "passing" : "critical", one.Healthy ? "Healthy" : "Failing"), " ", one === leader ? badge("Leader", "note") : one.NodeType !== "voter" && badge("Non-voter")),
     h(
       "dl",
       { class: "terms" },
@@ -122,8 +122,8 @@ function certificates(sidecars) {
   const sorted = sidecars.filter((one) => one.CertificateExpires).sort((a, b) => (a.CertificateExpires < b.CertificateExpires ? -1 : 1));
   const soon = sorted.filter((one) => new Date(one.CertificateExpires) - Date.now() < SOON_MS);
   return [
-    h("h2", {}, "Sidecars' certificates"),
-    h("p", {}, !sorted.length ? "No sidecar is registered." : soon.length ? `${plural(soon.length, "certificate expires", "certificates expire")} within 12 hours. Each should have been renewed at two thirds of its life: look at its sidecar's log.` : `None of ${count(sorted.length)} expires within 12 hours. Sidecars renew them.`),
+    h("h2", {}, "Sidecar certificates"),
+    h("p", {}, !sorted.length ? "No sidecar is registered." : soon.length ? `${plural(soon.length, "certificate expires", "certificates expire")} within 12 hours. Each should have been renewed at two thirds of its lifetime; check its sidecar's log.` : `None of ${count(sorted.length)} expires within 12 hours. They are renewed automatically.`),
     h("ul", { class: "sides" }, sorted.slice(0, 8).map((one) => h("li", {}, h("span", { class: "strong", dir: "auto" }, one.Instance), h("span", {}, "expires ", ago(one.CertificateExpires))))),
   ];
 }

@@ -23,13 +23,13 @@ async function list(page) {
     columns: [
       { title: "Name", cell: (row) => row.Name, sort: (row) => row.Name },
       { title: "Kind", cell: (row) => KINDS[row.Kind]?.label ?? row.Kind, sort: (row) => row.Kind },
-      { title: "What it says", cell: (row) => h("span", { class: "faint" }, said(row)), wide: true },
+      { title: "Summary", cell: (row) => h("span", { class: "faint" }, said(row)), wide: true },
     ],
     key: (row) => `${row.Kind}/${row.Name}`,
     text: (row) => JSON.stringify(row),
     open: (row) => entryLink(row.Kind, row.Name),
     filters: Object.entries(KINDS).map(([kind, { label }]) => [label, (row) => row.Kind === kind]),
-    empty: () => empty("No configuration entries yet", "They say which protocol a service speaks, and where its calls go: by path, by weight, or to another service when it fails."),
+    empty: () => empty("No configuration entries yet", "Entries set a service's protocol, and route its traffic by path, by weight, or to a failover service."),
   });
   page.root.append(entries.element);
   const draw = () => found.others && entries.update([...found.others, ...found.intentions]);

@@ -1,4 +1,4 @@
-// Who may call whom: as a matrix and as a list, edited in place.
+// The intentions view: a matrix and a list, both editable.
 import { get } from "../api.js";
 import { fill, h } from "../dom.js";
 import { ANY, PAIR, decider, effect } from "../intentions/decide.js";
@@ -27,9 +27,9 @@ export async function show(page) {
     columns: [
       { title: "From", cell: (row) => side(row.SourceName, row.SourceService), sort: (row) => row.SourceName },
       { title: "To", cell: (row) => side(row.DestinationName, row.DestinationService), sort: (row) => row.DestinationName },
-      { title: "Calls are", cell: (row) => badge(...BADGES[effect(row)]), sort: effect },
+      { title: "Action", cell: (row) => badge(...BADGES[effect(row)]), sort: effect },
       { title: "Calls/s", cell: (row) => (row.calls ? rate(row.calls) : h("span", { class: "faint" }, "–")), sort: (row) => row.calls, end: true },
-      { title: "What", cell: (row) => [row.Description, row.Permissions && h("p", { class: "faint" }, row.Permissions.slice(0, 3).map((one) => `${one.Action} ${summary(one)}`).join(" · "))], wide: true },
+      { title: "Details", cell: (row) => [row.Description, row.Permissions && h("p", { class: "faint" }, row.Permissions.slice(0, 3).map((one) => `${one.Action} ${summary(one)}`).join(" · "))], wide: true },
     ],
     key: (row) => row.ID,
     text: (row) => `${pairOf(row)} ${row.Description} ${(row.Permissions ?? []).map(summary).join(" ")}`,
@@ -45,8 +45,8 @@ export async function show(page) {
   const nothing = h("div", {});
   const legend = h(
     "ul",
-    { class: "legend", "aria-label": "Meaning" },
-    [["own allow", "check", "Allowed"], ["own deny", "cross", "Denied"], ["own requests", "configuration", "By request"], ["seen deny refused", "warning", "Refused for want of an intention"]].map(([look, sign, text]) =>
+    { class: "legend", "aria-label": "Legend" },
+    [["own allow", "check", "Allowed"], ["own deny", "cross", "Denied"], ["own requests", "configuration", "By request"], ["seen deny refused", "warning", "Denied: no intention"]].map(([look, sign, text]) =>
       h("li", {}, h("span", { class: `sample ${look}` }, icon(sign)), text),
     ),
   );
@@ -70,7 +70,7 @@ export async function show(page) {
   page.root.append(drawn, list.element);
 
   function none() {
-    return empty("No intentions yet", state.byDefault === "allow" ? "Every service may call every other. An intention denies calls." : "No service may call another. An intention allows calls from one to the other.");
+    return empty("No intentions yet", state.byDefault === "allow" ? "All calls are allowed by default. Create an intention to deny calls." : "All calls are denied by default. Create an intention to allow one service to call another.");
   }
 
   function draw() {

@@ -1,4 +1,4 @@
-// The mesh as it lives: who calls whom, how often, how long it takes, and what is refused.
+// The live mesh view: calls between services, with their rates, latencies and rejections.
 import { access } from "../api.js";
 import { fill, h, uid } from "../dom.js";
 import { busiest, compose, isGroup } from "../mesh/compose.js";
@@ -23,7 +23,7 @@ export async function show(page) {
   let past = new Map();
   let traffic = null;
   let services = null;
-  let troubles = [];
+  let problems = [];
   let shown = null;
 
   const picture = graph({ select });
@@ -48,14 +48,14 @@ export async function show(page) {
       { title: "From and to", cell: pairName, sort: (row) => row.Source },
       { title: "Calls/s", cell: (row) => rate(row.CallsPerSecond), sort: (row) => -row.CallsPerSecond, end: true },
       { title: "Errors", cell: (row) => errorsOf(total([row])), sort: (row) => -total([row]).errorShare, end: true },
-      { title: "Refused/s", cell: (row) => h("span", { class: isRefused(row) ? "bad-text" : null }, rate(row.RefusalsPerSecond)), sort: (row) => -row.RefusalsPerSecond, end: true },
+      { title: "Rejected/s", cell: (row) => h("span", { class: isRefused(row) ? "bad-text" : null }, rate(row.RefusalsPerSecond)), sort: (row) => -row.RefusalsPerSecond, end: true },
       { title: "p50", cell: (row) => (row.P50Ms ? ms(row.P50Ms) : "–"), sort: (row) => -row.P50Ms, end: true, wide: true },
       { title: "p99", cell: (row) => (row.P99Ms ? ms(row.P99Ms) : "–"), sort: (row) => -row.P99Ms, end: true, wide: true },
     ],
     key: (row) => `${row.Source}\n${row.Destination}`,
     text: (row) => `${row.Source} ${row.Destination} ${row.Protocol}`,
     open: (row) => () => select(`${row.Source}\n${row.Destination}`),
-    filters: [["Refused", isRefused], ["With errors", (row) => row.ErrorsPerSecond > 0], ["By audit mode", isAudited]],
+    filters: [["Rejected", isRefused], ["With errors", (row) => row.ErrorsPerSecond > 0], ["By audit mode", isAudited]],
   });
   const drawing = h("div", { class: "card stage" }, way, few, picture.element, idle);
   const content = h("div", { class: "mesh", data: { room: "" }, onkeydown: (event) => event.key === "Escape" && state.selected && dismiss() }, h("div", { class: "column" }, drawing, pairs.element), panel);
@@ -75,7 +75,7 @@ export async function show(page) {
     change({ selected: id === state.selected ? "" : id });
   }
 
-  /** Close the details; what had the focus there gives it back to the picture or the list. */
+  /** Close the details panel. If it had focus, return the focus to the graph or list. */
   function dismiss() {
     const within = panel.contains(document.activeElement);
     change({ selected: "" });
@@ -94,7 +94,7 @@ export async function show(page) {
     else draw();
   }
 
-  /** The nodes that the search means; null without one. */
+  /** The nodes that match the search; null if there is no search. */
   function found() {
     if (!state.search || !shown) return null;
     return new Set(shown.nodes.filter((node) => [node.name, ...node.members].some((name) => name.toLowerCase().includes(state.search))).map((node) => node.id));
@@ -110,7 +110,7 @@ export async function show(page) {
     shown.nodes = shown.nodes.map(described);
     shown.edges = shown.edges.map((edge) => {
       const figures = total(edge.pairs);
-      const stopped = troubles.some((one) => one.Level === 0 && edge.pairs.some((pair) => pair.Destination === one.Service && pair.ErrorsPerSecond > 0));
+      const stopped = problems.some((one) => one.Level === 0 && edge.pairs.some((pair) => pair.Destination === one.Service && pair.ErrorsPerSecond > 0));
       return { ...edge, figures, tone: stopped ? "bad" : tone(figures) };
     });
     const drawn = busiest(shown.edges, state.selected);
@@ -122,7 +122,7 @@ export async function show(page) {
     if (state.list) pairs.update(traffic.Pairs);
     else picture.update({ nodes: shown.nodes, edges: drawn, all: shown.edges }, { selected: state.selected, found: found() });
     few.hidden = drawn.length === shown.edges.length;
-    fill(few, `The ${count(drawn.length)} busiest of ${count(shown.edges.length)} lines are drawn. Select a service to see all of its own, or a group to look inside.`);
+    fill(few, `The ${count(drawn.length)} busiest of ${count(shown.edges.length)} lines are drawn. Select a service to see all its lines, or a group to expand it.`);
     drawSums();
     drawWay();
     drawPanel();
@@ -135,12 +135,12 @@ export async function show(page) {
     const outOf = traffic.Pairs.filter((pair) => members.has(pair.Source));
     const [served, made] = [total(into), total(outOf)];
     const group = isGroup(node.id);
-    const level = Math.min(...troubles.filter((one) => members.has(one.Service)).map((one) => one.Level));
-    // Calls tell more than checks: an app without a check may have ended.
+    const level = Math.min(...problems.filter((one) => members.has(one.Service)).map((one) => one.Level));
+    // Calls reveal more than checks: an app without a check may be down.
     const status = worst([...node.members.map((name) => services.get(name) ?? "none"), { 0: "critical", 2: "warning" }[level] ?? "none"]);
     const name = group ? node.name || "others" : node.name;
     const kind = group ? plural(node.members.length, "service") : "";
-    const calling = made.refused && !made.calls ? "refused" : `makes ${rate(made.calls)}/s`;
+    const calling = made.refused && !made.calls ? "rejected" : `makes ${rate(made.calls)}/s`;
     const speed = into.length ? `${rate(served.calls)}/s` : outOf.length ? calling : "no calls";
     const line = group ? `${kind}, ${speed}` : served.p99 ? `${speed}, p99 ${ms(served.p99 >= 10 ? Math.round(served.p99) : served.p99)}` : speed;
     return {
@@ -157,8 +157,8 @@ export async function show(page) {
       sums,
       figure("Calls", `${rate(sum.calls)}/s`),
       figure("Errors", errorsOf(sum), sum.errorShare >= 0.01 ? "warn" : null),
-      figure("Refused", `${rate(sum.refusals)}/s`, sum.refusals ? "bad" : null),
-      figure("Open now", count(sum.active)),
+      figure("Rejected", `${rate(sum.refusals)}/s`, sum.refusals ? "bad" : null),
+      figure("Active", count(sum.active)),
       figure("Services", count(shown.all.length)),
     );
   }
@@ -170,7 +170,7 @@ export async function show(page) {
       fill(way, h("button", { class: "link", type: "button", onclick: () => focus("") }, "All services"), icon("next"), h("b", { dir: "auto" }, name));
     }
     idle.hidden = !shown.idle.length || Boolean(state.focus);
-    const failing = new Set(troubles.filter((one) => one.Level === 0 && shown.idle.includes(one.Service)).map((one) => one.Service));
+    const failing = new Set(problems.filter((one) => one.Level === 0 && shown.idle.includes(one.Service)).map((one) => one.Service));
     const mark = [...failing, "", ...shown.idle].join("\n");
     if (idle.dataset.names === mark) return;
     idle.dataset.names = mark;
@@ -195,7 +195,7 @@ export async function show(page) {
   }
 
   function drawAlerts() {
-    const needs = cards(troubles, traffic ?? { Pairs: [] }, select, { all: state.all, showAll: () => change({ all: true }) });
+    const needs = cards(problems, traffic ?? { Pairs: [] }, select, { all: state.all, showAll: () => change({ all: true }) });
     alerts.hidden = !needs;
     replace(alerts, needs || []);
   }
@@ -206,8 +206,8 @@ export async function show(page) {
   }
 
   onBeat((status) => {
-    troubles = status.Troubles.filter(({ Cause }) => Cause !== "quorum"); // the frame says that
-    noteRefused(troubles);
+    problems = status.Troubles.filter(({ Cause }) => Cause !== "quorum"); // the frame shows that one
+    noteRefused(problems);
     draw();
   }, page.signal);
   await Promise.all([
@@ -225,7 +225,7 @@ export async function show(page) {
 
 const worst = (found) => ["critical", "warning", "passing"].find((one) => found.includes(one)) ?? "none";
 
-/** Replace content, and keep the focus on the control that stands in the same place. */
+/** Replace content, keeping the focus on the control at the same position. */
 function replace(element, content) {
   const controls = () => [...element.querySelectorAll("button, a")];
   const at = controls().indexOf(document.activeElement);

@@ -41,7 +41,7 @@ export async function show(page) {
       own,
       h("div", { class: "cards" }, [
         h("dl", { class: "terms" }, h("dt", {}, "Address"), h("dd", {}, h("code", {}, Address)), ID && [h("dt", {}, "ID"), h("dd", {}, h("code", {}, ID))], metadata(Meta)),
-        ours.length ? checkList(ours) : h("p", { class: "faint" }, "It has no checks of its own."),
+        ours.length ? checkList(ours) : h("p", { class: "faint" }, "This node has no node-level checks."),
       ]),
     );
     const proxyOf = (id) => services.Services.find((one) => one.Proxy?.DestinationServiceID === id);
@@ -71,15 +71,15 @@ export async function show(page) {
   ]);
 }
 
-/** Show which agents check a node that has none; `found` is its row of `/v1/mesh/external`. */
+/** Show which agents check an external node. `found` is its row in `/v1/mesh/external`. */
 function showCheckers(element, found) {
   element.hidden = !found?.Checks.length;
   const row = (check) =>
     h(
       "li", {},
-      h("span", {}, check.Status ? health(check.Status) : badge("No answer yet", "note"), " ", h("bdi", {}, check.Name || check.CheckID)),
+      h("span", {}, check.Status ? health(check.Status) : badge("No result yet", "note"), " ", h("bdi", {}, check.Name || check.CheckID)),
       check.CheckedBy ? h("a", { href: path`/ui/nodes/${check.CheckedBy}`, dir: "auto" }, check.CheckedBy) : badge("No agent", "warn"),
       check.Why && h("p", { class: "why" }, check.Why),
     );
-  fill(element, h("h2", {}, "Who checks it"), h("ul", { class: "sides" }, (found?.Checks ?? []).map(row)));
+  fill(element, h("h2", {}, "External health checks"), h("ul", { class: "sides" }, (found?.Checks ?? []).map(row)));
 }

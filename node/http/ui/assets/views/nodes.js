@@ -1,4 +1,4 @@
-// The hosts that run an agent, and those that others have registered.
+// The node list: hosts that run an agent, and external nodes.
 import { get, path } from "../api.js";
 import { h } from "../dom.js";
 import { badge, health, tag } from "../parts/badge.js";
@@ -26,7 +26,7 @@ export async function show(page) {
     text: (row) => [row.Node, row.Address, ...Object.entries(row.Meta ?? {}).flat()].join(" "),
     open: (row) => path`/ui/nodes/${row.Node}`,
     filters: [["With failing checks", (row) => row.status === "critical"]],
-    empty: () => empty("No node is registered", "Each agent registers its own."),
+    empty: () => empty("No node is registered", "Each agent registers its own node."),
   });
   page.root.append(list.element);
 
@@ -49,7 +49,7 @@ export async function show(page) {
       servers = new Set(members.filter((one) => one.Tags.role === "consul").map((one) => one.Name));
       draw();
     })
-    .catch(() => {}); // without it no node is called a server, and nothing else is missing
+    .catch(() => {}); // only the server badges depend on this
   await Promise.all([
     page.follow("/v1/catalog/nodes", (rows) => {
       nodes = rows;

@@ -1,5 +1,4 @@
-// One service: its instances and their checks, who calls it, also from outside of the mesh, where its calls go, and which
-// intentions bear on it.
+// One service: its instances and checks, its callers and ingress routes, its upstreams, and its intentions.
 import { path } from "../api.js";
 import { fill, h } from "../dom.js";
 import { allowButton } from "../mesh/allow.js";
@@ -43,11 +42,11 @@ export async function show(page) {
   const called = h("section", { class: "card" });
   const rules = h("section", { class: "card" });
   const outside = h("section", { class: "card", hidden: true });
-  const wayOut = h("section", { class: "card", hidden: true });
+  const egress = h("section", { class: "card", hidden: true });
   const chain = h("section", { class: "card" });
 
   page.title(service, h("a", { class: "button", href: `/ui/mesh?${new URLSearchParams({ focus: service, pick: service })}` }, icon("mesh"), "Show in the mesh"));
-  fill(page.root, summary, instances.element, h("div", { class: "cards" }, callers, called, rules), wayOut, outside, chain);
+  fill(page.root, summary, instances.element, h("div", { class: "cards" }, callers, called, rules), egress, outside, chain);
 
   function look(row) {
     const inside = h("div", { class: "view" }, instanceDetails(row, row.sidecar));
@@ -61,7 +60,7 @@ export async function show(page) {
     const well = rows.filter((row) => worst(row.Checks) === "passing").length;
     const state = rows.length ? worst(rows.flatMap((row) => row.Checks)) : "none";
     const ill = all.filter((row) => row.sidecar && (row.sidecar.Trouble || !row.sidecar.Ready)).length;
-    fill(summary, health(state, rows.length ? `${well} of ${plural(rows.length, "instance")} healthy` : undefined), " ", ill > 0 && badge(`${plural(ill, "sidecar")} in trouble`, "bad"));
+    fill(summary, health(state, rows.length ? `${well} of ${plural(rows.length, "instance")} healthy` : undefined), " ", ill > 0 && badge(`${plural(ill, "sidecar")} with errors`, "bad"));
     const now = opened && all.find((row) => row.Service.ID === opened.id && row.Node.Node === opened.node);
     if (now) fill(opened.inside, instanceDetails(now, now.sidecar));
   }
@@ -73,8 +72,8 @@ export async function show(page) {
         h("h2", {}, title),
         pairs.length ? h("ul", { class: "sides" }, pairs.map((pair) => callRow(pair, pair[name]))) : h("p", { class: "faint" }, none),
       );
-    side(callers, "Called by", traffic.Pairs.filter((pair) => pair.Destination === service), "Source", "No service has called it lately.");
-    side(called, "Calls", traffic.Pairs.filter((pair) => pair.Source === service), "Destination", "It has called no service lately.");
+    side(callers, "Called by", traffic.Pairs.filter((pair) => pair.Destination === service), "Source", "No recent incoming calls.");
+    side(called, "Calls", traffic.Pairs.filter((pair) => pair.Source === service), "Destination", "No recent outgoing calls.");
   }
 
   await Promise.all([
@@ -86,10 +85,10 @@ export async function show(page) {
       traffic = data;
       draw();
       drawCalls();
-      showWaysOut(wayOut, service, traffic.Sidecars);
+      showEgress(egress, service, traffic.Sidecars);
     }),
     page.follow(path`/v1/connect/intentions/match?by=destination&name=${service}`, (data) => fill(rules, intentions(service, data[service] ?? []))),
-    page.follow(path`/v1/mesh/outside/${service}`, (ways) => showWaysIn(outside, ways), { block: false, everyS: 30 }),
+    page.follow(path`/v1/mesh/outside/${service}`, (ways) => showIngress(outside, ways), { block: false, everyS: 30 }),
     page.follow(path`/v1/discovery-chain/${service}`, ({ Chain }) => fill(chain, routes(Chain)), { block: false, everyS: 15 }),
   ]);
 }
@@ -97,13 +96,13 @@ export async function show(page) {
 function callRow(pair, name) {
   const figures = total([pair]);
   const numbers = isRefused(pair)
-    ? badge("Refused", "bad")
+    ? badge("Rejected", "bad")
     : [`${rate(figures.calls)}/s`, figures.errorShare > 0 && `${share(figures.errorShare)} errors`, figures.p99 > 0 && `p99 ${ms(figures.p99)}`].filter(Boolean).join(", ");
   const to = `/ui/mesh?${new URLSearchParams({ pick: `${pair.Source}\n${pair.Destination}` })}`;
   return h("li", {}, h("a", { class: `link ${tone(figures)}`, href: to, dir: "auto" }, name), h("span", {}, numbers), isRefused(pair) && [h("p", { class: "why" }, pair.RefusedBy.Text), allowButton(pair)]);
 }
 
-function showWaysIn(element, ways) {
+function showIngress(element, ways) {
   element.hidden = !ways.length;
   const row = (way) => {
     const port = way.Port === { http: 80, https: 443 }[way.Protocol] ? "" : `:${way.Port}`;
@@ -111,40 +110,40 @@ function showWaysIn(element, ways) {
     return h(
       "li", {},
       h("code", { dir: "auto" }, `${way.Protocol}://${way.Host || "*"}${port}${way.Path}`),
-      h("span", {}, reached ? badge("Reaches it", "good") : badge(limited ? "Reaches it in part" : "Does not reach it", limited ? "warn" : "bad")),
+      h("span", {}, reached ? badge("Reaches it", "good") : badge(limited ? "Rate limited" : "Does not reach it", limited ? "warn" : "bad")),
       h("p", { class: "why" }, way.Only && `Only with ${way.Only}. `, "Gateway ", h("a", { href: path`/ui/services/${way.Gateway}` }, way.Gateway), way.Listener && `, listener ${way.Listener}`, `, ${way.Route}`),
       !reached && h("p", { class: "why" }, `${way.Text}. ${way.Remedy}`),
     );
   };
-  fill(element, h("h2", {}, "From outside of the mesh"), h("ul", { class: "sides" }, ways.map(row)));
+  fill(element, h("h2", {}, "Ingress routes"), h("ul", { class: "sides" }, ways.map(row)));
 }
 
-function showWaysOut(element, service, sidecars) {
+function showEgress(element, service, sidecars) {
   const ways = sidecars.flatMap((sidecar) => (sidecar.Outside ?? []).filter((one) => one.Service === service).map((one) => ({ ...one, sidecar })));
   element.hidden = !ways.length;
   const row = (way) =>
     h(
       "li", {},
-      h("code", { dir: "auto" }, way.Places.join(", ") || "nowhere"),
-      h("span", {}, way.Trouble ? badge("Not reached", "bad") : way.TLS ? badge("By TLS", "good") : badge("As callers speak", "note")),
+      h("code", { dir: "auto" }, way.Places.join(", ") || "no endpoints"),
+      h("span", {}, way.Trouble ? badge("Unreachable", "bad") : way.TLS ? badge("TLS", "good") : badge("No TLS origination", "note")),
       h("p", { class: "why" }, "Gateway ", h("a", { href: path`/ui/services/${way.sidecar.Service}` }, way.sidecar.Instance), way.CertificateExpires && [`. Its certificate, for ${way.CertificateNames.join(", ")}, expires `, ago(way.CertificateExpires)]),
       way.Trouble && h("p", { class: "why" }, way.Trouble),
     );
-  fill(element, h("h2", {}, "Outside of the mesh"), h("ul", { class: "sides" }, ways.map(row)));
+  fill(element, h("h2", {}, "External service"), h("ul", { class: "sides" }, ways.map(row)));
 }
 
 const routes = (chain) => [
-  h("h2", {}, "Where calls to it go"),
+  h("h2", {}, "Routing"),
   chain.Default
-    ? h("p", { class: "faint" }, "To all of its healthy instances. No configuration entry says otherwise.")
+    ? h("p", { class: "faint" }, "Calls go to all healthy instances. No routing is configured.")
     : chainPicture(chain),
 ];
 
 const intentions = (service, rows) => [
   h("h2", {}, "Who may call it"),
   rows.length
-    ? h("ul", { class: "sides" }, rows.map((row) => h("li", {}, h("span", { class: "strong" }, h("bdi", {}, row.SourceName === "*" ? "Every service" : row.SourceName), row.DestinationName === "*" && " (calls every service)"), decision(row))))
-    : h("p", { class: "faint" }, "No intention names it, so the cluster's default policy decides."),
+    ? h("ul", { class: "sides" }, rows.map((row) => h("li", {}, h("span", { class: "strong" }, h("bdi", {}, row.SourceName === "*" ? "Every service" : row.SourceName), row.DestinationName === "*" && " (to any destination)"), decision(row))))
+    : h("p", { class: "faint" }, "No intention matches this service, so the cluster's default policy applies."),
   h("p", { class: "after" }, h("a", { href: `/ui/intentions?${new URLSearchParams({ q: service })}` }, "Edit its intentions")),
 ];
 

@@ -1,4 +1,4 @@
-// All services: how many instances each has and whether they are well.
+// The service list, with instance counts and health.
 import { path } from "../api.js";
 import { h } from "../dom.js";
 import { health, tag } from "../parts/badge.js";
@@ -9,7 +9,7 @@ import { onBeat } from "../pulse.js";
 
 const RANK = { critical: 0, warning: 1, none: 2, passing: 3 };
 
-/** `row.CallsFail`: so the sidecars say, whatever the checks do. */
+/** `row.CallsFail`: the sidecars report failing calls, regardless of the health checks. */
 function status(row) {
   if (row.ChecksCritical || row.Unreachable || row.CallsFail) return "critical";
   if (row.ChecksWarning) return "warning";
@@ -19,8 +19,8 @@ function status(row) {
 function words(row) {
   if (row.ChecksCritical) return `${count(row.ChecksCritical)} of ${count(row.InstanceCount)} failing`;
   if (row.Unreachable) return `${count(row.Unreachable)} of ${count(row.InstanceCount)} without a sidecar`;
-  if (row.CallsFail) return "Calls fail";
-  if (row.ChecksWarning) return `${count(row.ChecksWarning)} of ${count(row.InstanceCount)} warn`;
+  if (row.CallsFail) return "Calls failing";
+  if (row.ChecksWarning) return `${count(row.ChecksWarning)} of ${count(row.InstanceCount)} with warnings`;
   return undefined;
 }
 

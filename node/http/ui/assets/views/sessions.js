@@ -1,4 +1,4 @@
-// Sessions: claims on locks. What each holds, on what it depends, and its end.
+// The sessions view: each session's locks and checks, and a button to destroy it.
 import { path, send } from "../api.js";
 import { fill, h } from "../dom.js";
 import { keyLink } from "../keys/names.js";
@@ -27,13 +27,13 @@ export async function show(page) {
       { title: "Holds", cell: (row) => (row.keys.length ? h("span", { dir: "auto" }, row.keys.length > 1 ? plural(row.keys.length, "key") : row.keys[0]) : h("span", { class: "faint" }, "nothing")), sort: (row) => -row.keys.length },
       { title: "Node", cell: (row) => row.Node, sort: (row) => row.Node, wide: true },
       { title: "TTL", cell: (row) => row.TTL || h("span", { class: "faint" }, "none"), wide: true },
-      { title: "Keys at its end", cell: (row) => (row.Behavior === "delete" ? badge("Deleted", "warn") : "Released"), sort: (row) => row.Behavior, wide: true },
+      { title: "Keys when it ends", cell: (row) => (row.Behavior === "delete" ? badge("Deleted", "warn") : "Released"), sort: (row) => row.Behavior, wide: true },
     ],
     key: (row) => row.ID,
     text: (row) => [row.Name, row.ID, row.Node, ...row.keys].join(" "),
     open: (row) => () => look(row),
     filters: [["Holding locks", (row) => row.keys.length > 0]],
-    empty: () => empty("No sessions", "A session lets one program alone hold a lock on a key, as long as the program and its node live: ", h("code", {}, "lictor lock app/leader COMMAND")),
+    empty: () => empty("No sessions", "A session lets one application hold a lock on a key while the application and its node are healthy: ", h("code", {}, "lictor lock app/leader COMMAND")),
   });
   page.root.append(list.element);
 
@@ -49,19 +49,19 @@ export async function show(page) {
     const term = (name, ...text) => [h("dt", {}, name), h("dd", {}, text)];
     const checks = checksOf(row);
     return [
-      h("dl", { class: "terms" }, term("ID", h("code", {}, row.ID)), term("Node", row.Node), term("TTL", row.TTL || "none: it lives until it is ended"), term("Ends with", checks.length ? `${checks.length > 1 ? "the checks" : "the check"} ${checks.join(", ")}` : "no check"), term("Lock delay", `${row.LockDelay / 1e9} s`)),
-      h("section", {}, h("h3", {}, row.keys.length ? `Holds ${plural(row.keys.length, "key")}` : "Holds nothing"), h("ul", { class: "sides" }, row.keys.slice(0, KEYS_SHOWN).map((key) => h("li", {}, h("a", { href: keyLink(key), dir: "auto" }, key)))), row.keys.length > KEYS_SHOWN && h("p", { class: "hint" }, `and ${count(row.keys.length - KEYS_SHOWN)} more`)),
+      h("dl", { class: "terms" }, term("ID", h("code", {}, row.ID)), term("Node", row.Node), term("TTL", row.TTL || "none: it does not expire"), term("Depends on", checks.length ? `${checks.length > 1 ? "the checks" : "the check"} ${checks.join(", ")}` : "no check"), term("Lock delay", `${row.LockDelay / 1e9} s`)),
+      h("section", {}, h("h3", {}, row.keys.length ? `Holds ${plural(row.keys.length, "key")}` : "Holds no locks"), h("ul", { class: "sides" }, row.keys.slice(0, KEYS_SHOWN).map((key) => h("li", {}, h("a", { href: keyLink(key), dir: "auto" }, key)))), row.keys.length > KEYS_SHOWN && h("p", { class: "hint" }, `and ${count(row.keys.length - KEYS_SHOWN)} more`)),
       h("div", {}, h("button", { class: "button quiet-danger", type: "button", onclick: () => end(row) }, icon("remove"), "End this session")),
     ];
   }
 
   function end(row) {
-    const what = row.keys.length ? `${plural(row.keys.length, "key")} it holds will be ${row.Behavior === "delete" ? "deleted" : "released"}, and another program may take over.` : "It holds nothing.";
+    const what = row.keys.length ? `${plural(row.keys.length, "key")} it holds will be ${row.Behavior === "delete" ? "deleted" : "released"}, and another program may take over.` : "It holds no locks.";
     return dialog("End this session?", (close) => [
       h("p", {}, what),
       form({
         fields: [],
-        action: "End it",
+        action: "End session",
         danger: true,
         cancel: close,
         submit: async () => {
