@@ -1,1 +1,1 @@
-"""The ``lictor`` command. Everything but ``agent`` and ``cluster`` speaks the public HTTP API only."""
+"""The ``lictor`` command. All commands except ``agent`` and ``cluster`` use only the public HTTP API."""

@@ -1,4 +1,4 @@
-"""``python -m cli``: the same as ``lictor``, for processes that start others by their interpreter."""
+"""``python -m cli``: the same as ``lictor``, for starting a subprocess with the current interpreter."""
 
 import sys
 

@@ -1,7 +1,7 @@
 """The HTTP API client that every command uses.
 
-It waits a bounded time while an election runs, and tags each write with ``X-Lictor-Request-Id``: the cluster applies
-a write once however often it is sent under one id, so that a retry is safe.
+It retries for a bounded time during a leader election, and tags each write with ``X-Lictor-Request-Id``. The cluster
+applies each request id only once, so retries are safe.
 """
 
 from __future__ import annotations
@@ -39,38 +39,44 @@ from raftstate.model.reason_codes import REASON_HEADER, reason_code
 DEFAULT_WAIT_S = 10.0
 TIMED_OUT = "timed out"
 GRACE_S = 2.0
-"""An agent waits for a leader itself; it gets this much longer than we wait, so that its own words reach the user."""
+"""Extra time beyond our own deadline. The agent waits for a leader too, and its error is more useful than a timeout.
+"""
 PROBE_TIMEOUT_S = 1.0
 DOWN = "servers are down"
-"""In the text with which a server says that there is no quorum."""
+"""Part of the error that a server returns when there is no quorum."""
 REQUEST_ID_HEADER = "X-Lictor-Request-Id"
 
 Params = Mapping[str, str] | Sequence[tuple[str, str]]
-"""A request's parameters; as pairs where a name may come several times."""
+"""Query parameters; a sequence of pairs if a name can repeat."""
 FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
 RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
-"""Sent instead to requests without a token: whether ACLs would hide ``all`` or ``some`` rows, if there are any."""
+"""Sent instead if the request has no token: whether ACLs would hide ``all`` or ``some`` of the results."""
 
 API_FLAGS = (
     *CONNECTION_FLAGS,
-    Flag("datacenter", "datacenter to ask (default: the agent's)", "DC", group=AGENT),
+    Flag("datacenter", "datacenter to query (default: the agent's)", "DC", group=AGENT),
     Flag("wait", "how long to wait while the cluster elects a leader (default 10s)", "TIME", duration, group=AGENT),
 )
 QUERY_FLAGS = (
     *API_FLAGS,
-    Flag("stale", "let any server answer, leader or not", switch=True, group=AGENT),
-    Flag("consistent", "have the leader confirm with a quorum that it leads", switch=True, group=AGENT),
+    Flag("stale", "allow any server to respond, not only the leader", switch=True, group=AGENT),
+    Flag(
+        "consistent",
+        "have the leader confirm its leadership with a quorum before it responds",
+        switch=True,
+        group=AGENT,
+    ),
 )
-READ_FLAGS = (Flag("json", "print the API's JSON", switch=True), *QUERY_FLAGS)
+READ_FLAGS = (Flag("json", "print the API response as JSON", switch=True), *QUERY_FLAGS)
 
 
 @dataclass(frozen=True)
 class Answer:
-    """A successful reply: its status (200, or 404 where a caller allows it), headers and body."""
+    """A successful response: its status (200, or 404 if the caller allows it), headers and body."""
 
     status: int
     headers: http.client.HTTPMessage
-    """By name in any case: a proxy before the agent may have changed it."""
+    """Case-insensitive, because a proxy in front of the agent may change the case of names."""
     body: bytes
 
     def json(self) -> Any:
@@ -78,7 +84,7 @@ class Answer:
         try:
             return json.loads(self.body)
         except ValueError:
-            raise CliError(f"the agent's answer is not JSON: {self.body[:80]!r}. Is this a Lictor agent?") from None
+            raise CliError(f"the agent's response is not JSON: {self.body[:80]!r}. Is this a Lictor agent?") from None
 
     @property
     def text(self) -> str:
@@ -88,7 +94,7 @@ class Answer:
 
 @dataclass(frozen=True)
 class Request:
-    """What is sent; again under the same id."""
+    """An API request. Retries reuse its id."""
 
     method: str
     path: str
@@ -107,19 +113,19 @@ class Api:
     token: str = ""
     tls: TlsSettings = field(default_factory=TlsSettings)
     query: dict[str, str] = field(default_factory=dict)
-    """Parameters that go with every read, such as ``stale``."""
+    """Parameters added to every read, such as ``stale``."""
     datacenter: str = ""
     basic_auth: str = ""
-    """Value of the ``Authorization`` header that a proxy before the agent asks for."""
+    """The ``Authorization`` header for a proxy in front of the agent."""
     prints_json: bool = False
-    """Whether the user gets the API's JSON: then an empty list is an answer, whatever access control has hidden."""
+    """Whether the command prints JSON. If so, an empty list is valid output even if ACLs filtered the results."""
 
     @classmethod
     def of(cls, args: Args) -> Api:
-        """Make a client from the flags and the environment."""
+        """Create a client from the flags and the environment."""
         query = {mode: "" for mode in ("stale", "consistent") if args.on(mode)}
         if len(query) > 1:
-            raise UsageError("-stale and -consistent contradict each other; give one")
+            raise UsageError("-stale and -consistent are mutually exclusive; use only one")
         address = setting(args, "http-addr") or DEFAULT_ADDRESS
         if wants_https() and not address.startswith("unix:"):
             address = AgentAddress.parse(address, https=True).url
@@ -141,33 +147,33 @@ class Api:
 
     @property
     def credentials(self) -> dict[str, str]:
-        """The headers that say who asks."""
+        """The authentication headers."""
         headers = {"X-Consul-Token": self.token, "Authorization": self.basic_auth}
         return {name: value for name, value in headers.items() if value}
 
     def rows(self, path: str, params: Params = (), *, allow_404: bool = False) -> Any:
-        """Read rows and return them decoded; see :meth:`mention_hidden`. With ``allow_404`` that means none."""
+        """Read and decode a list; see :meth:`mention_hidden`. With ``allow_404``, a 404 is an empty list."""
         answer = self.get(path, params, allow_404=allow_404)
         rows = answer.json() if answer.status == 200 else []
         self.mention_hidden(answer, nothing_left=not rows)
         return rows
 
     def mention_hidden(self, answer: Answer, *, nothing_left: bool) -> None:
-        """Say so if access control has hidden rows of an answer.
+        """Print a note if ACLs filtered the response.
 
-        Raises :class:`CliError` when nothing is left: an empty table would say that there is nothing.
+        Raises :class:`CliError` if nothing is left, because an empty table would suggest that nothing exists.
         """
         restricted = answer.headers.get(RESTRICTED_HEADER, "")
         if answer.headers.get(FILTERED_HEADER, "").lower() != "true" and not restricted:
             return
-        hidden = "the token in use may not read" if self.token else "no token was given, so access control hides"
-        advice = "Give one that may: -token-file FILE, or LICTOR_HTTP_TOKEN"
+        hidden = "the token is not allowed to read" if self.token else "no token was given, so ACLs hide"
+        advice = "Pass a token with read access: -token-file FILE, or LICTOR_HTTP_TOKEN"
         if restricted == "some":
-            note(f"Note: no token was given, so access control may hide a part of this. {advice}")
+            note(f"Note: no token was given, so ACLs may hide some of the results. {advice}")
             return
         if nothing_left and not self.prints_json:
-            raise CliError(f"{hidden} everything that is asked for. {advice}")
-        note(f"Note: {hidden} a part of this. {advice}")
+            raise CliError(f"{hidden} the requested data. {advice}")
+        note(f"Note: {hidden} some of the results. {advice}")
 
     def get(
         self,
@@ -178,9 +184,9 @@ class Api:
         accepted: tuple[int, ...] = (),
         held_s: float = 0.0,
     ) -> Answer:
-        """Read. With ``allow_404``, or its status among ``accepted``, another answer than 200 is no error.
+        """Send a GET. A status other than 200 is an error unless ``allow_404`` or ``accepted`` permits it.
 
-        ``held_s`` is how long the agent is asked to hold the request (a blocking query): it gets that much longer.
+        ``held_s`` is the wait time of a blocking query, which is added to the timeout.
         """
         statuses = (200, *accepted, *([404] if allow_404 else ()))
         return self._ask(Request("GET", path, params), statuses, held_s=held_s)
@@ -199,15 +205,16 @@ class Api:
         allow_404: bool = False,
         once: bool = False,
     ) -> Answer:
-        """Write. Sent again until it is known to be applied or the time is up; the request id makes that safe.
+        """Send a write, retrying until it is confirmed or the deadline passes. The request id makes retries safe.
 
-        `once` is for what twice would undo: it is not sent again where it may have been applied.
+        Set `once` if a second attempt would undo the first: the write is then not retried if it may have been
+        applied.
         """
         payload = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
         return self._ask(Request(method, path, params, payload), (200, 404) if allow_404 else (200,), once=once)
 
     def read_stream(self, path: str, params: Params = (), *, silence_s: float | None = 60.0) -> Iterator[bytes]:
-        """Yield the body of a GET as it comes, such as a snapshot's; ``silence_s`` bounds the time without a byte."""
+        """Stream the body of a GET, such as a snapshot. ``silence_s`` is the idle timeout."""
         try:
             with self._exchange(Request("GET", path, params), timeout_s=60.0) as (connection, response):
                 if silence_s is None and connection.sock is not None:
@@ -217,7 +224,7 @@ class Api:
                 while chunk := response.read1(65536):
                     yield chunk
         except _Broken as error:
-            raise CliError(f"the answer broke off: {error}; nothing usable was received") from None
+            raise CliError(f"the response was cut short: {error}; nothing usable was received") from None
 
     def put_file(self, path: str, file: BinaryIO) -> Answer:
         """PUT a file's content."""
@@ -257,7 +264,7 @@ class Api:
                     raise problem
                 if not told and DOWN in str(problem):
                     told = True
-                    note(f"{problem}. Waiting for them, as long as -wait says")
+                    note(f"{problem}. Retrying until -wait expires")
                 sent = sent or isinstance(problem, OutcomeUnknown)
             if time.monotonic() + pause_s >= deadline or (once and sent):
                 if sent and not isinstance(problem, OutcomeUnknown):
@@ -269,24 +276,24 @@ class Api:
     def _lost(self, method: str, reason: str) -> CliError:
         if method == "GET" and self.lives():
             return NoLeader(
-                f"the agent at {self.address} lives, but had no answer from the cluster in time ({reason}). See:"
-                " lictor members -stale; lictor cluster status"
+                f"the agent at {self.address} is running, but got no response from the cluster in time ({reason}). "
+                "See: lictor members -stale; lictor cluster status"
             )
         if method == "GET":
-            return NoAgent(f"the agent at {self.address} broke the connection: {reason}")
+            return NoAgent(f"lost the connection to the agent at {self.address}: {reason}")
         if reason == TIMED_OUT and self.lives():
             return OutcomeUnknown(
-                f"the agent at {self.address} lives, but no majority of the servers has confirmed this write in time;"
-                " it may or may not have been applied. Is there a leader? lictor status. Look, then run the command"
-                " again"
+                f"the agent at {self.address} is running, but a quorum of servers did not confirm the write in "
+                "time; it may or may not have been applied. Check for a leader with lictor status, check the "
+                "result, then run the command again"
             )
         return OutcomeUnknown(
-            f"the agent at {self.address} went away before it answered ({reason}); the write may or may not have been"
-            " applied. Look, then run the command again"
+            f"the agent at {self.address} disconnected before it responded ({reason}); the write may or may not "
+            "have been applied. Check the result, then run the command again"
         )
 
     def lives(self) -> bool:
-        """Tell whether the agent answers what it needs no cluster for."""
+        """Return whether the agent responds to a request that does not involve the servers."""
         try:
             with self._exchange(Request("GET", "/v1/agent/version"), timeout_s=PROBE_TIMEOUT_S):
                 return True
@@ -297,9 +304,9 @@ class Api:
     def _exchange(
         self, request: Request, *, timeout_s: float
     ) -> Iterator[tuple[http.client.HTTPConnection, http.client.HTTPResponse]]:
-        """Send one request, and close the connection once the answer is read.
+        """Send one request, and close the connection once the response is read.
 
-        Raises :class:`NoAgent` if surely nothing was sent, else :class:`_Broken`.
+        Raises :class:`NoAgent` if nothing was sent, and :class:`_Broken` for a later failure.
         """
         connection = self.endpoint.connection(self.tls, timeout_s)
         try:
@@ -320,10 +327,10 @@ class Api:
         try:
             connection.request(request.method, target, request.body, headers, encode_chunked=False)
             response = connection.getresponse()
-            if response.headers.get_content_type() == "text/html":  # the API has no pages
+            if response.headers.get_content_type() == "text/html":  # the API never returns HTML
                 raise NoAgent(
-                    f"what answers at {self.address} is another web server, no Lictor agent: name the agent with"
-                    " -http-addr or LICTOR_HTTP_ADDR"
+                    f"the web server at {self.address} is not a Lictor agent: set the agent's address with "
+                    "-http-addr or LICTOR_HTTP_ADDR"
                 )
             for warning in response.headers.get_all(WARNING_HEADER, ()):
                 warn(warning)
@@ -336,29 +343,30 @@ class Api:
     def _unreachable(self, error: OSError | UnicodeError) -> NoAgent:
         if isinstance(error, ssl.SSLCertVerificationError):
             return NoAgent(
-                f"the certificate of the agent at {self.address} is not accepted:"
-                f" {error.verify_message.rstrip('.')}. Name its CA with -ca-file, its name with -tls-server-name"
+                f"cannot verify the certificate of the agent at {self.address}: {error.verify_message.rstrip('.')}. "
+                "Set the CA with -ca-file, or the expected name with -tls-server-name"
             )
         if isinstance(error, ssl.SSLError):
             return NoAgent(
-                f"no TLS with the agent at {self.address}: {error.reason or error}. Is this its HTTPS port?"
+                f"TLS handshake with the agent at {self.address} failed: {error.reason or error}. Is this its HTTPS "
+                "port?"
             )
         return AgentDown(
-            f"no agent answers at {self.address} ({_describe(error)}). Start one: lictor cluster up, or lictor"
-            " agent -config FILE -node NAME; or name another with -http-addr or LICTOR_HTTP_ADDR"
+            f"cannot reach an agent at {self.address} ({_describe(error)}). Start one with lictor cluster up, or "
+            "lictor agent -config FILE -node NAME; or set another address with -http-addr or LICTOR_HTTP_ADDR"
         )
 
 
 class _Broken(Exception):
-    """The connection broke after it stood."""
+    """The connection failed after it was established."""
 
 
 class _Busy(CliError):
-    """The agent asks to try again later."""
+    """The agent asked the client to retry later."""
 
 
 class _TimedOut(NoLeader):
-    """The agent had no answer from the servers within its own bound."""
+    """The agent timed out waiting for the servers."""
 
 
 def quote(part: str) -> str:
@@ -367,7 +375,7 @@ def quote(part: str) -> str:
 
 
 def key_path(key: str) -> str:
-    """Return the path of a key; slashes in it stay."""
+    """Return the API path of a key, keeping its slashes."""
     return f"/v1/kv/{'/'.join(quote(part) for part in key.lstrip('/').split('/'))}"
 
 
@@ -380,18 +388,20 @@ def _describe(error: BaseException) -> str:
 
 
 def _refusal(status: int, body: bytes, reason: str | None = None) -> CliError:
-    """Translate an error reply. The texts of Consul's API are the contract: status 500 means many things."""
+    """Convert an error response. Consul's API uses status 500 for many errors, so the text has to identify them."""
     text = body.decode("utf-8", "replace").strip() or http.client.responses.get(status, str(status))
     lowered = text.lower()
     if DOWN in lowered:
         return NoLeader(f"{text}. Start one of them; if their disks are lost: docs/tasks/operations.md, Lost quorum")
     if "no cluster leader" in lowered:
-        return NoLeader(f"{text}: the servers have elected none in time. See: lictor members; lictor cluster status")
+        return NoLeader(f"{text}: the election did not finish in time. See: lictor members; lictor cluster status")
     if "outcome" in lowered and "unknown" in lowered:
-        known, _, _ = text.partition(": read the state back")  # what follows is for programs, which keep request ids
+        known, _, _ = text.partition(
+            ": read the state back"
+        )  # the rest is advice for programs that manage request ids
         return OutcomeUnknown(
-            f"{known}, as no majority of the servers has confirmed it. Look whether it was done, then run the command"
-            " again. Is there a leader? lictor status"
+            f"{known}, because a quorum of servers did not confirm it. Check whether it was applied, then run the "
+            "command again. To check for a leader: lictor status"
         )
     if status == 503 and "no server" in lowered:
         return NoLeader(text)
@@ -400,5 +410,7 @@ def _refusal(status: int, body: bytes, reason: str | None = None) -> CliError:
     if status in (429, 503):
         return _Busy(text)
     if "acl support disabled" in lowered:
-        text += ". To turn it on: acl_enabled = true in cluster.toml, then restart each agent (docs/tasks/acl.md)"
+        text += (
+            ". To enable ACLs, set acl_enabled = true in cluster.toml, then restart each agent (docs/tasks/acl.md)"
+        )
     return Refused(text, status, reason_code(reason, text))

@@ -1,4 +1,4 @@
-"""Whether the data plane runs compiled, and whether what was compiled is what the sources say."""
+"""Detects whether the data plane is compiled, and whether compiled modules are older than their sources."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ REBUILD = "python setup.py build_ext --inplace"
 
 
 def is_compiled() -> bool:
-    """Whether the modules that carry the data plane's bytes are compiled ones."""
+    """Whether the data plane's performance-critical modules are compiled."""
     spec = find_spec("proxy.mux.core")
     return spec is not None and (spec.origin or "").endswith(tuple(EXTENSION_SUFFIXES))
 
 
 def stale(root: Path = ROOT) -> list[str]:
-    """Return the compiled modules of a source checkout whose source is newer or gone, as paths of sources.
+    """Return the source paths of compiled modules whose source has changed or been deleted.
 
-    Python would run them all the same. Empty where ``root`` is no checkout: an installed package is not edited.
+    Python would still import the compiled version. Empty unless ``root`` is a source checkout.
     """
     if not (root / "setup.py").is_file():
         return []
@@ -33,14 +33,14 @@ def _outdated(root: Path) -> Iterator[Path]:
     for library in _libraries(root):
         name = library.name.partition(".")[0]
         if name.endswith("__mypyc"):
-            continue  # what the modules share; it is as old as they are
+            continue  # the shared runtime library, built together with the modules
         source = library.with_name(f"{name}.py")
         if not source.exists() or source.stat().st_mtime_ns > library.stat().st_mtime_ns:
             yield source
 
 
 def _libraries(root: Path) -> Iterator[Path]:
-    """Find them in a third of the time that ``rglob`` takes: each command waits for it."""
+    """Yield the compiled modules. Every command runs this, and it is three times as fast as ``rglob``."""
     for package in PACKAGES:
         for folder, folders, files in os.walk(root / package):
             folders[:] = [name for name in folders if name != "__pycache__"]
@@ -48,9 +48,12 @@ def _libraries(root: Path) -> Iterator[Path]:
 
 
 def warning(root: Path = ROOT) -> str | None:
-    """Return the line that says which compiled modules are stale and what to do, or None."""
+    """Return a warning that names the stale compiled modules and how to rebuild them, or None."""
     found = stale(root)
     if not found:
         return None
     others = f" and {len(found) - 1} more" if len(found) > 1 else ""
-    return f"compiled modules are older than their sources ({found[0]}{others}), and it is they that run: {REBUILD}"
+    return (
+        f"compiled modules are older than their sources ({found[0]}{others}), so source changes have no "
+        f"effect. Rebuild them: {REBUILD}"
+    )

@@ -1,4 +1,4 @@
-"""``lictor completion``: what a shell completes, made from the command line's own declarations."""
+"""``lictor completion``: shell completion scripts, generated from the command declarations."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from cli.main import load
 from cli.output import say
 
 Choice = tuple[str, str]
-"""A word that can be typed, and what it is."""
+"""A completion candidate and its description."""
 
 commands = Commands()
 
 
 def choices(families: Mapping[str, Mapping[str, Command]]) -> dict[str, tuple[list[Choice], list[Flag]]]:
-    """Return what may follow the words typed so far (``acl token``): words, and flags."""
+    """Return the subcommands and flags that can follow each command prefix, such as ``acl token``."""
     found: dict[str, tuple[list[Choice], list[Flag]]] = {"": ([(word, ALL[word][1]) for word in families], [])}
     for word, commands in families.items():
         found[word] = ([], [])
@@ -130,13 +130,13 @@ SHELLS = {"bash": bash, "zsh": zsh, "fish": fish}
 
 @commands.add("completion", words="bash|zsh|fish", example="bash")
 def completion(args: Args) -> None:
-    """Print the script by which a shell completes commands and flags.
+    """Print a shell completion script for commands and flags.
 
-    bash: put  source <(lictor completion bash)  into ~/.bashrc
-    zsh:  lictor completion zsh > a file _lictor in a folder of $fpath
+    bash: add  source <(lictor completion bash)  to ~/.bashrc
+    zsh:  lictor completion zsh > a file named _lictor in a directory on $fpath
     fish: lictor completion fish > ~/.config/fish/completions/lictor.fish
     """
     shell = args.words[0].lower()
     if shell not in SHELLS:
-        raise UsageError(f"lictor completion: there is a script for {', '.join(SHELLS)}, not for {args.words[0]!r}")
+        raise UsageError(f"lictor completion: unsupported shell {args.words[0]!r}; use one of {', '.join(SHELLS)}")
     say(SHELLS[shell](choices({word: load(word) for word in ALL})), end="")

@@ -1,7 +1,7 @@
-"""How an agent's HTTP API is reached: its address, TLS and the credentials that it is shown.
+"""Settings for connecting to an agent's HTTP API: address, TLS and credentials.
 
-Flags go before the environment. The variables are Consul's and mean what they mean for it; each is read as
-``LICTOR_…`` first, then as ``CONSUL_…``.
+Flags take precedence over the environment. The variables mean the same as in Consul; each is read as ``LICTOR_…``
+first, then as ``CONSUL_…``.
 """
 
 from __future__ import annotations
@@ -26,36 +26,36 @@ from raftstate.model.input_warnings import warn
 
 DEFAULT_ADDRESS = "127.0.0.1:8500"
 HTTP_PORT, HTTPS_PORT = 8500, 8501
-"""Where agents listen, for an address that is no URL and names no port."""
+"""Default ports for an address that is not a URL and has no port."""
 AGENT = "agent"
-"""The group of the flags below, which every command takes that asks an agent."""
+"""The help group of the flags below, which every command that contacts an agent accepts."""
 _CREDENTIAL = re.compile(r"[\x21-\x7e]+")
 
 CONNECTION_FLAGS = (
-    Flag("http-addr", "agent to ask: HOST:PORT, http(s)://HOST:PORT or unix:///PATH (default 127.0.0.1:8500)",
+    Flag("http-addr", "agent address: HOST:PORT, http(s)://HOST:PORT or unix:///PATH (default 127.0.0.1:8500)",
          "ADDRESS", group=AGENT, variable="HTTP_ADDR"),
-    Flag("token", "access token", "TOKEN", group=AGENT, variable="HTTP_TOKEN"),
-    Flag("token-file", "file with the access token", "FILE", group=AGENT, variable="HTTP_TOKEN_FILE"),
-    Flag("ca-file", "CA certificates to check the agent's certificate with (default: the system's)", "FILE",
+    Flag("token", "ACL token", "TOKEN", group=AGENT, variable="HTTP_TOKEN"),
+    Flag("token-file", "file that contains the ACL token", "FILE", group=AGENT, variable="HTTP_TOKEN_FILE"),
+    Flag("ca-file", "CA certificates for verifying the agent's certificate (default: the system CAs)", "FILE",
          group=AGENT, variable="CACERT"),
-    Flag("ca-path", "directory of such CA certificates", "DIR", group=AGENT, variable="CAPATH"),
-    Flag("client-cert", "certificate to show to the agent", "FILE", group=AGENT, variable="CLIENT_CERT"),
-    Flag("client-key", "private key of that certificate", "FILE", group=AGENT, variable="CLIENT_KEY"),
+    Flag("ca-path", "directory of CA certificates", "DIR", group=AGENT, variable="CAPATH"),
+    Flag("client-cert", "client certificate for mTLS to the agent", "FILE", group=AGENT, variable="CLIENT_CERT"),
+    Flag("client-key", "private key of the client certificate", "FILE", group=AGENT, variable="CLIENT_KEY"),
     Flag("tls-server-name", "name to expect in the agent's certificate (default: its host)", "NAME",
          group=AGENT, variable="TLS_SERVER_NAME"),
 )  # fmt: skip
 
 VARIABLES = {
-    "HTTP_SSL": "`true` uses HTTPS for an address that does not say so",
-    "HTTP_SSL_VERIFY": "`false` accepts any certificate of the agent",
-    "HTTP_AUTH": "USER:PASSWORD for a proxy before the agent",
+    "HTTP_SSL": "`true` uses HTTPS even if the address does not specify it",
+    "HTTP_SSL_VERIFY": "`false` skips verification of the agent's certificate",
+    "HTTP_AUTH": "USER:PASSWORD for a proxy in front of the agent",
 }
 """Environment variables without a flag."""
 _VARIABLES = {flag.name: flag.variable for flag in CONNECTION_FLAGS}
 
 
 def setting(args: Args, flag: str) -> str:
-    """Return what was typed for one of the flags above, else what its variable says."""
+    """Return the value of a connection flag, or else of its environment variable."""
     return args.text(flag) or _variable(_VARIABLES[flag])[1]
 
 
@@ -77,7 +77,7 @@ def _switch(suffix: str, *, default: bool) -> bool:
 
 @dataclass(frozen=True)
 class TlsSettings:
-    """How an agent's certificate is checked, and which one it is shown."""
+    """How to verify the agent's certificate, and which client certificate to present."""
 
     ca_file: str = ""
     ca_path: str = ""
@@ -116,10 +116,10 @@ class TlsSettings:
             warn(f"-ca-path: {problem}")
 
     def context(self) -> ssl.SSLContext:
-        """Return the context of a connection. Raises :class:`UsageError` for files that can't be used."""
+        """Return the TLS context for a connection. Raises :class:`UsageError` if a file cannot be used."""
         if bool(self.cert_file) != bool(self.key_file):
             missing = "-client-key" if self.cert_file else "-client-cert"
-            raise UsageError(f"a client certificate needs its key and the other way round: {missing} is missing")
+            raise UsageError(f"-client-cert and -client-key must be used together: {missing} is missing")
         try:
             context = untrusting_context() if self.ca_file or self.ca_path else tls_client_context()
             if self.ca_file:
@@ -145,21 +145,20 @@ def _without_port(name: str) -> str:
 
 @dataclass(frozen=True)
 class AgentAddress:
-    """A parsed address: of a TCP port, below whose path prefix the API may be, or of a unix socket."""
+    """A parsed agent address: a TCP endpoint with an optional path prefix, or a Unix socket."""
 
     scheme: str
     """``http``, ``https`` or ``unix``."""
     host: str = "localhost"
     port: int = 0
     path: str = ""
-    """The socket's path, or what stands before ``/v1``."""
+    """The socket path, or the URL prefix before ``/v1``."""
 
     @classmethod
     def parse(cls, text: str, *, https: bool = False) -> AgentAddress:
-        """Parse ``HOST[:PORT]``, a URL or ``unix://PATH``. ``https`` turns http into it, never the other way round.
+        """Parse ``HOST[:PORT]``, a URL or ``unix://PATH``. ``https`` upgrades http, but never downgrades https.
 
-        A URL without a port means the scheme's own, 80 or 443; any other address means an agent's.
-        Raises :class:`UsageError`.
+        The default port is 80 or 443 for a URL, and the agent's default otherwise. Raises :class:`UsageError`.
         """
         scheme, is_url, rest = text.strip().rpartition("://")
         scheme = scheme.lower() if is_url else "http"
@@ -168,29 +167,29 @@ class AgentAddress:
                 raise _not_an_address(text, "the socket's path is missing")
             return cls("unix", path=rest)
         if scheme not in ("http", "https"):
-            raise _not_an_address(text, f"{scheme!r} is no scheme of an agent")
+            raise _not_an_address(text, f"unsupported scheme {scheme!r}")
         if scheme == "http" and https:
             scheme = "https"
         if rest.count(":") > 1 and "[" not in rest:
-            rest = f"[{rest}]"  # an IPv6 address alone
+            rest = f"[{rest}]"  # a bare IPv6 address
         try:
             parts = urllib.parse.urlsplit(f"//{rest}")
             host, port = parts.hostname, parts.port
         except ValueError as error:
             raise _not_an_address(text, str(error)) from None
         if not host or parts.username or parts.password or parts.query or parts.fragment or port == 0:
-            raise _not_an_address(text, "expected a host, a port and at most a path")
+            raise _not_an_address(text, "only a host, a port and a path are allowed")
         usual = {"http": (HTTP_PORT, 80), "https": (HTTPS_PORT, 443)}[scheme][bool(is_url)]
         return cls(scheme, host, port or usual, parts.path.rstrip("/"))
 
     @property
     def prefix(self) -> str:
-        """Return what stands before ``/v1`` in the path of each request."""
+        """The URL prefix before ``/v1``."""
         return "" if self.scheme == "unix" else self.path
 
     @property
     def url(self) -> str:
-        """Return the URL that paths of the API are appended to; of a unix socket, one for the ``Host`` header."""
+        """The base URL of the API. For a Unix socket it only supplies the ``Host`` header."""
         if self.scheme == "unix":
             return "http://localhost"
         return f"{self.scheme}://{host_port(self.host, self.port)}{self.path}"
@@ -206,7 +205,7 @@ class AgentAddress:
 
 def _not_an_address(text: str, why: str) -> UsageError:
     return UsageError(
-        f"not an agent's address: {text!r} ({why}). Expected HOST:PORT, http(s)://HOST:PORT or unix:///PATH"
+        f"invalid agent address {text!r} ({why}). Expected HOST:PORT, http(s)://HOST:PORT or unix:///PATH"
     )
 
 
@@ -237,14 +236,14 @@ def wants_https() -> bool:
 
 
 def token_of(args: Args) -> str:
-    """Return the access token, or an empty text; what was typed goes before the environment, a token before a file.
+    """Return the ACL token, or "". Flags take precedence over the environment, and a token over a token file.
 
-    Raises :class:`CliError` for one that cannot be sent. No error repeats it.
+    Raises :class:`CliError` for a malformed token. Errors never include the token.
     """
     if args.given("token") and args.given("token-file"):
-        raise UsageError("-token and -token-file contradict each other; give one")
+        raise UsageError("-token and -token-file are mutually exclusive; use only one")
     if not args.given("token-file") and (token := setting(args, "token").strip()):
-        return _checked(token, "the access token")
+        return _checked(token, "the ACL token")
     path = setting(args, "token-file")
     if not path:
         return ""
@@ -252,12 +251,14 @@ def token_of(args: Args) -> str:
         token = read_text(path).strip()
     except (OSError, NotText) as error:
         raise CliError(f"the token file {path} cannot be read: {error}") from None
-    return _checked(token, f"what the token file {path} holds") if token else ""
+    return _checked(token, f"the token in {path}") if token else ""
 
 
 def _checked(token: str, what: str) -> str:
     if not _CREDENTIAL.fullmatch(token):
-        raise UsageError(f"{what} is not a token: it has a space, a line break or a character that no token has")
+        raise UsageError(
+            f"{what} is not valid: it contains a space, a line break or another character that is not allowed"
+        )
     return token
 
 

@@ -1,32 +1,32 @@
-"""Errors of the command line. Each has an exit code, and a text that says what to do next."""
+"""CLI errors. Each has an exit code and a message that says what to do next."""
 
 from __future__ import annotations
 
 EXIT_REFUSED, EXIT_USAGE, EXIT_NO_AGENT, EXIT_NO_LEADER, EXIT_UNKNOWN = 1, 2, 3, 4, 5
 EXIT_CODES = {
     0: "done",
-    EXIT_REFUSED: "refused or failed",
+    EXIT_REFUSED: "rejected or failed",
     EXIT_USAGE: "usage error",
     EXIT_NO_AGENT: "no agent reachable",
-    EXIT_NO_LEADER: "no leader in time",
+    EXIT_NO_LEADER: "timed out waiting for a leader",
     EXIT_UNKNOWN: "the outcome of a write is unknown: check it, then repeat the command",
 }
 
 
 class CliError(Exception):
-    """An error of the command line: its text is printed to stderr, ``exit_code`` is the command's."""
+    """A CLI error. Its message goes to stderr, and the command exits with ``exit_code``."""
 
     exit_code = EXIT_REFUSED
 
 
 class UsageError(CliError):
-    """The command line cannot be understood."""
+    """The command line is invalid."""
 
     exit_code = EXIT_USAGE
 
 
 class Refused(CliError):
-    """The agent refused the request. ``status`` is the HTTP status, ``reason`` its reason code if it has one."""
+    """The agent rejected the request. ``status`` is the HTTP status, ``reason`` its reason code if it has one."""
 
     def __init__(self, text: str, status: int, reason: str = "") -> None:
         super().__init__(text)
@@ -34,17 +34,17 @@ class Refused(CliError):
 
 
 class NoAgent(CliError):
-    """Nothing answers at the agent's address."""
+    """No agent responds at the configured address."""
 
     exit_code = EXIT_NO_AGENT
 
 
 class AgentDown(NoAgent):
-    """No connection to the agent's address can be made: it may not have started yet."""
+    """The connection to the agent failed; it may not have started yet."""
 
 
 class NoLeader(CliError):
-    """The cluster had no leader for as long as the command waits."""
+    """The cluster elected no leader before the command's deadline."""
 
     exit_code = EXIT_NO_LEADER
 

@@ -1,7 +1,7 @@
-"""Command-line flags as Go programs take them: ``-name X``, ``-name=X``, ``--name X``, anywhere among the arguments.
+"""Go-style command-line flags: ``-name X``, ``-name=X`` or ``--name X``, anywhere among the arguments.
 
-argparse has no such form: it matches prefixes of single-dash long options and reads ``-http`` as ``-h ttp``.
-A *command* runs (``services register``); a *family* is a word with commands below it (``services``).
+argparse cannot parse these: it matches prefixes of single-dash long options and reads ``-http`` as ``-h ttp``. A
+*command* can be run (``services register``); a *family* is a group of subcommands (``services``).
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from raftstate.model.input_warnings import warn
 from raftstate.model.similar import most_similar
 
 _FLAG = re.compile(r"--?[A-Za-z_]")
-"""How a flag begins. Whatever else begins with a dash is a word: a number, a line of a list, a certificate."""
+"""The start of a flag. Other arguments that begin with a dash (a number, a list item, a certificate) are positional.
+"""
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h)?")
 _SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, None: 1.0}
 
@@ -36,7 +37,7 @@ def duration(text: str) -> float:
 
 
 def whole(text: str) -> int:
-    """Parse a whole number of at least 0. Raises :class:`ValueError`."""
+    """Parse a non-negative integer. Raises :class:`ValueError`."""
     if not text.isascii() or not text.isdigit():
         raise ValueError("a whole number")
     return int(text)
@@ -72,7 +73,7 @@ class Flag:
     name: str
     help: str
     value: str = "VALUE"
-    """How the help names the value."""
+    """The value's placeholder in the help."""
     parse: Callable[[str], Any] = str
     switch: bool = False
     many: bool = False
@@ -81,7 +82,7 @@ class Flag:
     group: str = ""
     """Flags of one group are shown together, below the command's own."""
     variable: str = ""
-    """What its environment variables, ``LICTOR_…`` and ``CONSUL_…``, end in."""
+    """The suffix of its environment variables, ``LICTOR_…`` and ``CONSUL_…``."""
     goes_with: tuple[str, ...] = ()
     """Flags that are incomplete without this one. After one of them, it is never mistaken for data."""
 
@@ -92,25 +93,25 @@ class Args:
     def __init__(self, values: Mapping[str, Any], words: Sequence[str], rest: Sequence[str]) -> None:
         self._values = values
         self.words = list(words)
-        """Arguments that are no flags."""
+        """The positional arguments."""
         self.rest = list(rest)
         """The program to run and its arguments."""
 
     def with_words(self, *words: str) -> Args:
-        """Return the same flags with other words."""
+        """Return the same flags with different positional arguments."""
         return Args(self._values, words, self.rest)
 
     def given(self, name: str) -> bool:
-        """Tell whether the flag was typed."""
+        """Return whether the flag was given."""
         return name in self._values
 
     def refuse(self, flags: Iterable[Flag], why: str) -> None:
-        """Raise :class:`UsageError` if one of the flags was typed, which say nothing here."""
+        """Raise :class:`UsageError` if any of these flags was given; ``why`` explains why they do not apply."""
         if typed := [f"-{flag.name}" for flag in flags if flag.name in self._values]:
             raise UsageError(f"{', '.join(typed)}: {why}")
 
     def value(self, name: str) -> Any:
-        """Return a typed flag's value, as its parser made it."""
+        """Return the parsed value of a flag that was given."""
         return self._values[name]
 
     def text(self, name: str, default: str = "") -> str:
@@ -118,7 +119,7 @@ class Args:
         return str(self._values.get(name, default))
 
     def number(self, name: str, default: int = 0) -> int:
-        """Return a flag's whole number."""
+        """Return a flag's integer value."""
         return int(self._values.get(name, default))
 
     def seconds(self, name: str, default: float) -> float:
@@ -161,20 +162,20 @@ class Command:
 
     summary: str
     run: Callable[[Args], int | None]
-    """Returns the exit code; None stands for 0."""
+    """Returns the exit code; None means 0."""
     flags: tuple[Flag, ...] = ()
     words: str = ""
     """How the usage line shows the positional arguments, such as ``SOURCE [DESTINATION]``; `words_of` counts them."""
     rest: bool = False
     """Whether a program to run may follow, after ``--``."""
     program_after: int | None = None
-    """For such a command: after how many words the program may follow without ``--``. None: never."""
+    """How many positional arguments precede a program that is given without ``--``. None if ``--`` is required."""
     details: str = ""
     """Help text below the summary."""
     example: str = ""
-    """Arguments that make sense, for the help."""
+    """Example arguments for the help."""
     data_after: int | None = None
-    """After how many words comes one that is arbitrary data, and so may begin with a dash. None: there is none."""
+    """The index of the positional argument that is arbitrary data and may begin with a dash, if there is one."""
 
 
 Run = TypeVar("Run", bound=Callable[[Args], int | None])
@@ -194,8 +195,8 @@ class Commands(dict[str, Command]):
         example: str = "",
         data_after: int | None = None,
     ) -> Callable[[Run], Run]:
-        """Run a function for ``lictor NAME``. Its docstring is the help: a summary and, after an empty line, details;
-        ``details`` follow these. The other arguments are those of `Command`.
+        """Register a function as ``lictor NAME``. Its docstring is the help: a summary, a blank line, then details,
+        to which ``details`` is appended. See `Command` for the other arguments.
         """
 
         def register(run: Run) -> Run:
@@ -208,9 +209,9 @@ class Commands(dict[str, Command]):
 
 
 def words_of(synopsis: str) -> tuple[int, int | None]:
-    """Return how many words a synopsis such as ``SOURCE [DESTINATION]`` stands for, at least and at most.
+    """Return the minimum and maximum number of arguments for a synopsis such as ``SOURCE [DESTINATION]``.
 
-    ``NODE…`` is any number, and ``A | B`` one of both.
+    ``NODE…`` means any number, and ``A | B`` means either one.
     """
     joined = re.sub(r"\s*\|\s*", "|", synopsis)
     needed = re.sub(r"\[[^]]*\](\|\S+)?", "", joined)
@@ -221,7 +222,7 @@ HELP = ("-h", "-help", "--help", "--h")
 
 
 class HelpWanted(Exception):
-    """``-h``, ``-help`` or ``--help`` stands among the arguments."""
+    """The arguments include ``-h``, ``-help`` or ``--help``."""
 
 
 def suggest(word: str, known: Sequence[str]) -> str:
@@ -255,22 +256,22 @@ def parse(command: Command, name: str, argv: Sequence[str]) -> Args:
             raise HelpWanted
         if not _FLAG.match(argument):
             if len(words) == command.program_after:
-                rest = [argument, *arguments]  # flags from here on are the program's
+                rest = [argument, *arguments]  # later flags belong to the program
                 break
             words.append(argument)
             continue
         spelled, has_value, text = argument.removeprefix("-").removeprefix("-").partition("=")
         flag = known.get(spelled) or (_FORMAT if spelled == "format" and "json" in known else None)
         if flag is None:
-            advice = f" If {argument} is no flag, put -- before it." if command.words else ""
+            advice = f" If {argument} is not a flag, put -- before it." if command.words else ""
             raise UsageError(f"{where}: {_unknown(name, spelled, known, advice)}")
         if not has_value:
             if not flag.switch and not arguments:
                 raise UsageError(f"{where}: flag -{spelled} needs a value ({flag.value})")
             if not flag.switch and _is_flag(arguments[0], known):
                 raise UsageError(
-                    f"{where}: flag -{spelled} needs a value ({flag.value}), and {arguments[0]} is a flag. If it is"
-                    f" meant as the value: -{spelled}={arguments[0]}"
+                    f"{where}: flag -{spelled} needs a value ({flag.value}), and {arguments[0]} is a flag. To use "
+                    f"it as the value, write -{spelled}={arguments[0]}"
                 )
             text = "true" if flag.switch else arguments.pop(0)
         try:
@@ -298,9 +299,9 @@ _FORMAT = Flag("json", "", "json|pretty", parse=_is_json)
 
 
 def _unknown(name: str, spelled: str, known: Iterable[str], advice: str) -> str:
-    """Return what is said of a flag that a command has not."""
+    """Return the error message for an unknown flag."""
     if (reason := flag_reason(name, spelled)) is not None:
-        return f"-{spelled} has no meaning here: {reason}"
+        return f"-{spelled} is not supported: {reason}"
     hint = suggest(f"-{spelled}", [f"-{spelling}" for spelling in known])
     return f"unknown flag -{spelled}.{hint or advice} See: lictor {name} -help"
 
@@ -337,7 +338,7 @@ def _check(command: Command, where: str, values: Mapping[str, Any], words: list[
 
 
 def synopsis(command: Command, name: str) -> str:
-    """Return how a command is typed, such as ``lictor kv get [flags] [KEY]``."""
+    """Return a command's synopsis, such as ``lictor kv get [flags] [KEY]``."""
     parts = [f"lictor {name}", "[flags]" if command.flags else "", command.words]
     if command.rest:
         parts.append("[-- CMD ARGS]" if command.program_after is None else "CMD ARGS")
@@ -356,8 +357,8 @@ def usage(command: Command, name: str) -> str:
     if own:
         lines += ["", "Flags:", *_flag_lines(own)]
     if shared:
-        lines += ["", f"Flags for asking the {shared[0].group}:", *_flag_lines(shared)]
-        lines += ["", "In brackets: the environment variable in a flag's place. CONSUL_… works as LICTOR_… does."]
+        lines += ["", f"Flags for connecting to the {shared[0].group}:", *_flag_lines(shared)]
+        lines += ["", "Each flag's environment variable is in brackets. CONSUL_… works as well as LICTOR_…."]
     return "\n".join(lines)
 
 
@@ -382,7 +383,7 @@ def family_usage(word: str, summary: str, commands: Mapping[str, Command]) -> st
 
 
 def command_lines(word: str, commands: Mapping[str, Command]) -> list[str]:
-    """Return a line for each command below a word."""
+    """Return a help line for each subcommand of a family."""
     below = {name.removeprefix(f"{word} "): command for name, command in commands.items() if name != word}
     width = max(map(len, below), default=0)
     return [f"  {name:<{width}}  {command.summary}" for name, command in below.items()]

@@ -1,4 +1,4 @@
-"""The ``lictor`` command: finds the command that was typed, runs it, turns errors into exit codes.
+"""The ``lictor`` entry point: finds the command, runs it, and turns errors into exit codes.
 
 Only the module of that command is imported, so that ``lictor version`` starts quickly.
 """
@@ -31,72 +31,72 @@ from cli.standard_streams import StdoutError, discard_stdout, prepare_streams
 from raftstate.model.input_warnings import WarningsTo
 
 HELP_WORDS = (*HELP, "help")
-"""What asks for help in the place of a command."""
+"""Arguments that request help when given instead of a command."""
 
 TRACEBACK = "LICTOR_TRACEBACK"
-"""Set, it lets an unexpected error show its traceback."""
+"""Set this variable to print the traceback of an unexpected error."""
 FAMILIES = {
-    "demo": ("cli.demo.command", "Show the mesh at work on this machine: a cluster, two apps, refusals, failures"),
-    "ui": ("cli.commands.ui", "Open the agent's web page"),
-    "services": ("cli.commands.services", "Register, deregister and list services, and show one"),
+    "demo": ("cli.demo.command", "Run a local demo: a cluster, two apps, denied calls and failover"),
+    "ui": ("cli.commands.ui", "Open the web UI"),
+    "services": ("cli.commands.services", "Register, deregister, list and inspect services"),
     "intentions": ("cli.commands.intentions", "Allow and deny calls between services"),
     "identity": ("cli.commands.identity", "Revoke and restore identities"),
-    "config": ("cli.commands.config", "Route, split and resolve traffic: write, read, list, delete entries"),
-    "why": ("cli.commands.why", "Say why calls from one service to another fail, and how to mend it"),
-    "check": ("cli.check.command", "Examine this host and the cluster: clocks, ports, certificates, raft, sidecars"),
+    "config": ("cli.commands.config", "Manage configuration entries: routing, traffic splitting, failover"),
+    "why": ("cli.commands.why", "Diagnose why calls from one service to another fail, and how to fix it"),
+    "check": ("cli.check.command", "Check host and cluster health: clocks, ports, certificates, Raft, sidecars"),
     "apply": (
         "cli.commands.apply",
-        "Make intentions, entries, policies, roles and keys as files say, all or none",
+        "Apply intentions, configuration entries, policies, roles and keys from files, atomically",
     ),
-    "export": ("cli.commands.apply", "Write them from a running cluster as such a file"),
-    "import": ("cli.from_consul.command", "Carry over what a running Consul cluster has"),
-    "connect": ("cli.sidecar.command", "Run a sidecar; print its upstreams' environment"),
-    "gateway": ("cli.sidecar.gateway", "Run a gateway: the way into the mesh, or out of it"),
+    "export": ("cli.commands.apply", "Export the cluster's configuration as a file for lictor apply"),
+    "import": ("cli.from_consul.command", "Import data from a running Consul cluster"),
+    "connect": ("cli.sidecar.command", "Run a sidecar proxy, or print the environment variables for its upstreams"),
+    "gateway": ("cli.sidecar.gateway", "Run an ingress or egress gateway"),
     "catalog": ("cli.commands.catalog", "List nodes, services, instances and datacenters"),
-    "health": ("cli.commands.health", "Show the instances of a service, or all checks, with their health"),
+    "health": ("cli.commands.health", "Show the health of a service's instances, or all health checks"),
     "members": ("cli.commands.status", "List the cluster's members"),
     "rtt": ("cli.commands.rtt", "Estimate the round-trip time between two nodes"),
-    "status": ("cli.commands.status", "Show how servers, agents, services and calls are, worst first"),
-    "sidecars": ("cli.commands.status", "List the sidecars of all hosts, those in trouble first"),
+    "status": ("cli.commands.status", "Show the status of servers, agents, services and calls, worst problems first"),
+    "sidecars": ("cli.commands.status", "List the sidecars on all hosts, unhealthy ones first"),
     "info": ("cli.commands.status", "Show the agent's settings and statistics"),
-    "top": ("cli.commands.top", "Show services with their calls, errors and refusals, live"),
-    "tap": ("cli.commands.tap", "Show the calls to a service as they happen"),
+    "top": ("cli.commands.top", "Show live call, error and denial rates by service"),
+    "tap": ("cli.commands.tap", "Stream live calls to a service"),
     "kv": ("cli.commands.kv", "Get, put, delete, export and import keys"),
-    "watch": ("cli.commands.watch", "Wait for a change, and print it or run a program with it"),
+    "watch": ("cli.commands.watch", "Watch for changes, and print them or run a handler"),
     "event": ("cli.commands.event", "Send a user event to the agents of the cluster"),
     "session": ("cli.commands.session", "Create, list, renew and destroy sessions"),
     "lock": ("cli.commands.lock", "Run a program while holding a lock"),
-    "acl": ("cli.commands.acl", "Manage access control: tokens, policies, roles"),
-    "login": ("cli.commands.login", "Log in with another system's token, or by browser"),
-    "logout": ("cli.commands.login", "Delete the token of a login"),
-    "ca": ("cli.commands.ca", "Show and rotate the certificate authority's roots"),
-    "tls": ("cli.commands.tls", "Make the node certificates of a cluster by hand"),
-    "join-token": ("cli.commands.join_token", "Make the tokens with which new hosts join the cluster"),
-    "keygen": ("cli.commands.keygen", "Make the secret that the hosts of a cluster share"),
-    "operator": ("cli.commands.operator", "Manage the servers: raft peers, leadership, autopilot"),
-    "upgrade": ("cli.commands.upgrade", "Upgrade the nodes one after the other, each checked before the next"),
+    "acl": ("cli.commands.acl", "Manage ACL tokens, policies and roles"),
+    "login": ("cli.commands.login", "Log in with a JWT or through OIDC"),
+    "logout": ("cli.commands.login", "Delete a token created by lictor login"),
+    "ca": ("cli.commands.ca", "Show and rotate the mesh CA's root certificates"),
+    "tls": ("cli.commands.tls", "Manage the node CA and node certificates"),
+    "join-token": ("cli.commands.join_token", "Create tokens that let new hosts join the cluster"),
+    "keygen": ("cli.commands.keygen", "Generate the cluster's shared secret"),
+    "operator": ("cli.commands.operator", "Manage the servers: Raft peers, leadership, autopilot"),
+    "upgrade": ("cli.commands.upgrade", "Run a rolling upgrade, with a health check after each node"),
     "snapshot": ("cli.commands.snapshot", "Save, restore and inspect the replicated state"),
-    "agent": ("cli.commands.agent", "Run one node, server or client"),
+    "agent": ("cli.commands.agent", "Run an agent, as a server or a client"),
     "validate": ("cli.commands.validate", "Check configuration files without starting anything"),
-    "reload": ("cli.commands.status", "Have the agent reload its configuration"),
-    "maint": ("cli.commands.maint", "Take a node or a service out of service for maintenance, and back"),
+    "reload": ("cli.commands.status", "Reload the agent's configuration"),
+    "maint": ("cli.commands.maint", "Enable or disable maintenance mode for a node or service"),
     "logs": ("cli.commands.monitor", "Show the last lines of the agent's log"),
-    "monitor": ("cli.commands.monitor", "Show the agent's log as it is written"),
-    "debug": ("cli.commands.debug", "Collect what explains a problem of an agent into one archive"),
-    "join": ("cli.commands.status", "Confirm that agents are in one cluster"),
-    "leave": ("cli.commands.status", "Have the agent leave the cluster and end"),
+    "monitor": ("cli.commands.monitor", "Stream the agent's log"),
+    "debug": ("cli.commands.debug", "Collect an agent's debugging information into an archive"),
+    "join": ("cli.commands.status", "Join the agent to a cluster"),
+    "leave": ("cli.commands.status", "Gracefully leave the cluster and shut the agent down"),
     "force-leave": ("cli.commands.status", "Remove a failed node from the cluster"),
     "cluster": (
         "cli.cluster.commands",
-        "Run a cluster on this machine, and inject faults. NODE is a name, the beginning of one, or: leader",
+        "Run a local cluster and inject faults. NODE is a name, a name prefix, or the word leader",
     ),
-    "chaos": ("cli.chaos.commands", "Test a cluster: clients under faults, and a check of what they read"),
-    "completion": ("cli.completion", "Print the script by which bash, zsh or fish complete commands"),
+    "chaos": ("cli.chaos.commands", "Run clients against a cluster while injecting faults, and verify consistency"),
+    "completion": ("cli.completion", "Print a completion script for bash, zsh or fish"),
     "version": ("cli.commands.version", "Print the version"),
 }
 GROUPS = {
     "LOOK": ("demo", "ui", "status", "sidecars", "members", "health", "top", "tap", "why", "logs", "check"),
-    "SERVICES AND CALLS": ("services", "catalog", "connect", "gateway", "intentions", "identity", "config"),
+    "SERVICE MESH": ("services", "catalog", "connect", "gateway", "intentions", "identity", "config"),
     "FILES": ("apply", "export", "import", "validate"),
     "KEYS, LOCKS, EVENTS": ("kv", "session", "lock", "watch", "event"),
     "ACCESS": ("acl", "login", "logout", "join-token", "keygen", "ca", "tls"),
@@ -105,9 +105,9 @@ GROUPS = {
         *("operator", "upgrade", "snapshot"),
     ),
     "TRY AND TEST": ("cluster", "chaos"),
-    "THIS COMMAND": ("completion", "version"),
+    "OTHER": ("completion", "version"),
 }
-"""The commands as the help lists them: each once."""
+"""The commands by help section. Each appears once."""
 ALIASES = {
     "service": "services",
     "intention": "intentions",
@@ -120,28 +120,28 @@ ALIASES = {
 }
 
 CONSULS_ERROR, CONSULS_UNKNOWN = 1, 127
-"""Exit codes of Consul's command: for every error, and where it does not know the first word."""
+"""Exit codes of the Consul CLI: for any error, and for an unknown command."""
 
 
 def _consuls_code(argv: Sequence[str]) -> int:
-    """Return the exit code of an error that scripts know from Consul's command."""
+    """Return the exit code that the Consul CLI would use for an error."""
     word = ALIASES.get(argv[0], argv[0])
     if word not in FAMILIES and reason_of(argv) is None:
         return CONSULS_UNKNOWN
-    return 2 if (word, *argv[1:2]) == ("intentions", "check") else CONSULS_ERROR  # whose 1 says: denied
+    return 2 if (word, *argv[1:2]) == ("intentions", "check") else CONSULS_ERROR  # there, 1 means denied
 
 
 def overview() -> str:
     """Return the help text of ``lictor`` itself."""
     width = max(map(len, FAMILIES))
-    lines = ["Usage: lictor COMMAND [flags]", "", "  A service mesh: identity, intentions and mutual TLS.", ""]
+    lines = ["Usage: lictor COMMAND [flags]", "", "  A service mesh with service discovery, intentions and mTLS.", ""]
     lines.append("Commands:")
     for title, words in GROUPS.items():
         lines += [f"  {title}", *(f"  {word:<{width}}  {FAMILIES[word][1]}" for word in words)]
     lines += [
         "",
-        "Flags are typed -name VALUE, -name=VALUE or --name VALUE; -- ends them. Every command that asks an agent",
-        "takes -http-addr (or LICTOR_HTTP_ADDR, CONSUL_HTTP_ADDR; default 127.0.0.1:8500) and -wait (default 10s).",
+        "Write flags as -name VALUE, -name=VALUE or --name VALUE; -- ends them. Every command that contacts an agent",
+        "accepts -http-addr (or LICTOR_HTTP_ADDR, CONSUL_HTTP_ADDR; default 127.0.0.1:8500) and -wait (default 10s).",
         "",
         "Exit codes:",
         *(f"  {code}  {meaning}" for code, meaning in EXIT_CODES.items()),
@@ -150,18 +150,18 @@ def overview() -> str:
 
 
 CONSULS = {"tls": "cli.commands.tls_consul"}
-"""Families that do something else under Consul's name, because its files and flags mean something else."""
+"""Families that behave differently when run as ``consul``, because Consul's files and flags differ."""
 
 
 def load(word: str) -> dict[str, Command]:
-    """Import the module of a word's commands, and return them by their full names."""
+    """Import a family's module and return its commands by full name."""
     own = FAMILIES[word][0]
     commands: Commands = importlib.import_module(CONSULS.get(word, own) if called_as_consul() else own).commands
     return {name: command for name, command in commands.items() if name.partition(" ")[0] == word}
 
 
 def find(commands: Mapping[str, Command], word: str, argv: Sequence[str]) -> tuple[str, list[str]]:
-    """Return the full name of the command that the arguments after the word name, and the remaining ones."""
+    """Return the full name of the command that the arguments select, and the remaining arguments."""
     for count in (2, 1, 0):
         name = " ".join([word, *argv[:count]])
         if len(argv) >= count and name in commands:
@@ -172,7 +172,7 @@ def find(commands: Mapping[str, Command], word: str, argv: Sequence[str]) -> tup
     names = [name.partition(" ")[2] for name in commands]
     if (len(argv) == 1 or argv[1] in HELP) and any(name.startswith(f"{argv[0]} ") for name in names):
         raise HelpWanted
-    hint = suggest(typed, names) or f" It is one of: {', '.join(names)}."
+    hint = suggest(typed, names) or f" Available commands: {', '.join(names)}."
     raise UsageError(f"lictor {word}: unknown command {typed or argv[0]!r}.{hint}")
 
 
@@ -184,10 +184,10 @@ def run(argv: Sequence[str]) -> int:
         say(overview())
         return 0 if argv else CONSULS_UNKNOWN if called_as_consul() else EXIT_USAGE
     if list(argv[:2]) == ["connect", "ca"]:
-        argv = argv[1:]  # where Consul has these commands
+        argv = argv[1:]  # Consul nests these under `connect`
     word = ALIASES.get(argv[0], argv[0])
     if (absent := reason_of([word, *argv[1:]])) is not None:
-        raise CliError(f"lictor {absent[0]} is not there: {absent[1]}")
+        raise CliError(f"lictor {absent[0]} is not supported: {absent[1]}")
     if word not in FAMILIES:
         raise UsageError(f"lictor: unknown command {argv[0]!r}.{suggest(word, list(FAMILIES))} See: lictor -help")
     commands = load(word)
@@ -208,7 +208,7 @@ def run(argv: Sequence[str]) -> int:
     try:
         return command.run(args) or 0
     except Exception as error:
-        from node.errors import NodeError  # it loads much, which not every command needs
+        from node.errors import NodeError  # a slow import that most commands do not need
 
         if isinstance(error, NodeError):
             raise CliError(str(error)) from None
@@ -256,6 +256,6 @@ def _bug(error: Exception) -> str:
     if isinstance(error, OSError) and error.strerror:
         return f"{error.strerror}" + (f": {error.filename}" if error.filename else "") + f" ({where})"
     return (
-        f"{type(error).__name__} at {where}: this is a bug in lictor. Please report it; {TRACEBACK}=1 shows the"
-        " traceback, which may hold secrets"
+        f"{type(error).__name__} at {where}: this is a bug in lictor. Please report it; {TRACEBACK}=1 shows the "
+        "traceback, which may contain secrets"
     )

@@ -1,7 +1,7 @@
-"""What commands print: text, tables and JSON.
+"""Command output: text, tables and JSON.
 
-Names, notes and check output come from other people and programs. Everything printed passes through this module,
-which escapes control characters, so that no such text can steer the terminal or forge a line.
+Names, notes and check output are untrusted. All output passes through this module, which escapes control characters
+so that such text cannot control the terminal or forge a line.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from functools import lru_cache
 from typing import Any, TextIO
 
 NAMED_MAX = 5
-"""Names that one line has; of the others it gives the number."""
+"""How many names a line lists; the rest are only counted."""
 _CODES = {"green": "32", "red": "31", "yellow": "33", "bold": "1", "dim": "2", "cyan": "36"}
 # C0 and C1 controls, line and paragraph separators, overrides of the writing direction, halves of surrogate pairs.
 _CONTROL = "\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069\ud800-\udfff"
@@ -26,12 +26,12 @@ _IN_LINE = re.compile(f"[{_CONTROL}\t\n]")
 
 
 class Styled(str):
-    """Text that is shown in a colour, bold or dim where the terminal takes it."""
+    """Text with a colour, bold or dim style, which is applied if the terminal supports it."""
 
     style: str
 
     def __new__(cls, text: object, style: str) -> Styled:
-        """Make one; ``style`` is a colour, ``bold`` or ``dim``."""
+        """Create styled text; ``style`` is a colour, ``bold`` or ``dim``."""
         made = super().__new__(cls, text)
         made.style = style
         return made
@@ -43,7 +43,7 @@ def one_line(value: object) -> str:
 
 
 def several_lines(value: object) -> str:
-    """Return a text with its control characters escaped, but for line breaks and tabs."""
+    """Return text with control characters escaped, except line breaks and tabs."""
     return _IN_TEXT.sub(_escape, str(value).replace("\r\n", "\n"))
 
 
@@ -63,12 +63,12 @@ def _shown(part: object, stream: TextIO) -> str:
 
 
 def say(*parts: object, end: str = "\n") -> None:
-    """Print parts with a space between them, at once: a reader of a pipe sees progress too."""
+    """Print parts separated by spaces, and flush so that a pipe's reader sees progress."""
     print(*(_shown(part, sys.stdout) for part in parts), end=end, flush=True)
 
 
 def note(text: object) -> None:
-    """Print something that is not the command's output to stderr, if that takes it."""
+    """Print a diagnostic to stderr, ignoring write errors."""
     with suppress(OSError):
         print(several_lines(text), file=sys.stderr, flush=True)
 
@@ -89,15 +89,15 @@ def as_text(value: object) -> str:
 
 
 def named(names: Sequence[str]) -> str:
-    """Return names as a list, with the number of those that are left out."""
+    """Return the first few names, comma-separated, and a count of the rest."""
     shown = ", ".join(names[:NAMED_MAX])
     return shown + (f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else "")
 
 
 def print_table(head: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str = "") -> None:
-    """Print rows as columns two spaces apart, as Consul's commands do.
+    """Print rows in columns two spaces apart, like the Consul CLI.
 
-    `empty` goes to stderr where there are no rows: a bare head does not say whether something is wrong.
+    If there are no rows, `empty` goes to stderr, because a header alone does not show whether something is wrong.
     """
     cells = [[_cell(value) for value in row] for row in (head, *rows)]
     if len(cells) == 1 and empty:
@@ -127,7 +127,7 @@ def unicode_escaped(text: str) -> str:
 
 
 def print_value(value: bytes, before: str = "") -> None:
-    """Print a stored value and a line break: as it is into a file or pipe, escaped on a terminal."""
+    """Print a stored value and a newline: raw to a file or pipe, escaped on a terminal."""
     if sys.stdout.isatty():
         say(before + value.decode("utf-8", "backslashreplace"))
     else:
@@ -137,12 +137,12 @@ def print_value(value: bytes, before: str = "") -> None:
 
 
 def called_as_consul() -> bool:
-    """Whether the command was typed as ``consul``, through a link of that name."""
+    """Whether the command was run as ``consul``, through a symlink."""
     return os.path.basename(sys.argv[0]) == "consul"
 
 
 def output_name() -> str:
-    """Return the path of the file that stdout was redirected to; empty where it is none."""
+    """Return the path of the file that stdout is redirected to; empty if it is not a regular file."""
     try:
         name = os.readlink(f"/proc/self/fd/{sys.stdout.fileno()}")
         return name if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode) else ""

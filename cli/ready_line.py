@@ -4,11 +4,11 @@ from __future__ import annotations
 
 READY = "is ready"
 DETAIL = "  "
-"""Begins the lines after it that list identity and ports."""
+"""The prefix of the lines after it, which list the identity and ports."""
 
 
 def introduction(output: str) -> list[str]:
-    """Return the ready line in a process's output with its details; nothing while it is not ready."""
+    """Return the ready line and its detail lines from a process's output; empty if it is not ready yet."""
     lines = output.splitlines()
     first = next((number for number, line in enumerate(lines) if READY in line), None)
     return [] if first is None else [lines[first], *(line for line in lines[first:] if line.startswith(DETAIL))]

@@ -1,6 +1,6 @@
 """The pages of ``docs/reference/`` that are generated from declarations: ``commands.md`` and ``metrics.md``.
 
-``python -m cli.reference`` writes them anew; a test fails while they differ from the declarations.
+``python -m cli.reference`` regenerates them; a test fails while they differ from the declarations.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def _meaning(flag: Flag) -> str:
 
 
 def _escaped(text: str) -> str:
-    """Escape what Markdown or a table would take for markup."""
+    """Escape characters that are markup in Markdown or in a table."""
     for mark in ("\\", "|", "<", "*"):
         text = text.replace(mark, f"\\{mark}")
     return text

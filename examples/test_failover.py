@@ -1,4 +1,4 @@
-"""A chaos test to copy: no acknowledged write is lost when the leader is killed, again and again.
+"""A chaos test to copy: no acknowledged write is lost when the leader is killed repeatedly.
 
 It needs pytest, and ``lictor`` on the PATH. Run it with ``pytest examples/test_failover.py``.
 """
@@ -23,11 +23,11 @@ class Cluster:
         self.directory = str(directory)
 
     def nodes(self, verb: str, *words: str) -> str:
-        """Run ``lictor cluster``, which starts, kills, pauses and cuts off nodes; return what it printed."""
+        """Run ``lictor cluster``, which starts, kills, pauses and partitions nodes; return what it printed."""
         return _run("cluster", verb, *words, "-dir", self.directory)
 
     def status(self) -> list[dict[str, Any]]:
-        """Return each node with its state, its part in raft and its address."""
+        """Return each node with its state, its Raft role and its address."""
         done = subprocess.run(  # without check: the exit code is 1 while a node is dead
             ["lictor", "cluster", "status", "-json", "-dir", self.directory], stdout=subprocess.PIPE, check=False
         )
@@ -57,7 +57,7 @@ def test_no_write_is_lost_when_the_leader_is_killed(cluster: Cluster) -> None:
         cluster.ask("client-1", "kv", "put", f"order/{number}", "paid")
         cluster.nodes("kill", "leader")
         assert cluster.ask("client-1", "kv", "get", f"order/{number}").strip() == "paid"
-        cluster.nodes("up")  # starts what does not run, and waits until it is ready
+        cluster.nodes("up")  # starts the stopped nodes, and waits until they are ready
 
     written = [f"order/{number}" for number in range(ROUNDS)]
     for node in ("client-1", "server-1", "server-2", "server-3"):

@@ -1,4 +1,4 @@
-"""Write man pages and shell completion, made from the command line's own declarations.
+"""Generate man pages and shell completion scripts from the command declarations.
 
 python packaging/cli_texts.py FOLDER      # FOLDER gets man1/*.1, lictor.bash, _lictor (zsh) and lictor.fish
 """
@@ -56,12 +56,12 @@ def overview_page(families: Iterable[str]) -> str:
         ".SH NAME\nlictor \\- service mesh and service registry",
         ".SH SYNOPSIS\n.B lictor\n.I COMMAND\n[flags]",
         ".SH DESCRIPTION\nRuns the servers, agents and sidecars of a service mesh, and the commands for them.",
-        "Flags are typed \\-name VALUE, \\-name=VALUE or \\-\\-name VALUE.",
+        "Write flags as \\-name VALUE, \\-name=VALUE or \\-\\-name VALUE.",
         ".SH COMMANDS",
         *(f".TP\n.BR lictor\\-{_roff(word)} (1)\n{_roff(FAMILIES[word][1])}" for word in families),
         ".SH ENVIRONMENT",
-        ".TP\n.B LICTOR_HTTP_ADDR, CONSUL_HTTP_ADDR\nThe agent to ask: HOST:PORT, a URL, or unix:///PATH.",
-        ".TP\n.B LICTOR_HTTP_TOKEN, CONSUL_HTTP_TOKEN\nThe access token.",
+        ".TP\n.B LICTOR_HTTP_ADDR, CONSUL_HTTP_ADDR\nThe agent's address: HOST:PORT, a URL, or unix:///PATH.",
+        ".TP\n.B LICTOR_HTTP_TOKEN, CONSUL_HTTP_TOKEN\nThe ACL token.",
         ".SH EXIT STATUS",
         *(f".TP\n.B {code}\n{meaning}" for code, meaning in EXIT_CODES.items()),
         "",

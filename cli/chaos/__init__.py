@@ -1,6 +1,6 @@
-"""Chaos runs: real processes under real faults, and a check of the recorded history.
+"""Chaos testing: runs real processes under real faults, and checks the recorded history.
 
-Nouns: an *operation* is one call by one client, with the times of its invocation and its return; a *history* is all
-operations of a run; a *fault* is what was done to the cluster meanwhile; a *verdict* says whether some order of the
-operations, compatible with their times, explains every answer (Herlihy & Wing, 1990).
+An *operation* is one call by one client, with its invocation and return times. A *history* is all operations of a
+run. A *fault* is a failure injected into the cluster. A *verdict* states whether some order of the operations,
+consistent with their times, explains every response (Herlihy & Wing, 1990).
 """

@@ -1,4 +1,4 @@
-"""``lictor chaos``: clients under faults on a local cluster, and a check of what they read."""
+"""``lictor chaos``: runs clients against a local cluster while injecting faults, and verifies consistency."""
 
 from __future__ import annotations
 
@@ -31,16 +31,16 @@ def _minutes(text: str) -> float:
 
 @commands.add(
     "chaos run",
-    Flag("seed", "the seed of faults and clients (default 1)", "N", parse=whole),
-    Flag("minutes", "how long (default 1)", "M", parse=_minutes),
-    Flag("clients", "how many concurrent clients (default 6)", "N", parse=whole),
-    Flag("faults", f"which kinds (default {DEFAULT_FAULTS}; also skew)", "LIST"),
-    Flag("servers", "how many servers the cluster made for the run has (default 3)", "N", parse=whole),
-    Flag("dir", "use the running cluster of this directory instead of making one", "DIR"),
-    Flag("out", "where report, history and timeline go (default ./chaos-SEED)", "DIR"),
+    Flag("seed", "random seed for faults and clients (default 1)", "N", parse=whole),
+    Flag("minutes", "duration of the run (default 1)", "M", parse=_minutes),
+    Flag("clients", "number of concurrent clients (default 6)", "N", parse=whole),
+    Flag("faults", f"kinds of faults to inject (default {DEFAULT_FAULTS}; also skew)", "LIST"),
+    Flag("servers", "number of servers in the temporary cluster (default 3)", "N", parse=whole),
+    Flag("dir", "use the running cluster in this directory instead of a temporary one", "DIR"),
+    Flag("out", "directory for the report, history and timeline (default ./chaos-SEED)", "DIR"),
     Flag(
         "port-offset",
-        "add this to every port of the cluster made for the run (default: free ones)",
+        "add this to every port of the temporary cluster (default: find free ports)",
         "N",
         parse=whole,
     ),
@@ -55,9 +55,9 @@ def run(args: Args) -> int:
     options = _options(args)
     out = Path(args.text("out", f"chaos-{options.seed}"))
     try:
-        out.mkdir(parents=True, exist_ok=True)  # before the run, whose results would be lost
+        out.mkdir(parents=True, exist_ok=True)  # fail before the run, so that its results are not lost
     except OSError as error:
-        raise CliError(f"can't write in {out}: {error.strerror}. Choose another -out") from None
+        raise CliError(f"cannot write to {out}: {error.strerror}. Choose another -out") from None
     if args.given("dir"):
         return _run_and_check(Supervisor(Layout(Path(args.text("dir")))), options, out)
     with tempfile.TemporaryDirectory(prefix="lictor-chaos-", ignore_cleanup_errors=True) as scratch:
@@ -70,7 +70,7 @@ def _options(args: Args) -> Options:
 
     kinds = tuple(args.text("faults", DEFAULT_FAULTS).split(","))
     if unknown := [kind for kind in kinds if kind not in FAULT_KINDS]:
-        raise UsageError(f"-faults: {unknown[0]!r} is none of {', '.join(FAULT_KINDS)}")
+        raise UsageError(f"-faults: {unknown[0]!r} is not one of {', '.join(FAULT_KINDS)}")
     if "skew" in kinds:
         skewed(1.0)  # raises now if libfaketime is missing
     return Options(
@@ -89,7 +89,7 @@ def _run_on_new_cluster(args: Args, directory: Path, options: Options, out: Path
 
     layout = Layout(directory)
     servers = args.number("servers", 3)
-    Plan(servers, 2)  # refuses a number that makes no cluster
+    Plan(servers, 2)  # validates the number of servers
     offset = args.number("port-offset") if args.given("port-offset") else free_offset(servers, 2, standard=False)
     write_plan(layout, Plan(servers, 2, offset))
     supervisor = Supervisor(layout)

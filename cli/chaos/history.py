@@ -1,4 +1,4 @@
-"""The record of a chaos run: operations by clients, faults done to nodes, leaders seen."""
+"""The record of a chaos run: client operations, injected faults and observed leaders."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ FOREVER = math.inf
 
 
 class Operation(msgspec.Struct, frozen=True):
-    """One call on one key. An operation that certainly had no effect is left out of the history.
+    """One call on one key. An operation that certainly had no effect is omitted from the history.
 
-    Values are unique per write, so that a value names the write it came from.
+    Values are unique per write, so that a value identifies the write it came from.
     """
 
     client: str
@@ -25,20 +25,20 @@ class Operation(msgspec.Struct, frozen=True):
     returned_s: float = FOREVER
     """:data:`FOREVER` when the outcome was never known: it may take effect at any later time."""
     value: str | None = None
-    """Read: what was answered (None: no such key). Write and cas: the new value."""
+    """For a read, the returned value (None if the key is absent). For a write or cas, the new value."""
     expected: str | None = None
-    """Cas only: the value that must be there."""
+    """Cas only: the expected current value."""
     succeeded: bool = True
-    """Cas only: the answer; without meaning while the outcome is unknown."""
+    """Cas only: the result; meaningless if the outcome is unknown."""
     mode: str = ""
     """Read only: ``default``, ``consistent`` or ``stale``."""
     node: str = ""
     index: int = 0
-    """Read only: the answer's X-Consul-Index."""
+    """Read only: the response's X-Consul-Index."""
 
     @property
     def known(self) -> bool:
-        """Whether the caller got an answer."""
+        """Whether the caller got a response."""
         return self.returned_s != FOREVER
 
 
@@ -52,7 +52,7 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 class LeaderSpan(msgspec.Struct, frozen=True):
-    """From ``since_s`` on, ``leader`` led ``term``, by a poll of the nodes (empty: no leader)."""
+    """``leader`` led ``term`` from ``since_s`` on, as seen by polling the nodes (empty if there was no leader)."""
 
     since_s: float
     leader: str
@@ -68,4 +68,4 @@ class History(msgspec.Struct):
     faults: list[Fault]
     leaders: list[LeaderSpan]
     tried_s: float = 0.0
-    """When the last client ended; ``operations`` lacks the reads that got no answer."""
+    """When the last client stopped. ``operations`` omits reads that got no response."""

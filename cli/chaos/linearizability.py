@@ -18,12 +18,13 @@ import msgspec
 from cli.chaos.history import CAS, FOREVER, READ, WRITE, Operation
 
 STEPS_MAX = 200_000
-"""Of the search for one key."""
+"""The step budget of the search for one key."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The answer for one key. When not ``linearizable``, ``stuck`` holds the operations of which none could be next
-    at the furthest point that the search reached. ``undecided`` means that the step budget ran out."""
+    """The result for one key. When not ``linearizable``, ``stuck`` holds the operations of which none could be next
+    at the furthest point that the search reached. ``undecided`` means that the step budget ran out.
+    """
 
     key: str
     linearizable: bool
@@ -84,7 +85,9 @@ def check_key(key: str, operations: Iterable[Operation]) -> Verdict:
 
 
 def check(operations: Iterable[Operation]) -> list[Verdict]:
-    """Check every key on its own; stale reads promise less and are left out (see :func:`session_violations`)."""
+    """Check every key on its own; stale reads have weaker guarantees and are excluded (see
+    :func:`session_violations`).
+    """
     by_key: dict[str, list[Operation]] = defaultdict(list)
     for op in operations:
         if op.mode != "stale":
@@ -93,8 +96,9 @@ def check(operations: Iterable[Operation]) -> list[Verdict]:
 
 
 def session_violations(operations: Iterable[Operation]) -> list[str]:
-    """Return what breaks the promise of every read mode: answers come from real writes, and are never older than
-    what the same client saw of that key through the same node (by the answer's index)."""
+    """Return violations of the guarantees of every read mode: values come from real writes, and a client never sees
+    an older index for a key than it saw before through the same node.
+    """
     ops = sorted(operations, key=lambda op: op.invoked_s)
     written: dict[str, dict[str | None, float]] = defaultdict(dict)
     for op in ops:

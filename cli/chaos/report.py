@@ -12,15 +12,15 @@ from cli.chaos.runner import Report
 
 @dataclass(frozen=True)
 class WriteGap:
-    """From `begin_s` to `end_s` no write was acknowledged, although clients tried all the time.
+    """An interval in which no write was acknowledged, although clients kept trying.
 
-    It is at least as long as its faults; what the cluster needed to recover is the part in which none was in force.
+    It lasts at least as long as its faults. The part without an active fault is the cluster's recovery time.
     """
 
     begin_s: float
     end_s: float
     faults: tuple[Fault, ...]
-    """Those that were in force at some time of the gap, in the order in which they came."""
+    """The faults that overlap the gap, in order."""
 
     @property
     def length_s(self) -> float:
@@ -29,7 +29,7 @@ class WriteGap:
 
     @property
     def unharmed_s(self) -> float:
-        """Return the longest part of the gap in which no fault was in force."""
+        """Return the longest part of the gap in which no fault was active."""
         free, at = 0.0, self.begin_s
         for fault in sorted(self.faults, key=lambda one: one.begin_s):
             free = max(free, fault.begin_s - at)
@@ -38,8 +38,9 @@ class WriteGap:
 
 
 def write_gaps(history: History) -> list[WriteGap]:
-    """Return the times between two acknowledged writes, longest first; the first begins with the run, and the last
-    ends when the clients did: what they tried last may have got no answer."""
+    """Return the gaps between acknowledged writes, longest first. The first starts with the run, and the last ends
+    when the clients stopped, since their last attempts may have had no response.
+    """
     moments = sorted(op.returned_s for op in history.operations if op.kind != READ and op.known)
     tried_s = history.tried_s or max((op.invoked_s for op in history.operations), default=history.duration_s)
     pairs = itertools.pairwise([0.0, *moments, max([tried_s, *moments])])
@@ -57,8 +58,8 @@ def describe(gap: WriteGap) -> str:
         f"{fault.kind} {', '.join(fault.nodes)} {fault.begin_s:.1f}-{fault.end_s:.1f} s" for fault in gap.faults
     )
     return (
-        f"{gap.length_s:.2f} s from {gap.begin_s:.1f} to {gap.end_s:.1f} s, {gap.unharmed_s:.2f} s of it on end with "
-        f"no fault in force ({faults or 'no fault'})"
+        f"{gap.length_s:.2f} s from {gap.begin_s:.1f} to {gap.end_s:.1f} s, {gap.unharmed_s:.2f} s of it in a row "
+        f"with no active fault ({faults or 'no fault'})"
     )
 
 
@@ -68,7 +69,7 @@ GAP_SHOWN_S = 1.0
 
 
 def lines(report: Report) -> list[str]:
-    """Return the report: faults, answers, and violations if there are any."""
+    """Return the report: faults, responses, and violations if there are any."""
     history = report.history
     kinds = Counter(fault.kind for fault in history.faults)
     reads = Counter(op.mode for op in history.operations if op.kind == READ)
@@ -82,11 +83,11 @@ def lines(report: Report) -> list[str]:
         "  faults     " + (", ".join(f"{count} {kind}" for kind, count in sorted(kinds.items())) or "none"),
         f"  leaders    {len(terms)} terms seen with a leader",
         "  reads      " + ", ".join(f"{count} {mode}" for mode, count in sorted(reads.items())),
-        f"  writes     {len(writes) - unknown} answered, {unknown} of unknown outcome,"
-        f" longest gap {gaps[0].length_s:.2f} s",
+        f"  writes     {len(writes) - unknown} acknowledged, {unknown} of unknown outcome, longest gap "
+        f"{gaps[0].length_s:.2f} s",
     ]
     out += [f"  gap        {describe(gap)}" for gap in gaps[:GAPS_SHOWN] if gap.length_s >= GAP_SHOWN_S]
-    out += [f"  answer     {count}x {text}" for text, count in sorted(report.errors.items())]
+    out += [f"  error      {count}x {text}" for text, count in sorted(report.errors.items())]
     for verdict in report.verdicts:
         if verdict.undecided:
             out.append(f"UNDECIDED  {verdict.key}: the search was too large ({verdict.operations} operations)")

@@ -34,7 +34,9 @@ class Options(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The result of a run. It passed when nothing was lost, every key is linearizable and no session went back."""
+    """The result of a run. It passed when nothing was lost, every key is linearizable and no client's reads went
+    backwards.
+    """
 
     history: History
     verdicts: list[Verdict]
@@ -110,7 +112,7 @@ class Faults:
             "disk-full": self._free_disk,
             "skew": self._restart,
         }
-        # Nobody waits until a node is ready: that the clients wait is part of the run.
+        # Do not wait for the node to be ready: making the clients wait is part of the test.
         await _on_each(nodes, end.get(kind, lambda node: self.cluster.start([node])))
 
     def _restart(self, node: str, skew_s: float = 0.0) -> None:
@@ -119,14 +121,14 @@ class Faults:
         self.cluster.start([node], skewed(skew_s) if skew_s else ())
 
     def _free_disk(self, node: str) -> None:
-        """Free the disk and restart the node: one that wrote meanwhile has stopped."""
+        """Free the disk and restart the node, which has stopped if it tried to write meanwhile."""
         self.disks.free(node)
         self.cluster.stop([node])
         self.cluster.start([node])
 
 
 async def _on_each(nodes: list[str], do: OnNode) -> None:
-    """Do something that blocks to all nodes at once."""
+    """Run a blocking function for all nodes concurrently."""
     await asyncio.gather(*(asyncio.to_thread(do, node) for node in nodes))
 
 
@@ -165,7 +167,7 @@ async def run(cluster: Supervisor, options: Options, say: Callable[[str], None])
     lost: list[str] = []
     for node in cluster.servers:
         found = await missing(addresses[node], recorder, timeout_s=20)
-        lost += [f"{item}, asked at {node}" for item in found]
+        lost += [f"{item}, queried at {node}" for item in found]
     history = History(options.seed, recorder.now_s(), recorder.operations, faults.done, spans, tried_s)
     say(f"checking {len(history.operations)} operations")
     return Report(

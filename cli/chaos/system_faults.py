@@ -1,7 +1,7 @@
-"""Faults that need the operating system: full disks and wrong clocks.
+"""Faults that need the operating system: full disks and clock skew.
 
-A server's disk is a small tmpfs where mounting is allowed, so that a full one is a full one (ENOSPC). Where it is
-not, the process gets a bound on the size of its files (RLIMIT_FSIZE), which fails its writes in the same places.
+If mounting is permitted, a server's disk is a small tmpfs, so that writes really fail with ENOSPC. Otherwise the
+process gets a file size limit (RLIMIT_FSIZE), which makes the same writes fail.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from cli.errors import CliError
 DISK_BYTES = 256 << 20
 _FILL = "fills-the-disk"
 _LOG_ROOM_BYTES = 64 << 10
-"""What a bounded process may still write to its log, to say why it stops."""
+"""How much a limited process may still log, to report why it stops."""
 _LIBRARIES = "/usr/lib/*/faketime/libfaketime.so.1"
 
 
 def skewed(skew_s: float) -> tuple[str, ...]:
-    """Return the command prefix that sets a process's wall clock wrong by that much.
+    """Return the command prefix that skews a process's wall clock by that much.
 
     Its monotonic clock stays right, as on a real machine. Raises :class:`CliError` without libfaketime.
     """
@@ -35,7 +35,7 @@ def skewed(skew_s: float) -> tuple[str, ...]:
     return (
         "env", f"LD_PRELOAD={found[0]}", f"FAKETIME={skew_s:+.3f}s", "FAKETIME_DONT_FAKE_MONOTONIC=1",
         "FAKETIME_DISABLE_SHM=1",
-        # Else it also shifts what threads wait by for each other, Python's interpreter lock among it: they spin.
+        # Otherwise timed waits between threads, including the GIL's, are skewed too and spin.
         "FAKETIME_FORCE_MONOTONIC_FIX=0",
     )  # fmt: skip
 
@@ -73,20 +73,20 @@ class SmallDisks:
                 subprocess.run(["umount", str(self._directory(node))], check=True, capture_output=True)
 
     def fill(self, node: str) -> None:
-        """Leave no room on a node's disk."""
+        """Fill a node's disk."""
         directory = self._directory(node)
         if directory.is_mount():
             _write_until_full(directory / _FILL)
             return
         process = self._supervisor.process(node)
         if process is None or process.state() == DEAD:
-            raise CliError(f"{node} does not run, so its files cannot be bounded")
+            raise CliError(f"{node} is not running, so its file size cannot be limited")
         log = self._supervisor.layout.log(node)
         _, hard = resource.prlimit(process.pid, resource.RLIMIT_FSIZE)
         resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (log.stat().st_size + _LOG_ROOM_BYTES, hard))
 
     def free(self, node: str) -> None:
-        """Remove what :meth:`fill` wrote, and the bound it set."""
+        """Remove what :meth:`fill` wrote, and the limit it set."""
         (self._directory(node) / _FILL).unlink(missing_ok=True)
         process = self._supervisor.process(node)
         if process is not None and process.state() != DEAD:
@@ -95,7 +95,7 @@ class SmallDisks:
 
 
 def _write_until_full(path: Path) -> None:
-    """Write a file until the disk holds no byte more."""
+    """Write to a file until the disk is completely full."""
     with path.open("ab", buffering=0) as file:
         for size in (1 << 20, 4096, 1):
             block = bytes(size)

@@ -20,10 +20,10 @@ FAULTS = {
     "kill": ("#c0392b", "killed"),
     "kill-all": ("#641e16", "all killed"),
     "pause": ("#e67e22", "paused"),
-    "partition": ("#7d3c98", "cut off both ways"),
-    "one-way": ("#d98ad9", "deaf, but heard"),
+    "partition": ("#7d3c98", "partitioned"),
+    "one-way": ("#d98ad9", "inbound blocked"),
     "disk-full": ("#7e5109", "disk full"),
-    "skew": ("#f1c40f", "clock wrong"),
+    "skew": ("#f1c40f", "clock skewed"),
 }
 """The colour of each fault, and what it did to its nodes."""
 UNKNOWN_FAULT = ("#566573", "other fault")
@@ -60,7 +60,8 @@ class _Canvas:
 
 def draw(history: History, nodes: list[str]) -> str:
     """Return an SVG document: one lane per node with its faults and, below them, its terms as leader; then the
-    operations answered per interval and those of unknown outcome, and the slowest answer of each interval."""
+    completed operations per interval and those of unknown outcome, and the slowest response of each interval.
+    """
     canvas = _Canvas(history.duration_s)
     top = 46.0
     canvas.text(LEFT, 20, f"Chaos run, seed {history.seed}: {len(history.operations)} operations", size=15)
@@ -93,10 +94,10 @@ def draw(history: History, nodes: list[str]) -> str:
 
 
 def _draw_legend(canvas: _Canvas, history: History) -> None:
-    """Name the colours of the faults that came, and of leadership."""
+    """Draw the legend for leadership and for the faults that occurred."""
     met = {fault.kind for fault in history.faults}
     entries = [FAULTS[kind] for kind in FAULTS if kind in met]
-    entries.append((TERM_COLOURS[0], "leads (a colour per term)"))
+    entries.append((TERM_COLOURS[0], "leader (one colour per term)"))
     if met - FAULTS.keys():
         entries.append(UNKNOWN_FAULT)
     x = float(LEFT)
@@ -107,7 +108,7 @@ def _draw_legend(canvas: _Canvas, history: History) -> None:
 
 
 def _draw_operations(canvas: _Canvas, history: History, top: float) -> float:
-    """Draw answered and unknown operations per interval, then the slowest answers; return the lowest y used."""
+    """Draw completed and unknown operations per interval, then the slowest responses; return the lowest y used."""
     bucket_s = max(BUCKET_S_MIN, history.duration_s / 200)
     answered: Counter[int] = Counter()
     unknown: Counter[int] = Counter()

@@ -1,5 +1,6 @@
 """The clients of a chaos run: they read, write and compare-and-set keys through every node, register services and
-intentions, and record each answer."""
+intentions, and record each response.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +55,7 @@ class Recorder:
         return f"chaos/{seed}/{generation}/{rng.randrange(KEYS_AT_ONCE)}"
 
     def count_error(self, text: str) -> None:
-        """Count an answer that was not a success, by its first words."""
+        """Count an error response by its first line."""
         text = text.strip().split("\n")[0]
         if len(text) > ERROR_SHOWN_MAX:
             text = text[: ERROR_SHOWN_MAX - 1] + "…"
@@ -71,7 +72,7 @@ class Client:
         self.seed = seed
         self.rng = random.Random(f"{seed}/{name}")
         self.stopping = False
-        """Set it to have the client end after the operation under way: one that is cancelled would go unrecorded."""
+        """Set this to stop after the operation in flight; a cancelled operation would not be recorded."""
 
     async def run(self, until_s: float) -> None:
         """Issue operations until the run is ``until_s`` seconds old."""
@@ -111,7 +112,9 @@ class Client:
     async def _ask(
         self, http: aiohttp.ClientSession, method: str, url: str, **sent: Any
     ) -> tuple[aiohttp.ClientResponse, str] | None:
-        """Return an answer and its text: one of status 200, or 404 of a read. Others are counted as errors."""
+        """Return a response and its body if the status is 200, or 404 for a read. Anything else is counted as an
+        error.
+        """
         try:
             async with http.request(method, url, **sent) as answer:
                 text = await answer.text()
@@ -125,7 +128,7 @@ class Client:
 
     async def _write(self, http: aiohttp.ClientSession, node: str, url: str, op: Operation) -> bool:
         began_s = self.recorder.now_s()
-        # aiohttp sends a PUT again when a kept connection broke under it; without an id it might be applied twice.
+        # aiohttp resends a PUT if a keep-alive connection breaks, so without an id it could be applied twice.
         headers = {REQUEST_ID_HEADER: uuid.uuid4().hex}
         answer = await self._ask(http, "PUT", url, data=op.value, headers=headers)
         # Even a refused connection proves nothing: it may have been the second attempt.
@@ -144,7 +147,7 @@ class Client:
     async def _read(
         self, http: aiohttp.ClientSession, node: str, base: str, key: str, mode: str
     ) -> tuple[str | None, int] | None:
-        """Return (value, ModifyIndex) as read, or None when no answer came."""
+        """Return (value, ModifyIndex) as read, or None without a response."""
         began_s = self.recorder.now_s()
         found = await self._ask(http, "GET", f"{base}/v1/kv/{key}" + ("" if mode == "default" else f"?{mode}"))
         if found is None:
@@ -181,7 +184,7 @@ class Client:
 async def missing(address: str, recorder: Recorder, *, timeout_s: float) -> list[str]:
     """Return the acknowledged registrations and intentions that a consistent read at ``address`` does not show.
 
-    Retries until ``timeout_s`` while no leader answers; raises :class:`TimeoutError` then.
+    Retries until ``timeout_s`` while there is no leader; raises :class:`TimeoutError` then.
     """
     deadline = time.monotonic() + timeout_s
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=5)) as http:
@@ -196,7 +199,7 @@ async def missing(address: str, recorder: Recorder, *, timeout_s: float) -> list
             if services is not None and intentions is not None:
                 break
             if time.monotonic() > deadline:
-                raise TimeoutError(f"{address} gave no consistent answer within {timeout_s} s after the faults ended")
+                raise TimeoutError(f"{address} served no consistent read within {timeout_s} s after the faults ended")
             await asyncio.sleep(0.1)
     pairs = {(row["SourceName"], row["DestinationName"]) for row in intentions}
     lost = [f"service {name}" for name in sorted(recorder.services - set(services))]

@@ -1,1 +1,1 @@
-"""``lictor check``: examines this host and the cluster, before an installation and after it."""
+"""``lictor check``: checks this host and the cluster, before and after installation."""

@@ -1,4 +1,4 @@
-"""What the cluster's own answers say of its state. Pure: each function judges one answer of the HTTP API."""
+"""Cluster checks. Each function evaluates one HTTP API response and does no I/O."""
 
 from __future__ import annotations
 
@@ -17,25 +17,26 @@ ROOT_SOON = datetime.timedelta(days=60)
 
 
 def agent(own: Mapping[str, Any], installed: str) -> Finding:
-    """Judge ``/v1/agent/self``. ``installed``: the version of this command."""
+    """Evaluate ``/v1/agent/self``. ``installed``: the version of this command."""
     config = own["DebugConfig"]
-    text = f"the agent of {config['NodeName']} answers; it runs version {displayed(config['LictorVersion'])}"
+    text = f"the agent of {config['NodeName']} responds and runs version {displayed(config['LictorVersion'])}"
     if config["LictorVersion"] != installed:
         return Finding(
-            "agent", WARNING, f"{text}, this command is of {installed}", "restart the agent after an upgrade"
+            "agent", WARNING, f"{text}, but this command is version {installed}", "restart the agent after an upgrade"
         )
     return Finding("agent", OK, text)
 
 
 def members(rows: Rows) -> Iterator[Finding]:
-    """Judge ``/v1/agent/members``: the agents and their versions."""
+    """Evaluate ``/v1/agent/members``: the agents and their versions."""
     gone = [row["Name"] for row in rows if row["Status"] != ALIVE]
     if gone:
         yield Finding(
             "agents",
             FAILED,
             f"{len(gone)} of {len(rows)} agents are missing: {named(gone)}",
-            "start them, or see their logs and port 8300 towards the servers; for good: lictor force-leave NODE",
+            "start them, or check their logs and their access to port 8300 on the servers; to remove one "
+            "permanently: lictor force-leave NODE",
         )
     else:
         yield Finding("agents", OK, f"{counted(len(rows), 'agent')}, all alive")
@@ -53,33 +54,33 @@ def _versions(rows: Rows) -> Finding:
 
 
 def warnings(checks: Rows) -> Iterator[Finding]:
-    """Judge ``/v1/health/state/warning``: what the nodes themselves warn of."""
+    """Evaluate ``/v1/health/state/warning``: the nodes' own warnings."""
     warned = [row for row in checks if row["CheckID"].startswith(NODE_WARNING)]
     for row in warned:
-        # With a wrong clock calls fail already; the others will.
+        # Clock skew already breaks calls; the other problems will later.
         status = FAILED if row["CheckID"] == f"{NODE_WARNING}clock" else WARNING
         hint = _HINTS.get(row["CheckID"].removeprefix(NODE_WARNING), f"see the log of {row['Node']}")
         yield Finding("nodes", status, f"{row['Node']}: {row['Output']}", hint)
     if not warned:
-        yield Finding("nodes", OK, "clocks, certificates and disks of all agents are well")
+        yield Finding("nodes", OK, "clocks, certificates and disks of all agents are healthy")
 
 
 _HINTS = {
-    "clock": "run an NTP client there",
+    "clock": "run an NTP client on that host",
     "certificate": "docs/tasks/node-certificates.md",
-    "disk": "make room there, or a server stops",
+    "disk": "free up disk space on that host; a server stops when its disk is full",
 }
 
 
 def raft(health: Mapping[str, Any]) -> Iterator[Finding]:
-    """Judge ``/v1/operator/autopilot/health``."""
+    """Evaluate ``/v1/operator/autopilot/health``."""
     servers = health["Servers"] or []
     leader = next((one["Name"] for one in servers if one["Leader"]), "")
     for one in servers:
         if not one["Healthy"]:
             text = f"server {one['Name']} is down or far behind; its last contact was {one['LastContact']} ago"
             yield Finding(
-                "raft", FAILED, text, f"see the log of {one['Name']}, its disk, and port 8300 between the servers"
+                "raft", FAILED, text, f"check the log of {one['Name']}, its disk, and port 8300 between the servers"
             )
     if not leader:
         yield Finding(
@@ -87,7 +88,7 @@ def raft(health: Mapping[str, Any]) -> Iterator[Finding]:
         )
         return
     tolerance = health["FailureTolerance"]
-    text = f"{leader} leads {counted(len(servers), 'server')}; {tolerance or 'none'} may fail"
+    text = f"{leader} leads {counted(len(servers), 'server')}; failure tolerance {tolerance}"
     if tolerance:
         yield Finding("raft", OK, text)
     else:
@@ -95,28 +96,28 @@ def raft(health: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def roots(answer: Mapping[str, Any], now: datetime.datetime) -> Finding:
-    """Judge ``/v1/connect/ca/roots``."""
+    """Evaluate ``/v1/connect/ca/roots``."""
     active = next((one for one in answer["Roots"] or [] if one["Active"]), None)
     if active is None:
         return Finding(
-            "authority", FAILED, "there is no active root: no service gets a certificate", "lictor ca rotate"
+            "authority", FAILED, "there is no active root: no service can get a certificate", "lictor ca rotate"
         )
     ends = datetime.datetime.fromisoformat(active["NotAfter"])
-    text = f"the root of the services' certificates is valid until {ends:%Y-%m-%d}"
+    text = f"the mesh CA's root certificate is valid until {ends:%Y-%m-%d}"
     if ends - now < ROOT_SOON:
         return Finding("authority", FAILED if ends < now else WARNING, text, "lictor ca rotate")
     return Finding("authority", OK, text)
 
 
 def sidecars(traffic: Mapping[str, Any], now: datetime.datetime) -> Iterator[Finding]:
-    """Judge ``/v1/mesh/traffic``: the state of the sidecars and their certificates."""
+    """Evaluate ``/v1/mesh/traffic``: the state of the sidecars and their certificates."""
     rows = traffic["Sidecars"] or []
     well = 0
     for row in rows:
         where = f"{row['Instance']} on {row['Node']}"
         expires = row["CertificateExpires"]
         if not row["Ready"]:
-            text = f"the sidecar of {where} is not ready: {row['Trouble'] or 'it does not say why'}"
+            text = f"the sidecar of {where} is not ready: {row['Trouble'] or 'no reason reported'}"
             yield Finding(
                 "sidecars", FAILED, text, "start it: lictor connect, or systemctl status 'lictor-sidecar@*'"
             )
@@ -128,17 +129,21 @@ def sidecars(traffic: Mapping[str, Any], now: datetime.datetime) -> Iterator[Fin
         else:
             well += 1
     if well == len(rows):
-        yield Finding("sidecars", OK, f"{counted(well, 'sidecar')}, all ready" if rows else "there is no sidecar yet")
+        yield Finding(
+            "sidecars", OK, f"{counted(well, 'sidecar')}, all ready" if rows else "there are no sidecars yet"
+        )
 
 
 def incoming(rows: Rows) -> Iterator[Finding]:
-    """Judge ``/v1/mesh/ports``: whether others reach the sidecars of the agent's host."""
+    """Evaluate ``/v1/mesh/ports``: whether other hosts can reach the sidecars of the agent's host."""
     closed: dict[tuple[str, str], list[str]] = {}
     for row in rows:
         if row["Cause"]:
             closed.setdefault((row["Address"], row["Text"]), []).append(row["From"])
     for (address, text), nodes in closed.items():
-        hint = f"open TCP port {address.rpartition(':')[2]} of this host to the others; sidecars use 20000 and up"
+        hint = (
+            f"open TCP port {address.rpartition(':')[2]} on this host to the other hosts; sidecars use 20000 and up"
+        )
         yield Finding("sidecar ports", FAILED, f"{named(sorted(set(nodes)))} cannot reach {address}: {text}", hint)
     if rows and not closed:
         nodes = sorted({row["From"] for row in rows})

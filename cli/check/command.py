@@ -1,4 +1,4 @@
-"""``lictor check``: one line for each thing that was examined, and a hint with each failure."""
+"""``lictor check``: prints one line per check, with a hint for each failure."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ commands = Commands()
 
 @commands.add(
     "check",
-    Flag("config", "examine also what this cluster.toml says of the host", "FILE"),
-    Flag("node", "this host's node in the file; default: the host's name", "NAME"),
+    Flag("config", "also check the host against this cluster.toml", "FILE"),
+    Flag("node", "this host's node in the file (default: the hostname)", "NAME"),
     Flag("json", "print the findings as JSON", switch=True),
     *API_FLAGS,
     example="-config cluster.toml -node server-1",
 )
 def check(args: Args) -> int:
-    """Examine this host and the cluster: a line for each thing, a hint with each failure.
+    """Check this host and the cluster, with one line per check and a hint for each failure.
 
-    Before an installation no agent runs: then the host is examined, its ports, and the way to the
-    servers of the file. With an agent, the whole cluster.
-    Exit codes: 0 nothing failed; 1 something did; 3 nothing failed, and no agent answers.
+    Before installation, without an agent, it checks the host, its ports, and connectivity to the servers in the
+    file. With an agent, it also checks the whole cluster. Exit codes: 0 if nothing failed; 1 if something failed;
+    3 if nothing failed but no agent is reachable.
     """
     config, node = _configured(args)
     api = Api.of(args)
@@ -71,7 +71,7 @@ def _configured(args: Args) -> tuple[ClusterConfig | None, NodeConfig | None]:
     """Return the configuration and this host's node in it, as far as they are given."""
     if not args.given("config"):
         if args.given("node"):
-            raise UsageError("lictor check: -node names a node of a file: give -config too")
+            raise UsageError("lictor check: -node requires -config")
         return None, None
     name = args.text("node") or socket.gethostname().partition(".")[0]
     config = load_config_of(args.text("config"), name)
@@ -94,10 +94,10 @@ def _examine(api: Api, config: ClusterConfig | None, node: NodeConfig | None) ->
         own = api.get("/v1/agent/self").json()
     except NoAgent as error:
         own = None
-        yield Finding(NO_AGENT, SKIPPED, f"{error}", "before an installation this is as it must be")
+        yield Finding(NO_AGENT, SKIPPED, f"{error}", "this is expected before installation")
     except CliError as error:
         own = None
-        yield Finding("agent", FAILED, str(error), "give a token that may read the agent: -token-file FILE")
+        yield Finding("agent", FAILED, str(error), "pass a token with agent:read: -token-file FILE")
     here = own is None or _is_local(api)
     if here:
         yield host.open_files(own["DebugConfig"].get("OpenFilesMax") if own is not None else None)
@@ -117,10 +117,10 @@ def _is_local(api: Api) -> bool:
 
 
 def _node(config: ClusterConfig | None, node: NodeConfig | None, own: dict[str, Any] | None) -> Iterator[Finding]:
-    """Examine what belongs to this host's node."""
+    """Check this host's node."""
     if own is not None:
         debug = own["DebugConfig"]
-        if debug.get("DataDir"):  # agents of older releases do not tell
+        if debug.get("DataDir"):  # agents of older releases do not report it
             yield host.disk(Path(debug["DataDir"]), is_server=bool(debug["ServerMode"]))
     elif node is not None:
         yield host.disk(node.data_dir, is_server=node.is_server)
@@ -163,22 +163,25 @@ def _cluster(api: Api, own: dict[str, Any], *, here: bool) -> Iterator[Finding]:
 def _asked(
     api: Api, name: str, path: str, judge: Callable[[Any], Iterable[Finding]], accepted: tuple[int, ...] = ()
 ) -> Iterator[Finding]:
-    """Ask the agent and judge its answer; what it refuses is a finding too."""
+    """Query the agent and evaluate the response. A rejected request is a finding too."""
     try:
         yield from judge(api.get(path, accepted=accepted).json())
     except NoLeader as error:
         yield Finding(
-            name, FAILED, str(error), "see that a majority of the servers runs: docs/tasks/operations.md#lost-quorum"
+            name,
+            FAILED,
+            str(error),
+            "make sure that a majority of the servers is running: docs/tasks/operations.md#lost-quorum",
         )
     except Refused as error:
-        hint = "give a token that may read it: -token-file FILE" if error.status == 403 else ""
+        hint = "pass a token with read access: -token-file FILE" if error.status == 403 else ""
         yield Finding(name, SKIPPED, str(error), hint)
     except CliError as error:
         yield Finding(name, FAILED, str(error))
 
 
 def names(port: int, address: str) -> Finding:
-    """Examine whether the agent's DNS finds the servers."""
+    """Check that the agent's DNS resolves the servers."""
     from dnslib import DNSRecord
 
     try:
@@ -186,7 +189,9 @@ def names(port: int, address: str) -> Finding:
             DNSRecord.question("consul.service.consul").send(address, port, timeout=DNS_TIMEOUT_S)
         )
     except (OSError, ValueError) as error:
-        return Finding("dns", FAILED, f"DNS does not answer at {address}:{port}: {error}", "see the log of the agent")
+        return Finding(
+            "dns", FAILED, f"DNS does not respond at {address}:{port}: {error}", "see the log of the agent"
+        )
     if not answer.rr:
-        return Finding("dns", WARNING, f"DNS answers at {address}:{port}, and finds no server", "lictor members")
-    return Finding("dns", OK, f"DNS answers at {address}:{port}, and finds the servers")
+        return Finding("dns", WARNING, f"DNS responds at {address}:{port}, but returns no servers", "lictor members")
+    return Finding("dns", OK, f"DNS responds at {address}:{port}, and resolves the servers")

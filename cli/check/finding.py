@@ -1,4 +1,4 @@
-"""What was found out about one thing: a line of ``lictor check``."""
+"""The result of one check: a line of ``lictor check``."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ OK: Final = "ok"
 WARNING: Final = "warning"
 FAILED: Final = "failed"
 SKIPPED: Final = "skipped"
-"""It could not be examined; the text says why."""
+"""The check could not run; the text explains why."""
 
 
 @dataclass(frozen=True)
 class Finding:
-    """One examined thing."""
+    """The result of one check."""
 
     name: str
     status: str
     text: str
     hint: str = ""
-    """What to do."""
+    """How to fix the problem."""
 
 
 def counted(number: int, one: str, many: str = "") -> str:

@@ -1,4 +1,4 @@
-"""What can be found out on a host without an agent: limits, clock, disk, ports, certificates, the way to servers."""
+"""Host checks that need no agent: limits, clock, disk, ports, certificates and connectivity to the servers."""
 
 from __future__ import annotations
 
@@ -27,21 +27,21 @@ if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
 FILES_LEAST = 65_536
-"""As the systemd units of the package set it."""
+"""The limit that the package's systemd units set."""
 FREE_BYTES_LEAST, FREE_BYTES_GOOD = 500 << 20, 5 << 30
 SYNCS = 9
 SYNC_MS_GOOD = 30.0
-"""A write of the cluster waits for one sync on a majority of the servers."""
+"""Each Raft write waits for one sync on a majority of the servers."""
 DIAL_S = 3.0
 EXPIRES_SOON = datetime.timedelta(days=30)
-"""As the nodes' own warnings."""
+"""The same threshold as for the nodes' own warnings."""
 _TIMEX_BYTES = 256
 """More than ``struct timex`` has on any system; its first field, ``modes``, is 0: adjtimex(2) changes nothing."""
 _TIME_ERROR = 5
 
 
 def open_files(agent_most: int | None) -> Finding:
-    """Examine how many files and connections the agent may open; None: what is started from here may."""
+    """Check the agent's open file limit; with None, the limit of a process started from here."""
     who = "a process started here" if agent_most is None else "the agent"
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1] if agent_most is None else agent_most
     if most == resource.RLIM_INFINITY or most >= FILES_LEAST:
@@ -49,13 +49,13 @@ def open_files(agent_most: int | None) -> Finding:
     return Finding(
         "files",
         WARNING,
-        f"{who} may open {most} files and connections; {FILES_LEAST} are better",
+        f"{who} may open {most} files and connections; {FILES_LEAST} is recommended",
         f"raise the limit: LimitNOFILE={FILES_LEAST} in the systemd unit, or ulimit -Hn {FILES_LEAST} as root",
     )
 
 
 def clock() -> Finding:
-    """Examine whether the kernel's clock is kept by NTP (adjtimex(2))."""
+    """Check whether NTP synchronises the kernel's clock (adjtimex(2))."""
     try:
         state = ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES))
     except (OSError, AttributeError):
@@ -64,38 +64,38 @@ def clock() -> Finding:
 
 
 def judged_clock(state: int) -> Finding:
-    """Return the finding for an answer of adjtimex(2)."""
+    """Return the finding for a result of adjtimex(2)."""
     if state < 0:
-        return Finding("clock", SKIPPED, "this system does not tell whether its clock is synchronised")
+        return Finding("clock", SKIPPED, "this system does not report whether its clock is synchronised")
     if state == _TIME_ERROR:
         return Finding(
             "clock",
             WARNING,
-            "nothing keeps this host's clock right; from 5 minutes' difference on, certificates are refused",
+            "this host's clock is not synchronised; a skew of 5 minutes or more causes certificates to be rejected",
             "run an NTP client, such as chrony or systemd-timesyncd; in a container, on its host",
         )
     return Finding("clock", OK, "this host's clock is synchronised")
 
 
 def disk(directory: Path, *, is_server: bool) -> Finding:
-    """Examine the disk of a node's data: its room, and on a server how long a sync takes."""
+    """Check a node's data disk: free space and, on a server, fsync latency."""
     there = next(one for one in (directory, *directory.absolute().parents) if one.exists())
     free = shutil.disk_usage(there).free
     if free < FREE_BYTES_GOOD:
         status = FAILED if free < FREE_BYTES_LEAST else WARNING
-        text = f"{free >> 20} MiB are free for {directory}; a server whose disk is full stops"
-        return Finding("disk", status, text, "make room, or set another data_dir")
+        text = f"{free >> 20} MiB are free for {directory}; a server stops when its disk is full"
+        return Finding("disk", status, text, "free up disk space, or set another data_dir")
     room = f"{free >> 30} GiB are free for {directory}"
     if not is_server:
         return Finding("disk", OK, room)
     try:
         took_ms = _sync_ms(there)
     except OSError as error:
-        return Finding("disk", OK, f"{room}; it cannot be written to from here: {error.strerror}")
+        return Finding("disk", OK, f"{room}; this user cannot write to it: {error.strerror}")
     if took_ms > SYNC_MS_GOOD:
-        text = f"a sync in {there} takes {took_ms:.0f} ms, and each write of the cluster waits for one"
+        text = f"an fsync in {there} takes {took_ms:.0f} ms, and every Raft write waits for one"
         return Finding("disk", WARNING, text, "put data_dir on a local SSD")
-    return Finding("disk", OK, f"{room}, and a sync takes {took_ms:.1f} ms")
+    return Finding("disk", OK, f"{room}, and an fsync takes {took_ms:.1f} ms")
 
 
 def _sync_ms(directory: Path) -> float:
@@ -111,7 +111,7 @@ def _sync_ms(directory: Path) -> float:
 
 
 def ports(node: NodeConfig) -> Iterator[Finding]:
-    """Examine whether the ports of a node that does not run are free."""
+    """Check that the ports of a stopped node are free."""
     wanted = list(node_ports(node))
     problems = 0
     for address, port, udp in wanted:
@@ -128,22 +128,22 @@ def ports(node: NodeConfig) -> Iterator[Finding]:
 
 
 def _taken(where: str, port: int, node: str, code: int) -> Finding:
-    text, hint = f"nothing can listen on {where} of {node}: {os.strerror(code)}", "choose another port"
+    text, hint = f"cannot listen on {where} of {node}: {os.strerror(code)}", "choose another port"
     if code == errno.EADDRNOTAVAIL:
-        text = f"{where} of {node} is no address of this host"
-        hint = "name this host's node with -node, or correct its addresses in cluster.toml"
+        text = f"{where} of {node} is not an address of this host"
+        hint = "select this host's node with -node, or correct its addresses in cluster.toml"
     elif code == errno.EADDRINUSE:
-        text = f"{where} of {node} is taken{owner_of(port)}"
-        hint = "end that process, or give the node another port"
+        text = f"{where} of {node} is in use{owner_of(port)}"
+        hint = "stop that process, or give the node another port"
     return Finding("ports", FAILED, text, hint)
 
 
 def servers(
     endpoints: Sequence[tuple[str, str, int]], *, may_be_down: bool, timeout_s: float = DIAL_S
 ) -> Iterator[Finding]:
-    """Examine whether this host reaches the servers, by name, address and port.
+    """Check that this host can reach the servers, given as (name, address, port).
 
-    ``may_be_down``: before the installation a refused connection shows that the way is open.
+    With ``may_be_down`` (before installation), a refused connection counts as reachable.
     """
     with ThreadPoolExecutor(max(1, min(16, len(endpoints)))) as pool:
         outcomes = list(pool.map(lambda one: _dial(one[1], one[2], timeout_s), endpoints))
@@ -151,23 +151,23 @@ def servers(
     for (name, address, port), problem in zip(endpoints, outcomes, strict=True):
         where = f"{name} at {host_port(address, port)}"
         if not problem or (may_be_down and problem == errno.ECONNREFUSED):
-            reached.append(name + (" (it does not run yet)" if problem else ""))
+            reached.append(name + (" (not running yet)" if problem else ""))
             continue
         refused = problem == errno.ECONNREFUSED
         yield Finding(
             "servers",
             FAILED,
-            f"this host does not reach {where}: {os.strerror(problem)}",
+            f"this host cannot reach {where}: {os.strerror(problem)}",
             f"start the agent of {name}, or see its log"
             if refused
             else f"open TCP port {port} from this host to {name}",
         )
     if reached:
-        yield Finding("servers", OK, f"this host reaches {', '.join(reached)}")
+        yield Finding("servers", OK, f"this host can reach {', '.join(reached)}")
 
 
 def _dial(address: str, port: int, timeout_s: float) -> int:
-    """Return the error number of a connection, 0 if it was made."""
+    """Return the errno of a connection attempt, or 0 on success."""
     try:
         socket.create_connection((address, port), timeout_s).close()
     except TimeoutError:
@@ -178,7 +178,7 @@ def _dial(address: str, port: int, timeout_s: float) -> int:
 
 
 def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime) -> Finding:
-    """Examine a node's certificate file."""
+    """Check a node's certificate file."""
     from cryptography import x509
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
@@ -194,7 +194,9 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
         certificate.verify_directly_issued_by(ca)
     except FileNotFoundError as error:
         text = f"{node.name} has no certificate yet: {error.filename} is missing"
-        return Finding("certificate", WARNING, text, f"join with a token, or, where ca-key.pem is: {make}")
+        return Finding(
+            "certificate", WARNING, text, f"join with a token, or run this on the host that has ca-key.pem: {make}"
+        )
     except OSError as error:
         return Finding(
             "certificate", SKIPPED, f"{error.filename} cannot be read: {error.strerror}", "run this as root"
@@ -202,13 +204,13 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
     except PkiError as error:
         return Finding("certificate", FAILED, str(error))
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm) as error:
-        text = f"{files.cert(node.name)} does not fit {files.ca}: {error or type(error).__name__}"
+        text = f"{files.cert(node.name)} cannot be verified with {files.ca}: {error or type(error).__name__}"
         return Finding("certificate", FAILED, text, make)
     return _validity(certificate, "certificate", f"the certificate of {node.name}", make, now)
 
 
 def https_certificate(node: NodeConfig, now: datetime.datetime) -> Finding:
-    """Examine the files with which a node's API serves HTTPS."""
+    """Check the certificate and key of a node's HTTPS API."""
     from cryptography import x509
 
     from node.errors import PkiError
@@ -235,12 +237,14 @@ def _validity(certificate: Certificate, name: str, what: str, renew: str, now: d
 
 
 def cluster_file(config: ClusterConfig) -> Iterable[Finding]:
-    """Examine what a valid ``cluster.toml`` says as a whole."""
+    """Check a valid ``cluster.toml`` as a whole."""
     count = len(config.servers())
     text = (
         f"{config.path.name} is valid: {counted(count, 'server')}, {counted(len(config.nodes) - count, 'other node')}"
     )
     if count in (1, 2):
-        yield Finding("configuration", WARNING, f"{text}; no server may fail", "run three servers")
+        yield Finding(
+            "configuration", WARNING, f"{text}; the cluster cannot tolerate a server failure", "run three servers"
+        )
     else:
         yield Finding("configuration", OK, text)

@@ -1,8 +1,8 @@
-"""A cluster on one machine: each node a process of its own, with its data, log and pid file under one directory.
+"""A cluster on one machine: one process per node, with all data, logs and pid files under one directory.
 
-DIR/cluster.toml    what runs: written once, then the user's
+DIR/cluster.toml    configuration: generated once, then free to edit
 DIR/tls/            node certificates
 DIR/data/NODE/      a node's journal, snapshots, registrations
-DIR/logs/NODE.log   what it printed
-DIR/run/NODE.pid    its process
+DIR/logs/NODE.log   its output
+DIR/run/NODE.pid    its pid and start time
 """

@@ -34,17 +34,17 @@ def _supervisor(args: Args) -> Supervisor:
 
 
 def _where(layout: Layout) -> str:
-    """Return the flag with which further commands find this cluster; empty for the default directory."""
+    """Return the ``-dir`` flag for follow-up commands; empty for the default directory."""
     return "" if str(layout.directory) == str(Path(DEFAULT_DIR)) else f" -dir {layout.directory}"
 
 
 @commands.add(
     "cluster up",
-    Flag("servers", f"how many servers (default {DEFAULT_SERVERS})", "N", parse=whole),
-    Flag("clients", f"how many client agents (default {DEFAULT_CLIENTS})", "N", parse=whole),
+    Flag("servers", f"number of servers (default {DEFAULT_SERVERS})", "N", parse=whole),
+    Flag("clients", f"number of client agents (default {DEFAULT_CLIENTS})", "N", parse=whole),
     Flag(
         "port-offset",
-        "add this to every port; auto: find free ports, and leave the standard ones to others",
+        "add this to every port; auto finds free ports other than the standard ones",
         "N",
         parse=port_offset,
         aliases=("port-base",),
@@ -55,7 +55,7 @@ def _where(layout: Layout) -> str:
     example="-servers 3 -clients 2",
 )
 def up(args: Args) -> None:
-    """Start servers and client agents, each a process of its own."""
+    """Start servers and client agents as separate processes."""
     layout = _layout(args)
     if layout.config.exists():
         supervisor = _supervisor(args)
@@ -69,14 +69,14 @@ def up(args: Args) -> None:
         except PortsTaken as error:
             remove(layout)  # the next attempt may choose other ports
             free = free_offset(plan.servers, plan.clients)
-            raise PortsTaken(f"{error}, these are free: -port-offset {free}") from None
+            raise PortsTaken(f"{error}. These ports are free: -port-offset {free}") from None
         except CliError:
             remove(layout)
             raise
     try:
         started = supervisor.start(supervisor.names)
         if not started:
-            say(f"The cluster in {layout.directory} runs already: {', '.join(supervisor.names)}.")
+            say(f"The cluster in {layout.directory} is already running: {', '.join(supervisor.names)}.")
         else:
             _wait(supervisor, started)
     finally:
@@ -92,7 +92,7 @@ def up(args: Args) -> None:
 
 
 def _plan(args: Args) -> Plan:
-    """Return the nodes and ports that were typed. Raises :class:`UsageError` when they make no cluster."""
+    """Return the nodes and ports that the flags specify. Raises :class:`UsageError` if they are invalid."""
     offset = args.value("port-offset") if args.given("port-offset") else 0
     plan = Plan(
         args.number("servers", DEFAULT_SERVERS), args.number("clients", DEFAULT_CLIENTS), offset or 0, args.on("ipv6")
@@ -103,17 +103,19 @@ def _plan(args: Args) -> Plan:
 
 
 def _note_stopped(layout: Layout, states: Mapping[str, str]) -> None:
-    """Say how nodes that are dead or paused go on."""
+    """Print how to restart dead nodes and resume paused ones."""
     paused = [name for name, state in states.items() if state == PAUSED]
     if DEAD in states.values():
-        note(f"To start what is dead: lictor cluster up{_where(layout)}")
+        note(f"To start the dead nodes: lictor cluster up{_where(layout)}")
     if paused:
-        note(f"To have what is paused go on: lictor cluster resume {' '.join(paused)}{_where(layout)}")
+        note(f"To resume the paused nodes: lictor cluster resume {' '.join(paused)}{_where(layout)}")
 
 
 def _note_partition(layout: Layout, cut_off: Sequence[str]) -> None:
     if cut_off:
-        note(f"Cut off from the other nodes: {', '.join(cut_off)}. To undo it: lictor cluster heal{_where(layout)}")
+        note(
+            f"Partitioned from the other nodes: {', '.join(cut_off)}. To undo it: lictor cluster heal{_where(layout)}"
+        )
 
 
 def _refuse_other_shape(args: Args, supervisor: Supervisor) -> None:
@@ -123,7 +125,7 @@ def _refuse_other_shape(args: Args, supervisor: Supervisor) -> None:
 
 
 def _contradictions(args: Args, supervisor: Supervisor) -> Iterator[str]:
-    """Yield what a cluster has that is there, and the flags want otherwise."""
+    """Yield the conflicts between an existing cluster and the flags."""
     servers = len(supervisor.config.servers())
     clients = len(supervisor.names) - servers
     for flag, there in (("servers", servers), ("clients", clients)):
@@ -145,7 +147,7 @@ def _wait(supervisor: Supervisor, names: list[str]) -> None:
     if missing and not supervisor.leader():
         verb = "start" if any(supervisor.state(name) == DEAD for name in missing) else "resume"
         next_ = f"lictor cluster {verb} {' '.join(missing)}{_where(supervisor.layout)}"
-        say(f"No leader yet: most of the servers must run. Next: {next_}")
+        say(f"No leader yet: a majority of the servers must be running. Next: {next_}")
 
 
 def _show_progress(supervisor: Supervisor, names: list[str], *, leader: bool) -> None:
@@ -164,7 +166,7 @@ def _show_progress(supervisor: Supervisor, names: list[str], *, leader: bool) ->
     "cluster status", cluster_dir_flag, Flag("json", "print JSON", switch=True), *TOKEN_FLAGS, example="-json"
 )
 def status(args: Args) -> int:
-    """Show every node (exit code 1: one does not run)."""
+    """Show the status of every node (exit code 1 if one is not running)."""
     supervisor = _supervisor(args)
     found = supervisor.status()
     if args.on("json"):
@@ -192,14 +194,14 @@ _ON_NODES = (cluster_dir_flag, *TOKEN_FLAGS)
     example="leader",
 )
 def start(args: Args) -> None:
-    """Start nodes that do not run."""
+    """Start stopped nodes."""
     supervisor = _supervisor(args)
     names = [supervisor.find(word) for word in args.words]
     try:
         started = supervisor.start(names)
         for name in names:
             if name not in started:
-                say(f"{name} runs already.")
+                say(f"{name} is already running.")
         if started and not args.on("no-wait"):
             _wait(supervisor, started)
     finally:
@@ -207,7 +209,7 @@ def start(args: Args) -> None:
 
 
 def _each(args: Args, do: Callable[[Supervisor, str], None], done: str) -> None:
-    """Do something to each node that was typed."""
+    """Apply an action to each node that is given."""
     supervisor = _supervisor(args)
     for name in [supervisor.find(word) for word in args.words]:
         do(supervisor, name)
@@ -234,24 +236,24 @@ def resume(args: Args) -> None:
 
 @commands.add("cluster partition", *_ON_NODES, words="NODE…", example="leader")
 def partition(args: Args) -> None:
-    """Cut the connections between these nodes and all others."""
+    """Partition these nodes from all others."""
     supervisor = _supervisor(args)
     names = [supervisor.find(word) for word in args.words]
     supervisor.partition(names)
-    say(f"Cut off: {', '.join(names)}")
+    say(f"Partitioned: {', '.join(names)}")
 
 
 @commands.add("cluster heal", cluster_dir_flag, *TOKEN_FLAGS, example="-dir lictor-data")
 def heal(args: Args) -> None:
     """Undo every partition."""
     _supervisor(args).heal()
-    say("Healed: every node reaches every other one")
+    say("Healed: all nodes can reach each other")
 
 
 @commands.add(
     "cluster logs",
     cluster_dir_flag,
-    Flag("f", "follow the log: print what is added", switch=True),
+    Flag("f", "follow the log", switch=True),
     Flag("n", "how many lines (default 40)", "N", parse=whole),
     *TOKEN_FLAGS,
     words="NODE",
@@ -282,10 +284,10 @@ def down(args: Args) -> None:
     layout = _layout(args)
     supervisor = Supervisor(layout)
     clients = [name for name in supervisor.names if name not in supervisor.servers]
-    # Clients first: they deregister at the servers.
+    # Stop the clients first, because they deregister through the servers.
     forced = supervisor.stop(clients) + supervisor.stop(supervisor.servers)
     if forced:
-        say(f"Had to be killed: {', '.join(forced)}")
+        say(f"Killed after a timeout: {', '.join(forced)}")
     if args.on("remove"):
         remove(layout)
     say(f"The cluster in {layout.directory} is down" + (", its data removed." if args.on("remove") else "."))

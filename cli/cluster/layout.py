@@ -37,7 +37,7 @@ class Layout:
 
     @property
     def partition(self) -> Path:
-        """The file that names the nodes which `lictor cluster partition` has cut off, one a line."""
+        """The file that lists the nodes isolated by `lictor cluster partition`, one per line."""
         return self.directory / "run" / "partition"
 
     def load(self) -> ClusterConfig:
@@ -57,7 +57,7 @@ class Layout:
 
 @dataclass(frozen=True)
 class Plan:
-    """The nodes of a new cluster: how many, and how far from the standard ports."""
+    """The node counts and port offset of a new cluster."""
 
     servers: int
     clients: int
@@ -71,7 +71,7 @@ class Plan:
         if not 0 <= self.clients <= MAX_CLIENTS:
             raise UsageError(f"-clients must be from 0 to {MAX_CLIENTS}")
         if max(port for ports in self.ports().values() for port in ports.values()) > 65535:
-            raise UsageError(f"-port-offset {self.port_offset} leads past port 65535")
+            raise UsageError(f"-port-offset {self.port_offset} gives ports above 65535")
 
     def ports(self) -> dict[str, dict[str, int]]:
         """Return each node's ports by key of ``cluster.toml``. client-1 has Consul's standard ones."""
@@ -112,7 +112,7 @@ class Plan:
 
 
 def write_plan(layout: Layout, plan: Plan) -> None:
-    """Write the cluster's file, whole or not at all."""
+    """Write the cluster's file atomically."""
     try:
         for part in ("", "logs", "run"):
             (layout.directory / part).mkdir(parents=True, exist_ok=True)
@@ -120,4 +120,4 @@ def write_plan(layout: Layout, plan: Plan) -> None:
         temporary.write_text(plan.toml())
         temporary.replace(layout.config)
     except OSError as error:
-        raise CliError(f"can't write in {layout.directory}: {error.strerror}. Choose another -dir") from None
+        raise CliError(f"cannot write to {layout.directory}: {error.strerror}. Choose another -dir") from None

@@ -1,4 +1,4 @@
-"""Ports of local clusters: which are free, who holds the others, and ranges that two commands do not share."""
+"""Ports of local clusters: finding free ones, identifying the owners of others, and reserving ranges."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _OFFSETS = (0, 10000, 12000, 14000, 16000, 3000, 5000, 7000, 4000, 6000, 8000, 1
 
 
 class PortsTaken(CliError):
-    """Another program has ports that a node is to listen on."""
+    """Another program is using ports that a node needs."""
 
 
 def node_ports(node: NodeConfig) -> list[tuple[str, int, bool]]:
@@ -46,7 +46,7 @@ def owner_of(port: int) -> str:
 
 
 def refuse_taken_ports(nodes: Iterable[NodeConfig]) -> None:
-    """Raise a :class:`CliError` that names every port of these nodes that is taken, a line for each holder."""
+    """Raise a :class:`CliError` that lists these nodes' ports that are in use, one line per owner."""
     taken: dict[tuple[str, str], list[str]] = {}
     for node in nodes:
         for address, port, udp in node_ports(node):
@@ -54,14 +54,14 @@ def refuse_taken_ports(nodes: Iterable[NodeConfig]) -> None:
                 taken.setdefault((node.name, owner_of(port)), []).append(host_port(address, port))
     if taken:
         lines = [
-            f"{', '.join(ports)} of {name} {'is' if len(ports) == 1 else 'are'} taken{owner}"
+            f"{', '.join(ports)} of {name} {'is' if len(ports) == 1 else 'are'} in use{owner}"
             for (name, owner), ports in taken.items()
         ]
-        raise PortsTaken("\n".join([*lines, "End what has them, or choose other ports"]))
+        raise PortsTaken("\n".join([*lines, "Stop the processes that use them, or choose other ports"]))
 
 
 _reserved: list[socket.socket] = []
-"""Names held until this process ends, so that two commands that start at once do not take the same ports."""
+"""Reservations held until this process exits, so that concurrent commands do not pick the same ports."""
 
 
 def port_offset(text: str) -> int | None:
@@ -76,16 +76,16 @@ def port_offset(text: str) -> int | None:
 def free_offset(servers: int, clients: int, *, standard: bool = True) -> int:
     """Return the first port offset at which every port of such a cluster is free, and reserve it.
 
-    Without `standard`, the ports that commands ask by default are left to others.
+    Without `standard`, the default ports are not considered.
     """
     for offset in _OFFSETS if standard else _OFFSETS[1:]:
         plan = Plan(servers, clients, offset)
         ports = [(key, port) for node in plan.ports().values() for key, port in node.items()]
-        # Where cluster.toml does not say it, a client agent's gRPC port is two above its HTTP port.
+        # Unless cluster.toml sets it, a client agent's gRPC port is two above its HTTP port.
         ports += [("grpc_port", node["http_port"] + 2) for name, node in plan.ports().items() if "client" in name]
         if all(is_free(HOST, port, udp=key == "dns_port") for key, port in ports) and _reserve(f"ports-{offset}"):
             return offset
-    raise CliError("found no range of free ports for a cluster; end other clusters: lictor cluster down")
+    raise CliError("no range of ports is free for a cluster; stop other clusters with lictor cluster down")
 
 
 def _reserve(what: str) -> bool:
@@ -109,5 +109,5 @@ def free_ports(first: int, count: int) -> list[int]:
     upwards = (p for p in range(first, min(first + 500, 65536)) if is_free(HOST, p) and _reserve(f"port-{p}"))
     found = list(itertools.islice(upwards, count))
     if len(found) < count:
-        raise CliError(f"found no {count} free ports from {first} on")
+        raise CliError(f"cannot find {count} free ports from {first} up")
     return found

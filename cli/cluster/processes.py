@@ -28,7 +28,7 @@ def _stat(pid: int) -> tuple[str, int] | None:
         text = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
         return None
-    fields = text.rpartition(")")[2].split()  # the name before may hold spaces and brackets
+    fields = text.rpartition(")")[2].split()  # the process name may contain spaces and parentheses
     return fields[0], int(fields[19])
 
 
@@ -69,7 +69,7 @@ class Process:
         if stat is None or stat[1] != self.started:
             return DEAD
         if stat[0] in "ZX":
-            # The first thread ends before the others, which still hold the files: its ports are not free yet.
+            # The main thread exits before the others, which keep the files open, so its ports are not free yet.
             return RUNNING if child is not None or _threads(self.pid) > 1 else DEAD
         return PAUSED if stat[0] in "Tt" else RUNNING
 
@@ -84,7 +84,7 @@ class Process:
         return True
 
     def wait_for(self, state: str, timeout_s: float) -> bool:
-        """Wait until the process is in that state; return whether it is in time."""
+        """Wait until the process is in that state; return whether it got there in time."""
         deadline = time.monotonic() + timeout_s
         while self.state() != state:
             if time.monotonic() > deadline:
@@ -100,7 +100,7 @@ LICTOR = (sys.executable, "-P", "-m", "cli")
 def spawn(arguments: Sequence[str], log: Path, pid_file: Path, program: Sequence[str] = LICTOR) -> Process:
     """Start ``PROGRAM ARGUMENTS`` in the background; its output goes to the end of ``log``.
 
-    A program that only prepares must end in an exec, as ``env`` does: the process that was started is the node.
+    A wrapper program must exec, as ``env`` does, so that the started process is the node itself.
     """
     reap()
     log.parent.mkdir(parents=True, exist_ok=True)
@@ -124,7 +124,7 @@ def reap() -> None:
 
 
 def forget_children() -> None:
-    """Forget the started processes, which go on after this one ends; else Python warns of them."""
+    """Forget the started processes, which outlive this one; otherwise Python warns about them."""
     for child in _children.values():
         child.returncode = child.returncode if child.returncode is not None else 0
     _children.clear()

@@ -40,21 +40,21 @@ class NodeStatus:
     state: str
     pid: int = 0
     raft: str = "-"
-    """``leader``, ``follower``, ``candidate``; ``-`` for a client or when it does not answer."""
+    """``leader``, ``follower``, ``candidate``; ``-`` for a client or when it does not respond."""
     term: int = 0
     applied: int = 0
     http: str = ""
     leader: str = ""
-    """The RPC address of the leader, by this node's knowledge."""
+    """The RPC address of the leader, according to this node."""
     error: str = ""
-    """Why the node did not show its raft state, such as a refusal by access control."""
+    """Why the node did not report its Raft state, such as an ACL denial."""
 
 
 class Supervisor:
     """The processes of one local cluster.
 
-    Its nodes run ``program``, which takes lictor's arguments. ``token`` is what it shows them where access control is
-    on; without one it uses the cluster's ``acl_token_file``, if there is one.
+    Its nodes run ``program``, which accepts lictor's arguments. ``token`` is the ACL token for requests to them; it
+    defaults to the one in the cluster's ``acl_token_file``, if any.
     """
 
     def __init__(self, layout: Layout, program: Sequence[str] = LICTOR, token: str = "") -> None:
@@ -90,7 +90,7 @@ class Supervisor:
         return process.state() if process else DEAD
 
     def find(self, typed: str) -> str:
-        """Return the node that is meant: by its name, by the beginning of it if only one fits, or by ``leader``."""
+        """Resolve a node name, a unique name prefix, or ``leader``."""
         if typed in self.config.nodes:
             return typed
         if typed == "leader":
@@ -102,14 +102,14 @@ class Supervisor:
         if len(fitting) == 1:
             return fitting[0]
         known = ", ".join(fitting or self.names)
-        raise UsageError(f"{typed!r} {'could be' if fitting else 'is no node of this cluster, which has'} {known}")
+        raise UsageError(f"{typed!r} {'could be' if fitting else 'is not a node of this cluster, which has'} {known}")
 
     # -- starting and ending ----------------------------------------------------------------------------------------
 
     def start(self, names: Iterable[str], prefix: Sequence[str] = ()) -> list[str]:
-        """Start those of the nodes that do not run, and return their names. Raises when a port is taken.
+        """Start the given nodes that are not running, and return their names. Raises if a port is in use.
 
-        ``prefix`` stands before their command, such as ``env NAME=VALUE``.
+        ``prefix`` is prepended to their command, such as ``env NAME=VALUE``.
         """
         from node.tls.certificates import ensure_local_pki
 
@@ -124,23 +124,23 @@ class Supervisor:
         return starting
 
     def missing_servers(self) -> list[str]:
-        """Return servers that do not run if so few do that none can lead, else nothing."""
+        """Return the servers that are not running if there is no quorum; otherwise an empty list."""
         missing = [name for name in self.servers if self.state(name) != RUNNING]
         return missing if len(missing) * 2 >= len(self.servers) else []
 
     def wait_ready(
         self, names: Sequence[str], say: Say, timeout_s: float = READY_TIMEOUT_S, *, leader: bool = True
     ) -> None:
-        """Wait until each node serves its API and, with ``leader``, knows one.
+        """Wait until each node serves its API and, with ``leader``, knows the leader.
 
-        Raises :class:`CliError` with its log's end.
+        Raises :class:`CliError` with the end of the node's log.
         """
         began = time.monotonic()
         waiting = list(names)
         while True:
             for name in list(waiting):
                 if self.state(name) == DEAD:
-                    raise CliError(f"{name} ended while it was starting. The end of its log:\n{self.log_end(name)}")
+                    raise CliError(f"{name} exited during startup. The end of its log:\n{self.log_end(name)}")
                 if self._knows_leader(name) if leader else self._api(name, 0.0).lives():
                     waiting.remove(name)
                     say(f"{name} is ready ({time.monotonic() - began:.1f} s)")
@@ -148,14 +148,14 @@ class Supervisor:
                 return
             if time.monotonic() - began > timeout_s:
                 raise CliError(
-                    f"{', '.join(waiting)} not ready after {timeout_s:.0f} s. They go on starting, as lictor cluster"
-                    f" status shows. The end of {waiting[0]}'s log:\n"
+                    f"{', '.join(waiting)} not ready after {timeout_s:.0f} s. Startup continues in the background; "
+                    f"see lictor cluster status. The end of {waiting[0]}'s log:\n"
                     f"{self.log_end(waiting[0])}"
                 )
             time.sleep(_POLL_S)
 
     def stop(self, names: Sequence[str], timeout_s: float = STOP_TIMEOUT_S) -> list[str]:
-        """Stop nodes gracefully, and kill those that do not stop in time. Return the names of these."""
+        """Stop nodes gracefully, and kill those that do not stop in time. Return the names of the killed ones."""
         running = {name: process for name in names if (process := self.process(name)) and process.state() != DEAD}
         for process in running.values():
             process.send(signal.SIGTERM)
@@ -172,7 +172,7 @@ class Supervisor:
         return forced
 
     def kill(self, *names: str) -> None:
-        """Kill nodes at once, as a power failure would (SIGKILL). Raises when one does not run."""
+        """Kill nodes at once, as a power failure would (SIGKILL). Raises when one is not running."""
         processes = [self._alive(name) for name in names]
         for process in processes:
             process.send(signal.SIGKILL)
@@ -186,7 +186,7 @@ class Supervisor:
         process.wait_for(PAUSED, 2.0)
 
     def resume(self, name: str) -> None:
-        """Let a paused node go on (SIGCONT)."""
+        """Resume a paused node (SIGCONT)."""
         process = self._alive(name)
         process.send(signal.SIGCONT)
         process.wait_for(RUNNING, 2.0)
@@ -194,7 +194,7 @@ class Supervisor:
     def _alive(self, name: str) -> Process:
         process = self.process(name)
         if process is None or process.state() == DEAD:
-            raise CliError(f"{name} does not run. Start it: lictor cluster start {name}")
+            raise CliError(f"{name} is not running. Start it: lictor cluster start {name}")
         return process
 
     # -- partitions -------------------------------------------------------------------------------------------------
@@ -242,14 +242,14 @@ class Supervisor:
     # -- asking -----------------------------------------------------------------------------------------------------
 
     def leader(self) -> str:
-        """Return the leader's name, or an empty text: of several that claim to lead, the one of the latest term."""
+        """Return the leader's name, or "". If several nodes claim to lead, the latest term wins."""
         found = self.status()
         known = Counter(one.leader for one in found if one.leader)
         leading = [one for one in found if one.raft == "leader"]
         return max(leading, key=lambda one: (one.term, known[one.leader])).name if leading else ""
 
     def status(self) -> list[NodeStatus]:
-        """Return the status of every node; all are asked at once."""
+        """Return the status of every node, querying them concurrently."""
         with ThreadPoolExecutor(max_workers=16) as pool:
             return list(pool.map(self._status, self.names))
 
@@ -287,7 +287,7 @@ class Supervisor:
         try:
             return bool(api.get("/v1/status/leader").json()) and bool(api.get("/v1/agent/self").json())
         except Refused:
-            return True  # access control is on: the node is up and checks tokens
+            return True  # ACLs are enabled: the node is up and checks tokens
         except CliError:
             return False
 
@@ -327,9 +327,9 @@ def remove(layout: Layout) -> None:
 
 
 def advice(tried: str) -> str:
-    """Return how to ask a running node of the cluster in ``./lictor-data``; empty if there is none.
+    """Return a hint about a running node of the cluster in ``./lictor-data``; empty if there is none.
 
-    ``tried`` is the error's text: a node whose address stands in it is not proposed again.
+    ``tried`` is the error message; nodes whose address appears in it are skipped.
     """
     layout = Layout(Path(DEFAULT_DIR))
     if not layout.config.exists():
@@ -342,5 +342,5 @@ def advice(tried: str) -> str:
     for name in nodes:
         address = supervisor.http_addr(name)
         if address not in tried and supervisor.state(name) == RUNNING:
-            return f"{name} of the cluster in {layout.directory} runs: export LICTOR_HTTP_ADDR={address}"
+            return f"{name} of the cluster in {layout.directory} is running: export LICTOR_HTTP_ADDR={address}"
     return ""

@@ -1,1 +1,1 @@
-"""Commands that ask a node's HTTP API or run a node: a module for each family."""
+"""Commands that call an agent's HTTP API or run an agent, with one module per family."""

@@ -1,4 +1,4 @@
-"""``lictor acl``: the first token, tokens, policies, roles, and the tokens that the agent itself uses."""
+"""``lictor acl``: bootstrapping, tokens, policies, roles and the agent's own tokens."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ commands = Commands()
     example="-json",
 )
 def bootstrap(args: Args) -> None:
-    """Create the first token, which has all permissions.
+    """Bootstrap the ACL system: create the initial management token.
 
-    This works once, on the host of an agent. Keep the SecretID: other tokens are made with it.
+    This works only once, and only on an agent's host. Save the SecretID: you need it to create other tokens.
     """
     body = {"BootstrapSecret": text_of(args.words[0]).strip()} if args.words else {}
     print_row(Api.of(args).put("/v1/acl/bootstrap", body).json(), args)
@@ -41,9 +41,9 @@ def bootstrap(args: Args) -> None:
     example="dns 1f0d9a2e-7a0c-4f0e-9f0c-5a5a8d3b7c11",
 )
 def set_agent_token(args: Args) -> None:
-    """Set a token that the agent uses for requests that have none.
+    """Set the token that the agent uses for requests without one.
 
-    default: for HTTP requests without a token; dns: for DNS. An empty TOKEN clears it.
+    The default token is for HTTP requests, and the dns token for DNS queries. An empty TOKEN clears it.
     """
     kind, token = args.words
     Api.of(args).put(f"/v1/agent/token/{quote(kind)}", {"Token": token})
@@ -61,7 +61,7 @@ _COLUMNS: Columns = {
     "Description": "Description",
 }
 
-_NAME = Flag("name", "its name, such as builtin/service", "NAME", required=True)
+_NAME = Flag("name", "template name, such as builtin/service", "NAME", required=True)
 
 
 @commands.add("acl templated-policy list", *READ_FLAGS, example="-json")
@@ -86,21 +86,23 @@ def read(args: Args) -> None:
 
 @commands.add(
     "acl templated-policy preview",
-    Flag("name", "its name, such as builtin/service", "NAME"),
-    Flag("file", "or a file that names it with its variables", "FILE"),
-    Flag("var", "a variable", "NAME:VALUE", many=True),
+    Flag("name", "template name, such as builtin/service", "NAME"),
+    Flag("file", "file with the template name and variables, instead of -name", "FILE"),
+    Flag("var", "template variable", "NAME:VALUE", many=True),
     *ANSWER,
     example="-name builtin/service -var name:web",
 )
 def preview(args: Args) -> None:
-    """Show the rules that a policy template becomes."""
+    """Show the rules that a policy template generates."""
     if args.given("name") == args.given("file"):
         raise UsageError("give either -name or -file")
     name, given = args.text("name"), variables(args)
     if args.given("file"):
         rows = templated_policies(args.text("file"))
         if len(rows) > 1 or given:
-            raise UsageError("-file must name one template, with its variables: one is previewed at a time")
+            raise UsageError(
+                "-file must contain exactly one template with its variables, and cannot be combined with -var"
+            )
         name, given = rows[0]["TemplateName"], rows[0].get("TemplateVariables", {})
     path = f"/v1/acl/templated-policy/preview/{quote(name).replace('%2F', '/')}"
     print_row(Api.of(args).write("POST", path, given).json(), args)

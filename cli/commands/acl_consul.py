@@ -1,4 +1,4 @@
-"""Rows of access control in the form that Consul's command prints, for scripts that read its lines."""
+"""ACL objects in the Consul CLI's output format, for scripts that parse it."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from cli.output import one_line
 
 @dataclass(frozen=True)
 class _Form:
-    """How one kind of row is printed."""
+    """The output format of one kind of object."""
 
     fields: dict[str, str]
     """The fields by their labels, in order."""
     optional: frozenset[str] = frozenset()
-    """Labels that are left out where the row has no value."""
+    """Labels that are omitted if the value is empty."""
     width: int = 14
     heading: str = ""
-    """The field that stands before the others in a list; none: they stand alone, with a blank line between rows."""
+    """The field used as a heading in lists. Without one, a blank line separates the objects."""
 
 
 _TOKEN = _Form(
@@ -58,7 +58,7 @@ def _form_of(row: dict[str, Any]) -> _Form | None:
 
 
 def text_of_row(row: dict[str, Any]) -> str | None:
-    """Return a row's lines; None for one that Consul's command does not print in a form of its own."""
+    """Format one object; None if the Consul CLI has no specific format for it."""
     form = _form_of(row)
     if form is None:
         return None
@@ -73,7 +73,7 @@ def text_of_row(row: dict[str, Any]) -> str | None:
 
 
 def text_of_rows(rows: list[dict[str, Any]], *, policies: bool) -> str | None:
-    """Return the lines of a list. Listed policies lack their rules, so ``policies`` tells them from roles."""
+    """Format a list. Listed policies have no rules, so ``policies`` distinguishes them from roles."""
     lines: list[str] = []
     for row in rows:
         form = _POLICY if policies else _form_of(row)

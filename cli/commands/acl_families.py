@@ -1,4 +1,4 @@
-"""``lictor acl policy``, ``role``, ``auth-method`` and ``binding-rule``: rules, sets of them, and who gets them."""
+"""``lictor acl policy``, ``role``, ``auth-method`` and ``binding-rule``: create, list, read, update and delete."""
 
 from __future__ import annotations
 
@@ -27,34 +27,34 @@ from cli.commands.rows import Columns
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Command, Flag
 
-_ID_OR_NAME = (Flag("id", "its id, or the beginning of it", "ID"), Flag("name", "or its name", "NAME"))
-_NAME = Flag("name", "its name", "NAME", required=True)
-_ID = Flag("id", "its id, or the beginning of it", "ID", required=True)
-_OVERWRITE = Flag("no-merge", "replace it whole: what is not given gets its default", switch=True)
+_ID_OR_NAME = (Flag("id", "id, or a unique prefix of it", "ID"), Flag("name", "name, instead of -id", "NAME"))
+_NAME = Flag("name", "name", "NAME", required=True)
+_ID = Flag("id", "id, or a unique prefix of it", "ID", required=True)
+_OVERWRITE = Flag("no-merge", "replace the whole object: omitted fields are reset to their defaults", switch=True)
 
 
 Form = tuple[tuple[Flag, ...], str]
-"""The flags that describe a row, and an example of them."""
+"""The flags that define an object, and example arguments."""
 
 
 @dataclass(frozen=True)
 class Family:
-    """One kind of rows, and what its commands do."""
+    """One kind of ACL object and its commands."""
 
     what: str
-    """What a row is called, such as ``binding rule``."""
+    """The object's name in messages, such as ``binding rule``."""
     plural: str
     columns: Columns
     body: Callable[[Args, dict[str, Any]], dict[str, Any]]
-    """Returns what the flags make of a row, which is empty for a new one."""
+    """Builds the request body from the flags and the existing object, which is empty on creation."""
     which: tuple[Flag, ...]
-    """How one row is named."""
+    """The flags that select one object."""
     example: str
-    """Names one."""
+    """Example arguments that select one object."""
     lost: str = ""
-    """What is deleted with a row."""
+    """What is deleted together with the object."""
     purpose: str = ""
-    """What a row is for, as the end of the help on making one."""
+    """Appended to the summary of the create command."""
 
     @property
     def word(self) -> str:
@@ -62,7 +62,7 @@ class Family:
         return self.what.replace(" ", "-")
 
     def _found(self, api: Api, args: Args) -> dict[str, Any]:
-        """Return the row that ``-id`` means, or else ``-name``."""
+        """Return the object that ``-id``, or else ``-name``, selects."""
         name = "" if args.given("id") else args.text("name")
         path, id = f"/v1/acl/{self.word}", args.text("id")
         if name:
@@ -87,21 +87,21 @@ class Family:
         return f"/v1/acl/{self.word}/{quote(row.get('ID') or row['Name'])}"
 
     def create_row(self, args: Args) -> None:
-        """Create a row."""
+        """Create an object."""
         print_row(Api.of(args).put(f"/v1/acl/{self.word}", self.body(args, {})).json(), args)
 
     def list_rows(self, args: Args) -> None:
-        """List the rows, or, of binding rules, those of one auth method."""
+        """List the objects; binding rules can be filtered by auth method."""
         params = {"authmethod": args.text("method")} if args.given("method") else {}
         rows = Api.of(args).rows(f"/v1/acl/{self.plural.replace(' ', '-')}", params)
         print_rows(args, rows, self.columns, policies=self is POLICIES)
 
     def read_row(self, args: Args) -> None:
-        """Show one row."""
+        """Show one object."""
         print_row(self._named(Api.of(args), args), args)
 
     def update_row(self, args: Args) -> None:
-        """Change a row; what is not given stays. Beside ``-id``, ``-name`` is its new name."""
+        """Update an object, keeping omitted fields. With ``-id``, ``-name`` is the new name."""
         if not args.given("id") and not args.given("name"):
             raise UsageError("give -id or -name")
         api = Api.of(args)
@@ -109,7 +109,7 @@ class Family:
         print_row(api.put(self._path(old), self.body(args, old)).json(), args)
 
     def delete_row(self, args: Args) -> None:
-        """Delete a row."""
+        """Delete an object."""
         api = Api.of(args)
         row = self._named(api, args)
         api.write("DELETE", self._path(row))
@@ -119,7 +119,7 @@ class Family:
         say_deleted(self.what.capitalize(), str(id or name), f"{self.what.capitalize()} deleted{with_it}: {shown}")
 
     def commands(self, create: Form, update: Form, *narrowing: Flag) -> dict[str, Command]:
-        """Return the commands by their names. ``narrowing``: flags of the list."""
+        """Return the commands by name. ``narrowing`` holds the filter flags of the list command."""
         a_row, shows = f"{'an' if self.what[0] in 'aeiou' else 'a'} {self.what}", (*self.which, *READ_FLAGS)
         found = {
             "create": Command(
@@ -128,7 +128,7 @@ class Family:
             "list": Command(f"List the {self.plural}", self.list_rows, (*narrowing, *READ_FLAGS), example="-json"),
             "read": Command(f"Show one {self.what}", self.read_row, shows, example=self.example),
             "update": Command(
-                f"Change {a_row}; what is not given stays",
+                f"Update {a_row}; omitted fields keep their values",
                 self.update_row,
                 (*self.which, *update[0], *ANSWER),
                 details="With -id, -name is the new name." if self.which == _ID_OR_NAME else "",
@@ -163,7 +163,7 @@ def _role(args: Args, old: dict[str, Any]) -> dict[str, Any]:
 
 
 def _given(args: Args, fields: dict[str, str]) -> dict[str, Any]:
-    """Return the fields whose flags are given. ``fields``: their names by the flags'."""
+    """Return the fields whose flags were given. ``fields`` maps flag names to field names."""
     return {name: args.text(flag) for flag, name in fields.items() if args.given(flag)}
 
 
@@ -222,7 +222,7 @@ METHODS = Family(
     (_NAME,),
     "-name ci",
     lost="binding rules and tokens",
-    purpose=": whose tokens are good for logging in",
+    purpose=", which lets clients log in with a JWT or OIDC",
 )
 RULES = Family(
     "binding rule",
@@ -231,26 +231,30 @@ RULES = Family(
     _rule,
     (_ID,),
     "-id 7c1f",
-    purpose=": what the bearers of an auth method get",
+    purpose=", which grants permissions to clients that log in with an auth method",
 )
 
 _OF_POLICY = (
     DESCRIPTION,
-    Flag("rules", "its rules, in HCL or JSON: the text, @FILE, or - for stdin", "RULES"),
-    Flag("valid-datacenter", "a datacenter where it applies (default: all)", "DC", many=True),
+    Flag("rules", "rules in HCL or JSON: inline, @FILE, or - for stdin", "RULES"),
+    Flag("valid-datacenter", "datacenter in which the policy applies (default: all)", "DC", many=True),
 )
 _OF_METHOD = (
-    Flag("display-name", "a name for people", "NAME"),
+    Flag("display-name", "display name", "NAME"),
     DESCRIPTION,
-    Flag("max-token-ttl", "how long its tokens live, 1m to 24h (default: for ever)", "TIME"),
+    Flag("max-token-ttl", "lifetime of the tokens it issues, 1m to 24h (default: no expiry)", "TIME"),
     Flag("token-locality", "mark its tokens as local or global (default local)", "KIND"),
-    Flag("config", "how tokens are checked, in JSON: the text, @FILE, or - for stdin", "JSON"),
+    Flag("config", "JWT or OIDC configuration in JSON: inline, @FILE, or - for stdin", "JSON"),
 )
 _OF_RULE = (
-    Flag("bind-type", "what is given: service, node, role, policy or templated-policy (default service)", "TYPE"),
-    Flag("bind-name", "its name, with ${value.CLAIM} for claims", "NAME"),
+    Flag("bind-type", "what to bind: service, node, role, policy or templated-policy (default service)", "TYPE"),
+    Flag("bind-name", "name to bind; ${value.CLAIM} inserts a claim", "NAME"),
     Flag("bind-vars", "a variable of a templated policy, such as name=${value.team}", "KEY=VALUE", many=True),
-    Flag("selector", "for which bearers: an expression over value.CLAIM and list.CLAIM (default: all)", "EXPRESSION"),
+    Flag(
+        "selector",
+        "which logins the rule matches: an expression over value.CLAIM and list.CLAIM (default: all)",
+        "EXPRESSION",
+    ),
     DESCRIPTION,
 )
 COMMANDS = {
@@ -278,6 +282,6 @@ COMMANDS = {
             """-method ci -bind-name '${value.service}' -selector 'value.branch == "main"'""",
         ),
         ((*_OF_RULE, _OVERWRITE), "-id 7c1f -bind-type role -bind-name ops"),
-        Flag("method", "only those of this auth method", "NAME"),
+        Flag("method", "only list the rules of this auth method", "NAME"),
     ),
 }

@@ -1,4 +1,4 @@
-"""What the commands of ``lictor acl`` share: rows as tables, links between them, ids by their beginning."""
+"""Helpers for the ``lictor acl`` commands: output, links between objects, and lookup by id prefix."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raftstate.model.input_warnings import warn
 
 
 def print_row(row: dict[str, Any], args: Args) -> None:
-    """Print one row: a line for each field, the rules at the end."""
+    """Print one object, one field per line, with the rules last."""
     if rows.print_if_json(args, row):
         return
     if called_as_consul() and (text := text_of_row(row)) is not None:
@@ -35,7 +35,7 @@ def print_row(row: dict[str, Any], args: Args) -> None:
 
 
 def print_rows(args: Args, found: list[dict[str, Any]], columns: rows.Columns, *, policies: bool = False) -> None:
-    """Print a table, or the API's JSON. ``policies`` says that the rows are policies, which lists give in part."""
+    """Print a table, or JSON. Set ``policies`` if the rows are policies, which lists return without their rules."""
     text = text_of_rows(found, policies=policies) if called_as_consul() and not args.on("json") else None
     if text is None:
         rows.print_rows(args, found, columns)
@@ -44,12 +44,12 @@ def print_rows(args: Args, found: list[dict[str, Any]], columns: rows.Columns, *
 
 
 def say_deleted(what: str, id: str, own_words: str) -> None:
-    """Say that a row is gone, in the words that scripts look for when called as ``consul``."""
+    """Report a deletion. When run as ``consul``, use Consul's wording, which scripts match."""
     say(f'{what} "{id}" deleted successfully' if called_as_consul() else own_words)
 
 
 def link_text(link: Any) -> str:
-    """Return how a linked policy, role or identity is written."""
+    """Format a linked policy, role or identity."""
     if not isinstance(link, dict):
         return str(link)
     if "ServiceName" in link:
@@ -73,7 +73,7 @@ def identities(row: dict[str, Any]) -> str:
 
 
 def only_match(ids: list[str], what: str, beginning: str) -> str:
-    """Return the one id with this beginning. Raises :class:`CliError` for none or several.
+    """Return the only id with this prefix. Raises :class:`CliError` for none or several.
 
     ``what`` is ``token``, ``policy`` or ``role``.
     """
@@ -81,12 +81,12 @@ def only_match(ids: list[str], what: str, beginning: str) -> str:
     if not found:
         raise CliError(f"no {what} has an id that begins with {beginning!r}; see: lictor acl {what} list")
     if len(found) > 1:
-        raise CliError(f"{len(found)} ids begin with {beginning!r}: give more of it; see: lictor acl {what} list")
+        raise CliError(f"{len(found)} ids begin with {beginning!r}: use a longer prefix; see: lictor acl {what} list")
     return found[0]
 
 
 def links(args: Args, before: str = "") -> dict[str, list[Any]]:
-    """Return the links that the flags of a token or role describe; ``before`` stands before the flags' names."""
+    """Return the links that a token's or role's flags describe; ``before`` is a prefix of the flag names."""
 
     def named(what: str) -> list[Any]:
         by_name, by_id = args.many(f"{before}{what}-name"), args.many(f"{before}{what}-id")
@@ -102,9 +102,9 @@ def links(args: Args, before: str = "") -> dict[str, list[Any]]:
 
 
 def changed_links(args: Args, old: dict[str, Any]) -> dict[str, list[Any]]:
-    """Return the old links; a kind that is given replaces its own, one given with ``-append-…`` is added.
+    """Return the updated links. A plain flag replaces the links of its kind, and ``-append-…`` adds to them.
 
-    ``-merge-policies`` and the like are Consul's: what is given of this kind is added too.
+    Consul's ``-merge-policies`` and similar flags also make the plain flags add.
     """
     given, added = links(args), links(args, "append-")
     for name, flag in MERGES.items():
@@ -114,7 +114,7 @@ def changed_links(args: Args, old: dict[str, Any]) -> dict[str, list[Any]]:
 
 
 def _joined(present: list[Any], added: list[Any]) -> list[Any]:
-    """Return the links with those of the added ones that are not among them."""
+    """Append the added links that are not already present."""
     return present + [link for link in added if not any(link.items() <= one.items() for one in present)]
 
 
@@ -130,7 +130,7 @@ def _templated_policies(args: Args, before: str) -> list[dict[str, Any]]:
     if args.given(file):
         return templated_policies(args.text(file))
     if args.many("var") and not any(args.many(f"{one}templated-policy") for one in ("", "append-")):
-        raise UsageError("-var goes with -templated-policy, whose variable it is")
+        raise UsageError("-var requires -templated-policy")
     return [_templated_policy(text, variables(args)) for text in typed]
 
 
@@ -160,15 +160,21 @@ def _node_identity(text: str) -> dict[str, Any]:
     return {"NodeName": name, "Datacenter": datacenter}
 
 
-ANSWER = (Flag("json", "print the API's JSON", switch=True), *API_FLAGS)
-DESCRIPTION = Flag("description", "a description, for people")
+ANSWER = (Flag("json", "print the API response as JSON", switch=True), *API_FLAGS)
+DESCRIPTION = Flag("description", "description")
 LINKS = (
     Flag("policy-name", "a policy, by name", "NAME", many=True),
     Flag("policy-id", "a policy, by id", "ID", many=True),
-    Flag("service-identity", "the permissions that an instance of this service needs", "NAME[:DC,DC]", many=True),
-    Flag("node-identity", "the permissions that the agent of this node needs", "NODE:DC", many=True),
-    Flag("templated-policy", "a builtin policy template, filled in with a name", "TEMPLATE[:NAME]", many=True),
-    Flag("templated-policy-file", "or a file that names policy templates with their variables", "FILE"),
+    Flag(
+        "service-identity", "grant the permissions that an instance of this service needs", "NAME[:DC,DC]", many=True
+    ),
+    Flag("node-identity", "grant the permissions that this node's agent needs", "NODE:DC", many=True),
+    Flag("templated-policy", "a built-in policy template and its name variable", "TEMPLATE[:NAME]", many=True),
+    Flag(
+        "templated-policy-file",
+        "file with policy templates and their variables, instead of -templated-policy",
+        "FILE",
+    ),
     Flag("var", "a variable of the policy template, such as name:web", "NAME:VALUE", many=True),
 )
 TOKEN_LINKS = (
@@ -183,11 +189,11 @@ MERGES = {
     "NodeIdentities": "merge-node-identities",
 }
 MERGE = tuple(
-    Flag(flag, f"add the given {flag.removeprefix('merge-').replace('-', ' ')} to the present ones", switch=True)
+    Flag(flag, f"add the given {flag.removeprefix('merge-').replace('-', ' ')} to the existing ones", switch=True)
     for flag in MERGES.values()
 )
 APPEND = tuple(
-    Flag(f"append-{flag.name}", f"add to the present ones: {flag.help}", flag.value, many=flag.many)
+    Flag(f"append-{flag.name}", f"append {flag.help}", flag.value, many=flag.many)
     for flag in TOKEN_LINKS
     if flag.name != "var"
 )

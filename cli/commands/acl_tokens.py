@@ -36,14 +36,14 @@ COLUMNS: Columns = {
     "Expires": "ExpirationTime",
 }
 _ACCESSOR = Flag(
-    "accessor-id", "its accessor id or its beginning, or anonymous", "ID", required=True, aliases=("id",)
+    "accessor-id", "accessor id, a unique prefix of it, or anonymous", "ID", required=True, aliases=("id",)
 )
 
 commands = Commands()
 
 
 def _accessor(args: Args, api: Api) -> str:
-    """Return the accessor id that is meant, given whole or by its beginning, or as ``anonymous``."""
+    """Resolve the accessor id, which is given in full, as a prefix, or as ``anonymous``."""
     given = args.text("accessor-id")
     if given == "anonymous":
         return ANONYMOUS_ID
@@ -57,16 +57,16 @@ def _accessor(args: Args, api: Api) -> str:
     DESCRIPTION,
     *TOKEN_LINKS,
     Flag("expires-ttl", "delete the token after this time, 1m to 24h", "TIME"),
-    Flag("accessor", "its accessor id (default: a new one)", "UUID"),
-    Flag("secret", "its secret (default: a new one, which is better)", "UUID"),
-    Flag("local", "mark it as a token of this datacenter", switch=True),
+    Flag("accessor", "accessor id (default: generated)", "UUID"),
+    Flag("secret", "secret id (default: generated, which is recommended)", "UUID"),
+    Flag("local", "mark the token as local to this datacenter", switch=True),
     *ANSWER,
     example="-description 'web servers' -service-identity web",
 )
 def create(args: Args) -> None:
     """Create a token and print it with its secret."""
     body: dict[str, Any] = links(args) | {"Description": args.text("description")}
-    # Made here, so that the same token results however often the request is sent.
+    # Generate the ids here, so that a retried request creates the same token.
     body["AccessorID"] = args.text("accessor") or str(uuid.uuid4())
     body["SecretID"] = args.text("secret") or str(uuid.uuid4())
     if args.on("local"):
@@ -84,9 +84,9 @@ def list_tokens(args: Args) -> None:
 
 @commands.add(
     "acl token read",
-    Flag("accessor-id", "its accessor id or its beginning, or anonymous", "ID", aliases=("id",)),
-    Flag("self", "the token that this command uses", switch=True),
-    Flag("expanded", "with its policies and roles resolved (in -json)", switch=True),
+    Flag("accessor-id", "accessor id, a unique prefix of it, or anonymous", "ID", aliases=("id",)),
+    Flag("self", "show the token that this command uses", switch=True),
+    Flag("expanded", "include the resolved policies and roles (with -json)", switch=True),
     *READ_FLAGS,
     example="-self",
 )
@@ -111,7 +111,7 @@ def read(args: Args) -> None:
     example="-id 5e0f -append-policy-name web",
 )
 def update(args: Args) -> None:
-    """Change a token's permissions or description; what is not given stays."""
+    """Update a token's permissions or description; omitted fields keep their values."""
     api = Api.of(args)
     path = f"/v1/acl/token/{quote(_accessor(args, api))}"
     old = api.get(path).json()

@@ -19,17 +19,17 @@ from proxy.logs.serving_output import serving_output
 
 DEFAULT_DIR = "lictor-data"
 _CLUSTER_KEY = re.compile(r"^\s*\[?\s*(cluster|nodes)\b", re.MULTILINE)
-"""What every ``cluster.toml`` has, and neither JSON nor HCL."""
+"""Matches a key that every ``cluster.toml`` has, in syntax that is neither JSON nor HCL."""
 
 FLAGS = (
-    Flag("config", "cluster.toml, or Consul's configuration: files and directories; may be repeated", "FILE|DIR",
+    Flag("config", "cluster.toml, or Consul configuration files and directories; may be repeated", "FILE|DIR",
          many=True, aliases=("config-file", "config-dir")),
-    Flag("config-format", "take Consul's files whatever their names end in: hcl or json", "FORMAT"),
-    Flag("hcl", "a piece of Consul's configuration, which counts before all others; may be repeated", "TEXT",
+    Flag("config-format", "load Consul configuration files regardless of their extension: hcl or json", "FORMAT"),
+    Flag("hcl", "inline Consul configuration, which overrides all other settings; may be repeated", "TEXT",
          many=True),
-    Flag("dev", "run one server that keeps nothing after its end, for development and tests", switch=True),
-    Flag("token-file", "file with a join token; needed at the first start of a host that joins by it", "FILE"),
-    Flag("rpc-port", "the port of RPC of a server that joins by a token", "PORT", parse=whole),
+    Flag("dev", "run a single server that persists nothing, for development and tests", switch=True),
+    Flag("token-file", "file with a join token; needed only the first time the host joins", "FILE"),
+    Flag("rpc-port", "RPC port of a server that joins with a token", "PORT", parse=whole),
     *CONSUL_FLAGS,
 )  # fmt: skip
 
@@ -39,10 +39,10 @@ commands = Commands()
 @commands.add("agent", *FLAGS, example="-config cluster.toml -node server-1")
 @serving_output()
 def run(args: Args) -> int:
-    """Run one node: of a cluster.toml, by Consul's flags and files, or alone for development (-dev).
+    """Run an agent from a cluster.toml, from Consul flags and files, or in development mode (-dev).
 
-    A cluster.toml says everything but the node's name. Else the flags and files are those of Consul's agent:
-    each key of a file is acted on, named in the log with the reason why it is not needed, or refused.
+    A cluster.toml holds every setting except the node name. Otherwise the flags and files are those of a Consul
+    agent: each key is applied, logged with the reason why it is not needed, or rejected.
     """
     cluster_files = [] if args.given("config-format") else [one for one in args.many("config") if _is_cluster(one)]
     if not cluster_files and not _joins_by_token(args):
@@ -51,13 +51,13 @@ def run(args: Args) -> int:
     from node.main import run_agent
 
     if cluster_files:
-        _require_only(args, ("config", "node"), f"{cluster_files[0]} says everything")
+        _require_only(args, ("config", "node"), f"all settings come from {cluster_files[0]}")
         if len(args.many("config")) > 1:
-            raise UsageError("lictor agent: one cluster.toml says everything: give no other file")
+            raise UsageError("lictor agent: a cluster.toml cannot be combined with other configuration files")
         if not args.given("node"):
-            raise UsageError("lictor agent: -node is missing: which node of the file is this?")
+            raise UsageError("lictor agent: -node is missing: specify which node in the file to run")
     else:
-        why = "the cluster says the rest, and after the join cluster.toml in the data directory"
+        why = "the other settings come from the cluster, and after joining from cluster.toml in the data directory"
         _require_only(args, ("join", "token-file", "node", "data-dir", *_PORTS), why)
     node = args.text("node") or socket.gethostname().partition(".")[0]
     config = load_config_of(cluster_files[0] if cluster_files else _join(args, node), node)
@@ -65,21 +65,23 @@ def run(args: Args) -> int:
 
 
 def _is_cluster(path: str) -> bool:
-    """Whether a configuration is a ``cluster.toml``; Consul's end in .json or .hcl, or are directories.
+    """Whether a path is a ``cluster.toml``. Consul configuration is a .json or .hcl file, or a directory.
 
-    A file with another ending is told by its content. Raises UsageError for one that is not there.
+    A file with another extension is identified by its content. Raises UsageError if it does not exist.
     """
     if os.path.isdir(path) or Path(path).suffix in SUFFIXES:
         return False
     if Path(path).suffix == ".toml":
         return True
     if not os.path.exists(path):
-        raise UsageError(f"can't read {path}: {os.strerror(errno.ENOENT)}")
-    return not os.path.isfile(path) or _CLUSTER_KEY.search(read_text(path)) is not None  # a pipe is read once only
+        raise UsageError(f"cannot read {path}: {os.strerror(errno.ENOENT)}")
+    return (
+        not os.path.isfile(path) or _CLUSTER_KEY.search(read_text(path)) is not None
+    )  # a pipe can be read only once
 
 
 def _joins_by_token(args: Args) -> bool:
-    """Whether this host comes in by a join token, now or at an earlier start."""
+    """Whether this host joins with a join token, or did so at an earlier start."""
     from node.consul_config.agent import HEADER
 
     if args.given("token-file"):
@@ -90,23 +92,25 @@ def _joins_by_token(args: Args) -> bool:
 
 def _require_only(args: Args, names: tuple[str, ...], why: str) -> None:
     if typed := [flag.name for flag in FLAGS if args.given(flag.name) and flag.name not in names]:
-        raise UsageError(f"lictor agent: -{typed[0]} has no meaning here: {why}")
+        raise UsageError(f"lictor agent: -{typed[0]} cannot be used here: {why}")
 
 
 def _join(args: Args, node: str) -> Path:
-    """Return the configuration that joining has written, now or at an earlier start."""
+    """Join the cluster unless this host already has, and return the path of the resulting configuration."""
     from node.rpc.join import join_cluster
     from node.tls.join_tokens import parse_token
 
     directory = Path(args.text("data-dir", DEFAULT_DIR))
     if (file := directory / "cluster.toml").exists():
         if typed := [name for name in _PORTS if args.given(name)]:
-            raise UsageError(f"lictor agent: this host has joined already; change its {typed[0]} in {file}")
+            raise UsageError(f"lictor agent: this host has already joined; change its {typed[0]} in {file}")
         return file
     servers = args.many("join")
     host, colon, port = servers[0].rpartition(":") if len(servers) == 1 else ("", "", "")
     if not colon or not port.isdigit():
-        raise UsageError("lictor agent: with -token-file, -join is one server's HOST:PORT, such as 10.0.0.1:8300")
+        raise UsageError(
+            "lictor agent: with -token-file, -join must be one server's HOST:PORT, such as 10.0.0.1:8300"
+        )
     try:
         token = parse_token(read_text(args.text("token-file")))
         ports = {name.replace("-", "_"): args.number(name) for name in _PORTS if args.given(name)}

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 MEMORY = Path("/dev/shm")  # noqa: S108 - the directory made in it is ours alone
 SUFFIXES = (".json", ".hcl")
 READY = "Consul agent running!"
-"""What programs that start ``consul agent`` wait for in its log."""
+"""The log line that programs wait for after starting ``consul agent``."""
 
 
 def config_files(args: Args) -> Iterator[Path]:
@@ -39,7 +39,7 @@ def config_files(args: Args) -> Iterator[Path]:
 
 
 def unread_files(args: Args) -> list[Path]:
-    """Return the files that stand in a directory of the configuration and do not belong to it, by their names."""
+    """Return the files in configuration directories that are skipped because of their extension."""
     if args.given("config-format"):
         return []
     return [
@@ -61,12 +61,12 @@ def configuration(args: Args) -> dict[str, Any]:
     try:
         parts += [entry_of(text) for text in args.many("hcl")]
     except BadSyntax as error:
-        raise UsageError(f"flag -hcl is no HCL that can be read: {error}") from None
+        raise UsageError(f"flag -hcl is not valid HCL: {error}") from None
     return merge(parts)
 
 
 def run_consul(args: Args) -> int:
-    """Run the agent until a signal ends it."""
+    """Run the agent until a signal stops it."""
     from node.consul_config.translate import translate
 
     dev = args.on("dev")
@@ -80,7 +80,7 @@ def run_consul(args: Args) -> int:
 
     agent = read()
     if unread := unread_files(args):
-        note(f"Not read, as their names end in neither .json nor .hcl: {', '.join(map(str, unread))}")
+        note(f"Skipped files that do not end in .json or .hcl: {', '.join(map(str, unread))}")
     with (
         _output(),
         _directory(agent) as directory,
@@ -91,7 +91,7 @@ def run_consul(args: Args) -> int:
 
 
 def remarks(notes: Mapping[str, Sequence[str]], warnings: Sequence[str] = ()) -> Iterator[str]:
-    """Yield what a configuration has that is not needed, by reason, and what is dangerous in it."""
+    """Yield the configuration's unneeded keys, grouped by reason, and then its warnings."""
     for reason, keys in notes.items():
         yield f"Not needed here: {', '.join(keys)}: {reason}"
     for warning in warnings:
@@ -99,13 +99,13 @@ def remarks(notes: Mapping[str, Sequence[str]], warnings: Sequence[str] = ()) ->
 
 
 def checked(parts: Iterable[Mapping[str, Any]]) -> ConsulAgent:
-    """Return the agent that the contents of files ask for, read as `run_consul` reads them. Raises NodeError."""
+    """Translate and validate configuration the way `run_consul` does. Raises NodeError."""
     from node.consul_config.merge import merge
     from node.consul_config.translate import translate
     from node.consul_start import ConsulStart
     from node.tls.https import check_https_files
 
-    agent = translate(merge(parts), this_host(), complete=False)  # flags may say the rest
+    agent = translate(merge(parts), this_host(), complete=False)  # flags may supply the rest
     with tempfile.TemporaryDirectory(prefix="lictor-validate-") as directory:
         check_https_files(ConsulStart(agent, Path(directory)).write(agent))
     watches_of(agent)
@@ -139,13 +139,13 @@ def _run(agent: ConsulAgent, directory: Path, read: Any) -> int:
 
 
 def _output() -> AbstractContextManager[Any]:
-    """Log to stdout where Consul's command is expected: it does."""
+    """Log to stdout when run as ``consul``, as Consul does."""
     return redirect_stderr(sys.stdout) if called_as_consul() else nullcontext()
 
 
 @contextmanager
 def _directory(agent: ConsulAgent) -> Iterator[Path]:
-    """Give the agent its directory; one for development keeps nothing after its end."""
+    """Provide the data directory; in development mode, a temporary one."""
     if not agent.dev:
         yield Path(agent.data_dir)
         return

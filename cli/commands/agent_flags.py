@@ -1,6 +1,6 @@
-"""The flags of Consul's agent, each for a key of its configuration.
+"""Consul's agent flags, each mapped to a configuration key.
 
-Source: Consul's ``agent/config/flags.go``. What becomes of the keys is the table in `node.consul_config.keys`.
+Source: Consul's ``agent/config/flags.go``. The table in `node.consul_config.keys` defines how each key is handled.
 """
 
 from __future__ import annotations
@@ -36,34 +36,34 @@ _KEYS = """
     server=server:truth ui=ui_config.enabled:truth ui-content-path=ui_config.content_path:text:PATH
     ui-dir=ui_config.dir:text:DIR data-dir=data_dir:text:DIR
 """
-"""FLAG=KEY:KIND:VALUE, where VALUE is how the help names the value."""
+"""FLAG=KEY:KIND:VALUE, where VALUE is the placeholder in the help."""
 
 _HELPS = {
-    "advertise": "the address at which others reach this node (default: the host's private one)",
-    "bind": "where the node listens for others (default 0.0.0.0)",
-    "bootstrap-expect": "how many servers found the cluster together",
-    "client": "where HTTP and DNS are served (default 127.0.0.1)",
-    "data-dir": "where the node keeps everything",
+    "advertise": "address advertised to other nodes (default: the host's private address)",
+    "bind": "bind address for cluster traffic (default 0.0.0.0)",
+    "bootstrap-expect": "number of servers to wait for before bootstrapping the cluster",
+    "client": "bind address for HTTP and DNS (default 127.0.0.1)",
+    "data-dir": "directory for the agent's state",
     "datacenter": "the datacenter's name (default dc1)",
-    "domain": "the domain of DNS names (default consul)",
-    "encrypt": "the secret that the cluster's hosts share; make one with lictor keygen",
-    "enable-script-checks": "let checks run commands",
-    "enable-local-script-checks": "let checks of the configuration files run commands",
-    "join": "the same as -retry-join; with -token-file HOST:PORT of a server's RPC",
+    "domain": "DNS domain (default consul)",
+    "encrypt": "the cluster's shared secret; generate one with lictor keygen",
+    "enable-script-checks": "allow script checks",
+    "enable-local-script-checks": "allow script checks that are defined in configuration files",
+    "join": "same as -retry-join; with -token-file, a server's RPC address (HOST:PORT)",
     "log-level": "trace, debug, info, warn or error (default info)",
-    "node": "the node's name (default: the host's)",
-    "node-meta": "metadata of the node; may be repeated",
-    "recursor": "a DNS server for other domains; may be repeated",
-    "retry-join": "another agent of the cluster, HOST or HOST:PORT of its join port (8301); may be repeated",
+    "node": "node name (default: the hostname)",
+    "node-meta": "node metadata; may be repeated",
+    "recursor": "upstream DNS server for other domains; may be repeated",
+    "retry-join": "agent to join: HOST or HOST:PORT (default join port 8301); may be repeated",
     "server": "run a server, not a client agent",
-    "serf-lan-port": "the join port, where other hosts find the cluster (default 8301)",
+    "serf-lan-port": "port that other hosts use to join the cluster (default 8301)",
 }
 
 
 def _flag(spec: str) -> tuple[str, str, str, Flag]:
     name, _, rest = spec.partition("=")
     key, kind, *value = rest.split(":", 2)
-    help = _HELPS.get(name, f"the key {key} of Consul's configuration")
+    help = _HELPS.get(name, f"sets the Consul configuration key {key}")
     flag = Flag(name, help, value[0] if value else "VALUE", parse=_number if kind == "whole" else str,
                 switch=kind == "truth", many=kind in ("texts", "map"))  # fmt: skip
     return name, key, kind, flag
@@ -71,7 +71,7 @@ def _flag(spec: str) -> tuple[str, str, str, Flag]:
 
 def _number(text: str) -> int:
     try:
-        return int(text)  # Consul's -1 is no port
+        return int(text)  # in Consul, -1 disables a port
     except ValueError:
         raise ValueError("a whole number") from None
 
@@ -81,7 +81,7 @@ CONSUL_FLAGS = tuple(flag for _, _, _, flag in _ALL)
 
 
 def lists_of(args: Args) -> dict[str, Any]:
-    """Return the lists that flags give: they stand before those of files."""
+    """Return the list values from flags, which go before the list items from files."""
     found: dict[str, Any] = {}
     for name, key, kind, _ in _ALL:
         if kind == "texts" and args.given(name):
@@ -90,7 +90,7 @@ def lists_of(args: Args) -> dict[str, Any]:
 
 
 def values_of(args: Args) -> dict[str, Any]:
-    """Return the other values that flags give: they count before those of files. Raises :class:`UsageError`."""
+    """Return the other values from flags, which override files. Raises :class:`UsageError`."""
     found: dict[str, Any] = {}
     for name, key, kind, _ in _ALL:
         if kind == "texts" or not args.given(name):

@@ -1,4 +1,4 @@
-"""Reloading of an agent when its configuration files change: Consul's ``auto_reload_config``."""
+"""Reloads an agent when its configuration files change (Consul's ``auto_reload_config``)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ State = frozenset[tuple[str, int, int, int]]
 
 
 def state_of(files: Iterable[Path]) -> State:
-    """Return what tells one state of the files from another; empty while one of them is missing."""
+    """Return a fingerprint of the files; empty if one is missing."""
     try:
         stats = [(str(file), file.stat()) for file in files]
     except (OSError, UsageError):
@@ -25,7 +25,7 @@ def state_of(files: Iterable[Path]) -> State:
 
 
 def ask_to_reload() -> bool:
-    """Send this process SIGHUP, if it handles that already: else it would end by it."""
+    """Send SIGHUP to this process, but only once it has a handler: the default action would kill it."""
     if signal.getsignal(signal.SIGHUP) in (signal.SIG_DFL, None):
         return False
     os.kill(os.getpid(), signal.SIGHUP)
@@ -33,13 +33,13 @@ def ask_to_reload() -> bool:
 
 
 class Changes:
-    """Decides when to reload: once per change, when the files have been the same for one period."""
+    """Decides when to reload: once per change, when the files have been stable for one period."""
 
     def __init__(self, state: State) -> None:
         self._reloaded = self._last = state
 
     def due(self, state: State) -> bool:
-        """Whether these files are to be read; `done` says that they were."""
+        """Whether the files should be reloaded; call `done` after reloading."""
         settled, self._last = state == self._last, state
         return settled and state != self._reloaded
 
@@ -49,7 +49,7 @@ class Changes:
 
 @contextmanager
 def reloading(files: Callable[[], Iterable[Path]], *, wanted: bool) -> Iterator[None]:
-    """Reload while the agent runs, if that is wanted."""
+    """Reload on changes while the agent runs, if ``wanted``."""
     if not wanted:
         yield
         return

@@ -1,4 +1,4 @@
-"""The ``watches`` of a Consul configuration: what an agent runs or calls when something changes."""
+"""The ``watches`` in a Consul configuration: handlers that an agent invokes when something changes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ log = logging.getLogger("lictor.watches")
 
 RETRY_S = 2.0
 _WHAT = ("type", "key", "prefix", "service", "service_id", "tag", "passingonly", "state", "name")
-"""Fields that say what to watch: the flags of ``lictor watch``."""
+"""Fields that select what to watch; they match the flags of ``lictor watch``."""
 _HOW = ("args", "handler", "handler_type", "http_handler_config", "token", "datacenter", "stale")
 
 
@@ -51,7 +51,7 @@ def watches_of(agent: ConsulAgent) -> list[Watch]:
             text = str(error).removeprefix("lictor watch: ").removeprefix("-").replace(" -", " ")  # keys, not flags
             problems.append(f"watches[{place}]: {text}")
     if found and not agent.tables["node"].get("http_port") and not agent.tables["node"].get("http_socket"):
-        problems.append("watches: need the HTTP API: give it a port by ports.http")
+        problems.append("watches: the HTTP API is required: set ports.http")
     if problems:
         raise ConfigErrors("the configuration", problems)
     return found
@@ -67,9 +67,9 @@ def _watch(row: Any, token: str) -> Watch:
         raise UsageError(f"handler_type must be script or http, not {kind!r}")
     http = handler_of(fields.get("http_handler_config")) if kind == "http" else None
     if http is None and "http_handler_config" in fields:
-        raise UsageError("http_handler_config is for handler_type http")
+        raise UsageError("http_handler_config requires handler_type http")
     if http is not None and ("args" in fields or "handler" in fields):
-        raise UsageError("args and handler are programs, which handler_type http has none of")
+        raise UsageError("args and handler cannot be used with handler_type http")
     what = {key.replace("_", "-"): value for key, value in fields.items() if key in _WHAT}
     if "tag" in what and not isinstance(what["tag"], list):
         what["tag"] = [what["tag"]]
@@ -90,25 +90,25 @@ def _command(fields: Mapping[str, Any]) -> tuple[str, ...]:
         return tuple(args)
     if isinstance(handler, str) and handler and args is None:
         return "/bin/sh", "-c", handler
-    raise UsageError("needs args, a list of texts, or handler, a text for the shell")
+    raise UsageError("needs either args (a list of strings) or handler (a shell command)")
 
 
 def address_of(node: NodeConfig) -> str:
-    """Return where a program of this host asks the node."""
+    """Return the address of the node's HTTP API for local clients."""
     if not node.http_port and node.http_socket:
         return f"unix://{node.http_socket}"
     return node.http_endpoint
 
 
 class Watchers:
-    """The threads that follow an agent's watches, each asking the agent's own API."""
+    """The threads that run an agent's watches against its own API."""
 
     def __init__(self, address: str) -> None:
         self._address, self._over = address, threading.Event()
         self._running: list[Watch] = []
 
     def replace(self, watches: Sequence[Watch]) -> None:
-        """Follow these, and no others."""
+        """Replace the running watches with these."""
         if list(watches) == self._running:
             return
         self._over.set()
@@ -126,7 +126,7 @@ class Watchers:
                     if over.is_set():
                         return
                     _run(watch, index, state)
-            except CliError as error:  # at first the agent does not answer yet
+            except CliError as error:  # at startup the agent is not listening yet
                 if str(error) != said and not isinstance(error, AgentDown):
                     log.warning("watch of %s: %s", watch.query[0], error)
                 said = str(error)

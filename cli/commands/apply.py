@@ -25,22 +25,22 @@ commands = Commands()
 
 @commands.add(
     "apply",
-    Flag("f", "a file in HCL, YAML or JSON, a directory of such, or - for stdin; may be repeated", "FILE", many=True),
+    Flag("f", "HCL, YAML or JSON file, a directory of them, or - for stdin; may be repeated", "FILE", many=True),
     Flag("dry-run", "show the differences and change nothing", switch=True),
     Flag("detailed-exitcode", "with -dry-run: exit code 2 if there are differences", switch=True),
-    Flag("prune", "delete what the files do not have, of the kinds that they have", switch=True),
+    Flag("prune", "delete objects that are not in the files (only of the kinds that the files contain)", switch=True),
     Flag("json", "print the changes as JSON", switch=True),
     *API_FLAGS,
     words="[FILE…]",
     example="-f mesh.hcl --dry-run",
 )
 def apply(args: Args) -> int:
-    """Make intentions, configuration entries, policies, roles and keys as the files say, all or none."""
+    """Apply intentions, configuration entries, policies, roles and keys from files, atomically."""
     sources = [*args.many("f"), *args.words]
     if not sources:
-        raise UsageError("lictor apply: name the files: -f mesh.hcl")
+        raise UsageError("lictor apply: no files given; for example: -f mesh.hcl")
     if args.on("detailed-exitcode") and not args.on("dry-run"):
-        raise UsageError("lictor apply: -detailed-exitcode goes with -dry-run")
+        raise UsageError("lictor apply: -detailed-exitcode requires -dry-run")
     api = Api.of(args)
     wanted = read_wanted(sources, api, prune=args.on("prune"))
     held = held_rows(api, wanted, prune=args.on("prune"))
@@ -82,20 +82,18 @@ def _read_files(files: list[str], is_stored: IsStored) -> Iterator[tuple[str, Wa
 
 
 def write(api: Api, changes: list[Change]) -> None:
-    """Make the changes: all or none, or in parts that are each all or none where they are too many for one write."""
+    """Write the changes atomically, or in several atomic batches if they do not fit into one write."""
     parts = parts_of(changes)
     if len(parts) > 1:
-        note(
-            f"{len(changes)} changes are written in {len(parts)} parts, each all or none. If this is broken off, run"
-        )
-        note("the command again: it goes on from there.")
+        note(f"Writing {len(changes)} changes in {len(parts)} parts, each atomically. If this is interrupted, run")
+        note("the command again to resume.")
     written = 0
     for number, part in enumerate(parts, 1):
         try:
             api.put("/v1/batch", body(part))
         except CliError as error:
             if written:
-                note(f"{written} of {len(changes)} changes are written.")
+                note(f"{written} of {len(changes)} changes were written.")
             raise _advised(error) if isinstance(error, Refused) else error from None
         written += len(part)
         if len(parts) > 1:
@@ -103,9 +101,9 @@ def write(api: Api, changes: list[Change]) -> None:
 
 
 def show(changes: list[Change]) -> None:
-    """Print the changes, and what is different in each."""
+    """Print each change with its diff."""
     if not changes:
-        say("Nothing to do: the cluster is as the files say.")
+        say("Nothing to do: the cluster matches the files.")
         return
     for change in changes:
         first, *others = lines_of(change)
@@ -128,7 +126,7 @@ def _json(change: Change) -> dict[str, Any]:
 
 
 def _require_together(changes: list[Change], held: list[Row]) -> None:
-    """Refuse entries that contradict others, also in a dry run, which no server sees."""
+    """Reject conflicting entries. This runs on the client, because a dry run never reaches a server."""
     from raftstate.chain import problem_together, stored_kinds
     from raftstate.chain.plan_limits import size_problem
 
@@ -146,7 +144,7 @@ def _require_together(changes: list[Change], held: list[Row]) -> None:
 def _advised(error: Refused) -> CliError:
     text = str(error)
     if error.status == 409:
-        text += ". Run the command again: it makes a new plan"
+        text += ". Run the command again to compute a new plan"
     elif error.status == 413:
         text += ". Apply the files one after another, or raise limits.command_bytes_max"
     return Refused(text, error.status)
@@ -154,16 +152,16 @@ def _advised(error: Refused) -> CliError:
 
 @commands.add(
     "export",
-    Flag("o", "the file to write (default: print it)", "FILE"),
-    Flag("format", "hcl, yaml or json (default: by the name of the written file, else hcl)", "FORMAT"),
+    Flag("o", "output file (default: stdout)", "FILE"),
+    Flag("format", "hcl, yaml or json (default: from the output file's extension, else hcl)", "FORMAT"),
     *QUERY_FLAGS,
     words="[KIND…]",
     example="-o mesh.yaml intentions config",
 )
 def export(args: Args) -> None:
-    """Write intentions, configuration entries, policies, roles and keys as a file that lictor apply takes.
+    """Export intentions, configuration entries, policies, roles and keys as a file for lictor apply.
 
-    Kinds: intentions, config, policies, roles, kv. Without one, all are written.
+    Kinds: intentions, config, policies, roles, kv. The default is all of them.
     """
     if unknown := [word for word in args.words if word not in EXPORTED]:
         raise UsageError(f"lictor export: unknown kind {unknown[0]!r}; known: {', '.join(EXPORTED)}")
@@ -179,5 +177,5 @@ def export(args: Args) -> None:
     try:
         Path(target).write_text(text, encoding="utf-8")
     except OSError as error:
-        raise CliError(f"can't write {target}: {error.strerror}") from None
+        raise CliError(f"cannot write {target}: {error.strerror}") from None
     note(f"{len(rows)} rows written to {target}")

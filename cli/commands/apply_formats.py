@@ -1,4 +1,4 @@
-"""Documents in HCL, YAML and JSON: the same content in each."""
+"""Reads and writes documents in HCL, YAML and JSON."""
 
 from __future__ import annotations
 
@@ -36,16 +36,16 @@ def documents_in(text: str, path: str) -> list[dict[str, Any]]:
     """Return the documents in the text of a file; see `read_documents`."""
     name, looks = named(path), _guessed(text)
     if not text.replace("---", "").strip():
-        raise EmptyFile(f"{name} is empty: it must hold {', '.join(SECTIONS)}")
+        raise EmptyFile(f"{name} is empty: it must contain {', '.join(SECTIONS)}")
     kind = SUFFIXES.get(Path(path).suffix) or looks
     found: list[Any] = []
     if looks != kind:
-        with contextlib.suppress(UsageError):  # it may be in another format than the file's name says
+        with contextlib.suppress(UsageError):  # the content may not match the file extension
             found = _parsed(text, looks, name)
     if not found or not all(isinstance(document, dict) for document in found):
         found = _parsed(text, kind, name)
     if not all(isinstance(document, dict) for document in found):
-        raise UsageError(f"{name} must hold an object: {', '.join(SECTIONS)}")
+        raise UsageError(f"{name} must contain an object: {', '.join(SECTIONS)}")
     return found
 
 
@@ -69,8 +69,7 @@ def _yaml_documents(text: str, name: str) -> list[Any]:
 
 @cache
 def _loader() -> Any:
-    """Return a loader of YAML 1.2's core types, to which ``no`` and ``12:30`` are texts. It refuses keys that come
-    twice."""
+    """Return a YAML 1.2 core schema loader, in which ``no`` and ``12:30`` are strings. Duplicate keys fail."""
     import yaml
 
     class Loader(yaml.SafeLoader):  # type: ignore[misc]  # the package has no types
@@ -113,7 +112,7 @@ def _serialized(document: Mapping[str, Any], kind: str) -> str:
     if kind == JSON:
         return json.dumps(document, indent=2, ensure_ascii=False) + "\n"
     if kind == HCL:
-        return "\n".join(_hcl_sections(document)) or "# There is nothing.\n"
+        return "\n".join(_hcl_sections(document)) or "# Nothing to export.\n"
     import yaml
 
     class Dumper(yaml.SafeDumper):  # type: ignore[misc]

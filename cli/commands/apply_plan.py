@@ -1,4 +1,4 @@
-"""The differences between what mesh files say and what a cluster has, as changes, and as text. Pure."""
+"""Computes and formats the changes that make a cluster match the mesh files. No I/O."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from raftstate.chain import INTENTIONS
 
 ADD, CHANGE, DELETE = "+", "~", "-"
 PART_BYTES, PART_ROWS = 256 * 1024, 1000
-"""What one write may have, below the bounds of servers (``limits.command_bytes_max``)."""
+"""The size limits of one write, below the server's ``limits.command_bytes_max``."""
 SHOWN_CHARS = 160
-"""Of a value in a difference."""
+"""The maximum length of a value in a diff."""
 
 
 @dataclass(frozen=True)
 class Change:
-    """One row that is not as the files say. ``before`` is None for a new one, ``after`` for one to delete."""
+    """A row that differs from the files. ``before`` is None for an addition, and ``after`` for a deletion."""
 
     before: Row | None
     after: Row | None
@@ -42,7 +42,7 @@ class Change:
 
 
 def joined(parts: Iterable[tuple[str, Wanted]]) -> Wanted:
-    """Return what several files say together. Raises :class:`UsageError` for a row that is given twice."""
+    """Merge the contents of several files. Raises :class:`UsageError` for a duplicate row."""
     whole = Wanted()
     source_of: dict[tuple[str, str], str] = {}
     for source, wanted in parts:
@@ -59,7 +59,7 @@ def joined(parts: Iterable[tuple[str, Wanted]]) -> Wanted:
 
 
 def plan(wanted: Wanted, held: Iterable[Row], *, prune: bool = False) -> list[Change]:
-    """Return the changes that make the cluster as the files say, in the order in which they can be made."""
+    """Return the changes that make the cluster match the files, in dependency order."""
     prune = prune and not wanted.empty_files
     there = {(row.kind, row.name): row for row in held}
     named = {(row.kind, row.name) for row in wanted.rows}
@@ -86,15 +86,15 @@ def folder_of(key: str) -> str:
 
 def _order(change: Change) -> tuple[bool, int, str, str]:
     kind = change.row.kind
-    place = {POLICY: 0, ROLE: 1, INTENTION: 3, KEY: 4}.get(kind, 2)  # a role names policies
+    place = {POLICY: 0, ROLE: 1, INTENTION: 3, KEY: 4}.get(kind, 2)  # roles refer to policies
     return change.after is None, place, kind, change.row.name
 
 
 def parts_of(changes: Sequence[Change]) -> list[list[Change]]:
-    """Cut changes into parts that are each written whole; one part where all fit into one write.
+    """Split changes into atomic batches; a single batch if they fit into one write.
 
-    Whoever stops after any of them has allowed no call that was denied before and is denied by the files: what denies
-    is written before what allows, and deleted after it. Configuration entries refer to each other and stay together.
+    Stopping after any batch never allows a call that both the old state and the files deny: deny rules are written
+    before allow rules and deleted after them. Configuration entries refer to each other, so they stay together.
     """
     if len(changes) <= PART_ROWS and sum(map(_size, changes)) <= PART_BYTES:
         return [list(changes)] if changes else []
@@ -131,7 +131,7 @@ def _safe_order(change: Change) -> tuple[int, tuple[bool, int, str, str]]:
 
 
 def body(changes: Iterable[Change]) -> list[dict[str, Any]]:
-    """Return the body of ``/v1/batch``. A row that has changed since it was read is left, and with it all others."""
+    """Return the body for ``/v1/batch``. If any row has changed since it was read, the whole batch fails."""
     return [_body(change) for change in changes]
 
 
@@ -145,7 +145,7 @@ def _body(change: Change) -> dict[str, Any]:
 
 
 def lines_of(change: Change) -> Iterator[str]:
-    """Yield a change as text: the row, and below it what is different."""
+    """Yield the lines of a change: the row, then its diff."""
     yield f"{change.sign} {change.row.kind} {change.row.name}"
     before = _flat(change.before.shown()) if change.before is not None else {}
     after = _flat(change.after.shown()) if change.after is not None else {}
@@ -167,7 +167,7 @@ def lines_of(change: Change) -> Iterator[str]:
 
 
 def summary(changes: Iterable[Change]) -> str:
-    """Return how many changes there are of each sort."""
+    """Return the number of additions, changes and deletions."""
     signs = [change.sign for change in changes]
     return f"{signs.count(ADD)} to add, {signs.count(CHANGE)} to change, {signs.count(DELETE)} to delete"
 

@@ -1,6 +1,6 @@
-"""The rows of a mesh file: intentions, configuration entries, policies, roles and keys, as users write them. Pure.
+"""The rows of a mesh file: intentions, configuration entries, policies, roles and keys. No I/O.
 
-Rows are made of a file's document or of the API's answers, and equal ones are equal, however they were written.
+Rows come from files or from API responses, and are normalized so that equivalent ones compare equal.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 
 INTENTION, POLICY, ROLE, KEY = "intention", "policy", "role", "key"
-"""Kinds of rows; that of a configuration entry is its own, such as ``service-router``."""
+"""Row kinds. A configuration entry uses its own kind, such as ``service-router``."""
 SECTIONS = ("Intentions", "ConfigEntries", "Policies", "Roles", "KV")
 """The parts of a document, in the order in which a file is written."""
 _NOT_SAID = ("Kind", "Name", "CreateIndex", "ModifyIndex", "Status")
@@ -45,13 +45,12 @@ class Row:
     name: str
     """An intention's is ``web => api``."""
     fields: dict[str, Any]
-    """What is said of it; what has its default is left out."""
+    """The row's fields, without those that have their default value."""
     id: str = field(default="", compare=False)
     index: int = field(default=0, compare=False)
 
     def shown(self) -> dict[str, Any]:
-        """What is said of it, without the key of a certificate or of an account that orders one. No cluster shows
-        that, and each has one."""
+        """Return the fields without certificate or ACME account keys, which the API never returns."""
         if self.kind == ACME_CERTIFICATE.name and (account := self.fields.get(EXTERNAL)):
             return {**self.fields, EXTERNAL: {name: account[name] for name in account if name != EXTERNAL_KEY}}
         if self.kind != INLINE_CERTIFICATE.name:
@@ -61,13 +60,13 @@ class Row:
 
 @dataclass
 class Wanted:
-    """What the files say."""
+    """The desired state, as read from the files."""
 
     rows: list[Row] = field(default_factory=list)
     kinds: set[str] = field(default_factory=set)
-    """The kinds that the files have; those of an empty list too."""
+    """The kinds that appear in the files, including as an empty list."""
     whole: set[str] = field(default_factory=set)
-    """Services of which a ``service-intentions`` entry names all intentions."""
+    """Services whose intentions are listed completely by a ``service-intentions`` entry."""
     empty_files: list[str] = field(default_factory=list)
     """Files without content. Their rows may have been lost, so nothing is pruned."""
     entry_jwts: dict[str, Any] = field(default_factory=dict)
@@ -138,11 +137,11 @@ def rows_of(document: Mapping[str, Any], source: str, is_stored: IsStored = neve
 
 
 class _Wrong(ValueError):
-    """A row cannot be used; the text names it."""
+    """A row is invalid; the message identifies it."""
 
 
 def _typed(value: Mapping[str, Any], kind: type[Any], name: str) -> Any:
-    """Return a struct of a mapping whose keys may be spelled in any case. Raises BadEntry, which names the field."""
+    """Convert a mapping with case-insensitive keys to a struct. Raises BadEntry, which names the field."""
     return converted(given_entry(value, shape_of(kind), name, name), kind, name, name)
 
 
@@ -189,7 +188,7 @@ def _entries(given: Any, is_stored: IsStored) -> Wanted:
         named = {str(key).lower(): value for key, value in entry.items()}
         if "apiversion" in named:
             raise _Wrong(
-                "apiVersion: this is a resource of Kubernetes; write what is in its spec beside Kind and Name"
+                "apiVersion: this is a Kubernetes resource; move the fields of its spec next to Kind and Name"
             )
         if not named.get("kind") or not named.get("name"):
             one = named.get("kind") or named.get("name") or ""
@@ -279,7 +278,7 @@ def _intention(part: _Intention) -> Row:
     for at, text in unserved_in(part.jwt, "JWT"):
         raise _Wrong(f"intention {name}: {at}: {text}")
     for number, permission in enumerate(part.permissions):
-        from proxy.authz import check_permission  # it loads a library for expressions: few intentions need it
+        from proxy.authz import check_permission  # imports a regex library that few intentions need
 
         if problem := check_permission(permission):
             raise _Wrong(f"intention {name}: Permissions[{number}]: {problem}")
@@ -306,7 +305,7 @@ def _key(name: str, value: Any) -> Row:
     if isinstance(value, str):
         return Row(KEY, name, _said(_Key(value)))
     if not isinstance(value, Mapping):
-        raise _Wrong(f"KV {name!r} must be a text (in quotes), or an object with Value or Base64, and Flags")
+        raise _Wrong(f"KV {name!r} must be a quoted string, or an object with Value or Base64, and Flags")
     part = _typed(value, _Key, f"KV {name}")
     try:
         data = base64.b64decode(part.base64, validate=True) if part.base64 else part.value.encode()
@@ -335,16 +334,16 @@ def _plain(value: Any) -> Any:
     return _said(value) if isinstance(value, msgspec.Struct) else value
 
 
-# What the API shows
+# Rows from API responses
 
 
 def intention_of(row: Mapping[str, Any]) -> Row:
-    """Return an intention of the API's."""
+    """Convert an intention from the API to a row."""
     return _stored(_unchecked_intention(_intention_part(row)), row)
 
 
 def imported_intention(row: Mapping[str, Any]) -> Row:
-    """Return an intention of another cluster's API. Raises ValueError if it cannot be written to this one."""
+    """Convert an intention from another cluster's API. Raises ValueError if it is not valid here."""
     return _stored(_intention(_intention_part(row)), row)
 
 
@@ -355,7 +354,7 @@ def _intention_part(row: Mapping[str, Any]) -> Any:
 
 
 def _part(row: Mapping[str, Any], kind: type[Any]) -> Any:
-    """Return a struct of a row in which null stands for what is not there."""
+    """Convert a row to a struct, treating null as absent."""
     return msgspec.convert({name: value for name, value in row.items() if value is not None}, kind)
 
 
@@ -365,24 +364,24 @@ def _reference(row: Mapping[str, Any], side: str) -> str:
 
 
 def entry_of(row: Mapping[str, Any]) -> Row:
-    """Return a configuration entry of the API's."""
+    """Convert a configuration entry from the API to a row."""
     kind = row["Kind"]
     return Row(kind, row["Name"], _entry_fields(kind, with_units(kind, row)), index=row["ModifyIndex"])
 
 
 def policy_of(row: Mapping[str, Any]) -> Row:
-    """Return a policy of the API's."""
+    """Convert a policy from the API to a row."""
     return _stored(_policy(_part(row, _Policy)), row)
 
 
 def role_of(row: Mapping[str, Any]) -> Row:
-    """Return a role of the API's."""
+    """Convert a role from the API to a row."""
     policies = [link["Name"] for link in row.get("Policies") or ()]
     return _stored(_role(_part({**row, "Policies": policies}, _Role)), row)
 
 
 def key_of(row: Mapping[str, Any]) -> Row:
-    """Return a key of the API's."""
+    """Convert a key from the API to a row."""
     return _stored_key(row["Key"], base64.b64decode(row["Value"] or ""), row["Flags"], row["ModifyIndex"])
 
 
@@ -391,11 +390,11 @@ def _stored(made: Row, row: Mapping[str, Any]) -> Row:
 
 
 def is_builtin(policy: Mapping[str, Any]) -> bool:
-    """Whether every cluster has this policy."""
+    """Whether this is a built-in policy."""
     return policy["ID"] in (MANAGEMENT_ID, READ_ONLY_ID)
 
 
-# Back to a document, and to a change of the API's
+# Rows to documents and API writes
 
 
 def document_of(rows: Iterable[Row]) -> dict[str, Any]:
@@ -416,7 +415,7 @@ def document_of(rows: Iterable[Row]) -> dict[str, Any]:
 
 
 def body_of(row: Row, *, deleted: bool = False) -> dict[str, Any]:
-    """Return a row as a change of ``/v1/batch`` has it: whole, or only what names it if it is to be deleted."""
+    """Return a row as a ``/v1/batch`` operation: the whole row, or only its identity for a deletion."""
     if row.kind == INTENTIONS:
         return {"EntryJWT": {"Name": row.name, **row.fields}}
     change = {INTENTION: "Intention", POLICY: "Policy", ROLE: "Role", KEY: "KV"}.get(row.kind, "ConfigEntry")

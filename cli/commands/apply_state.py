@@ -1,4 +1,4 @@
-"""What a cluster has, read as the rows of a mesh file."""
+"""Reads a cluster's current state as mesh file rows."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def _entries_of_kind(api: Api, kind: str) -> Iterator[Row]:
 
 
 def policies(api: Api, names: Collection[str] | None = None) -> Iterator[Row]:
-    """Yield the policies that are not built in, or those of these names alone."""
+    """Yield the policies that are not built in, optionally only those with the given names."""
     for row in api.rows("/v1/acl/policies"):
         if not is_builtin(row) and (names is None or row["Name"] in names):
             yield policy_of(api.get(f"/v1/acl/policy/{quote(row['ID'])}").json())
@@ -133,9 +133,9 @@ def all_keys(api: Api) -> Iterator[Row]:
 
 
 def export_rows(api: Api, kinds: Collection[str]) -> list[Row]:
-    """Return all rows of these kinds, by the names of `EXPORTED`; of none given those of all.
+    """Return all rows of the given `EXPORTED` kinds, or of every kind if none is given.
 
-    Without access control there are no policies and roles: they are an error only if they are asked for.
+    With ACLs disabled there are no policies or roles, which is an error only if they were requested explicitly.
     """
     found: list[Any] = []
     for name, reader in EXPORTED.items():
@@ -156,4 +156,4 @@ EXPORTED: dict[str, Callable[[Api], Iterator[Row]]] = {
     "roles": roles,
     "kv": all_keys,
 }
-"""What ``lictor export`` calls the kinds, and how each is read."""
+"""The reader for each kind that ``lictor export`` accepts."""

@@ -1,4 +1,4 @@
-"""``lictor ca``: the certificate authority that signs the services' identities."""
+"""``lictor ca``: the CA that signs service certificates."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def roots(args: Args) -> None:
 
 @commands.add("ca rotate", *API_FLAGS)
 def rotate(args: Args) -> None:
-    """Make a new root; calls go on meanwhile."""
+    """Rotate to a new root certificate without interrupting traffic."""
     new = Api.of(args).put("/v1/connect/ca/rotate").json()
     say(
         f"Rotated: the active root is {new.get('ID', '?')}. Certificates are renewed under it; the old root"
@@ -47,11 +47,11 @@ def get_config(args: Args) -> None:
 
 @commands.add(
     "ca set-config",
-    Flag("config-file", "the file; -: stdin", "FILE", required=True),
+    Flag("config-file", "configuration file, or - for stdin", "FILE", required=True),
     *API_FLAGS,
     example="-config-file ca.json",
 )
 def set_config(args: Args) -> None:
-    """Change the CA's configuration to that of a file, JSON or HCL."""
+    """Set the CA configuration from a JSON or HCL file."""
     Api.of(args).put(CONFIGURATION, read_object(args.text("config-file"), "the configuration of the CA"))
     say("Configuration updated!")

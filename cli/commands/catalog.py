@@ -13,13 +13,13 @@ from cli.output import note, say
 
 _META = Flag("node-meta", "only nodes with this metadata; may be repeated", "KEY=VALUE", many=True)
 _FILTER = Flag("filter", "only rows that match this expression, such as 'Meta.rack == \"r1\"'", "EXPRESSION")
-_NEAR = Flag("near", "nearest to this node first; _agent: to the agent that is asked", "NODE")
+_NEAR = Flag("near", "sort by distance from this node; _agent means the local agent", "NODE")
 
 commands = Commands()
 
 
 def selection(args: Args) -> list[tuple[str, str]]:
-    """Return the parameters that narrow and sort a list of the catalog."""
+    """Return the query parameters that filter and sort a catalog list."""
     params = [("near", args.text("near"))] if args.text("near") else []
     params += [("node-meta", f"{key}:{value}") for key, value in args.pairs("node-meta").items()]
     if args.text("filter"):
@@ -92,8 +92,8 @@ def services(args: Args) -> None:
 
 
 def not_registered(service: str) -> str:
-    """Return what is said of a service without an instance."""
-    return f"Nothing is registered as {service!r}. The services there are: lictor catalog services"
+    """Return the message for a service that has no instances."""
+    return f"Nothing is registered as {service!r}. To list the services: lictor catalog services"
 
 
 @commands.add("catalog instances", _NEAR, _META, _FILTER, *READ_FLAGS, words="SERVICE", example="-near _agent web")
@@ -111,9 +111,9 @@ def instances(args: Args) -> None:
 
 @commands.add("catalog external", *READ_FLAGS, example="-json")
 def external(args: Args) -> None:
-    """List the nodes without an agent that other agents check, and which agent makes each check.
+    """List the health checks of external nodes, and the agent that runs each one.
 
-    These are the nodes that are registered with the metadata external-node=true.
+    External nodes have no agent, and are registered with the metadata external-node=true.
     """
     found = Api.of(args).rows("/v1/mesh/external")
     if print_if_json(args, found):
@@ -126,7 +126,7 @@ def external(args: Args) -> None:
         "Address": "Address",
         "Service": lambda row: row["Service"] or "-",
         "Check": lambda row: row["Name"] or row["CheckID"],
-        "Status": lambda row: row["Status"] or "no answer yet",
+        "Status": lambda row: row["Status"] or "no result yet",
         "Checked by": lambda row: row["CheckedBy"] or f"no agent: {row['Why']}",
     }
     print_rows(args, checks, columns, empty="No external node is registered with a check.")

@@ -11,7 +11,7 @@ def cas_flags(what: str) -> tuple[Flag, Flag]:
     return (
         Flag(
             "cas",
-            f"only if the {what}'s ModifyIndex is still -modify-index",
+            f"check-and-set: only if the {what}'s ModifyIndex is still -modify-index",
             switch=True,
             goes_with=("modify-index",),
         ),
@@ -30,7 +30,7 @@ def cas_params(args: Args) -> dict[str, str]:
     if args.on("cas"):
         return {"cas": str(args.number("modify-index"))}
     if args.given("modify-index"):
-        raise UsageError("-modify-index means nothing without -cas: add -cas, or leave it out")
+        raise UsageError("-modify-index requires -cas: add -cas, or remove -modify-index")
     return {}
 
 

@@ -14,7 +14,7 @@ from cli.flags import Args, Commands, Flag
 from cli.output import print_json, print_table, say
 
 _KIND = Flag("kind", "service-defaults, service-resolver, service-splitter, service-router, …", "KIND")
-_NAME = Flag("name", "the entry's name: the service (of proxy-defaults: global)", "NAME")
+_NAME = Flag("name", "entry name: the service, or global for proxy-defaults", "NAME")
 _CAS = cas_flags("entry")
 
 commands = Commands()
@@ -27,12 +27,12 @@ def _path(kind: str, name: str = "") -> str:
 def _required(args: Args, flag: str) -> str:
     value = args.text(flag)
     if not value:
-        raise UsageError(f"lictor config: -{flag} must be given, like: -kind service-resolver -name web")
+        raise UsageError(f"lictor config: -{flag} is required, for example: -kind service-resolver -name web")
     return value
 
 
 def _field(entry: dict[str, Any], field: str) -> str:
-    """Return ``kind`` or ``name`` of an entry, whose keys may be spelled in any case."""
+    """Return ``kind`` or ``name`` of an entry, ignoring the case of its keys."""
     found = next((str(value).strip() for key, value in entry.items() if key.lower() == field), "")
     if not found and field == "kind":
         raise UsageError("the entry has no Kind (service-defaults, service-resolver, …)")
@@ -41,7 +41,7 @@ def _field(entry: dict[str, Any], field: str) -> str:
 
 @commands.add("config write", *_CAS, *API_FLAGS, words="FILE", example="canary.hcl")
 def write(args: Args) -> None:
-    """Write the entry in FILE (HCL or JSON; -: stdin); one that contradicts another is refused."""
+    """Write the entry in FILE (HCL or JSON; - for stdin). An entry that conflicts with another is rejected."""
     entry = read_object(args.words[0], "one entry: an object with Kind and Name")
     kind, name = _field(entry, "kind"), _field(entry, "name")
     done = Api.of(args).put("/v1/config", json.dumps(entry).encode(), cas_params(args)).json()
@@ -55,15 +55,17 @@ def read(args: Args) -> None:
     kind, name = _required(args, "kind"), _required(args, "name")
     answer = Api.of(args).get(_path(kind, name), allow_404=True)
     if answer.status == 404:
-        raise CliError(f"there is no config entry {kind}/{name}. Those there are: lictor config list -kind {kind}")
+        raise CliError(
+            f"there is no config entry {kind}/{name}. To list the entries: lictor config list -kind {kind}"
+        )
     print_json(answer.json())
 
 
 @commands.add(
-    "config list", Flag("kind", f"only these: {_KIND.help}", "KIND"), *READ_FLAGS, example="-kind service-router"
+    "config list", Flag("kind", f"only this kind: {_KIND.help}", "KIND"), *READ_FLAGS, example="-kind service-router"
 )
 def list_names(args: Args) -> None:
-    """Print the names of a kind's entries, or kind and name of all but intentions."""
+    """List the entries of one kind, or of all kinds except intentions."""
     api, kind = Api.of(args), args.text("kind")
     if kind:
         entries = api.rows(_path(kind))
@@ -85,7 +87,7 @@ def list_names(args: Args) -> None:
     "config delete",
     _KIND,
     _NAME,
-    Flag("filename", "or the file with the entry", "FILE"),
+    Flag("filename", "file with the entry, instead of -kind and -name", "FILE"),
     *_CAS,
     *API_FLAGS,
     example="-kind service-router -name web",
@@ -106,7 +108,7 @@ def delete(args: Args) -> None:
 
 @commands.add("config chain", *READ_FLAGS, words="SERVICE", example="web")
 def chain(args: Args) -> None:
-    """Show the routes, splits and targets that all entries together give calls to a service."""
+    """Show a service's discovery chain: the routes, splits and targets that result from all entries."""
     answer = Api.of(args).get(f"/v1/discovery-chain/{quote(args.words[0])}").json()
     if args.on("json"):
         print_json(answer)

@@ -1,4 +1,4 @@
-"""A discovery chain as text for ``lictor config chain``: the routes, splits and targets of calls to a service. Pure.
+"""Formats a discovery chain (routes, splits and targets) for ``lictor config chain``. No I/O.
 
 web (http)
   path /admin…, method GET       -> /… at subset v2 of web; 3 retries; timeout 2s
@@ -46,7 +46,7 @@ class _ChainText:
         self._targets: Mapping[str, Any] = chain["Targets"]
 
     def place(self, name: str) -> str:
-        """Return how people call a node: ``splitter of web``, ``subset v1 of web``."""
+        """Return a node's display name, such as ``splitter of web`` or ``subset v1 of web``."""
         node = self._nodes[name]
         if node["Type"] == "resolver":
             return self.target(node["Resolver"]["Target"])
@@ -77,9 +77,9 @@ class _ChainText:
             yield subset["Filter"]
         if subset.get("OnlyPassing"):
             yield "passing only"
-        yield f"connect within {resolver['ConnectTimeout']}"
+        yield f"connect timeout {resolver['ConnectTimeout']}"
         if resolver.get("RequestTimeout"):
-            yield f"answer within {resolver['RequestTimeout']}"
+            yield f"request timeout {resolver['RequestTimeout']}"
         balancer = node.get("LoadBalancer") or {}
         if balancer.get("Policy"):
             by = [_hashed(part) for part in balancer.get("HashPolicies") or ()]
@@ -90,7 +90,7 @@ class _ChainText:
 
 
 def _matches(http: Mapping[str, Any]) -> Iterator[str]:
-    fold = " in any case" if http.get("CaseInsensitive") else ""
+    fold = " (case-insensitive)" if http.get("CaseInsensitive") else ""
     for field, form in (("PathExact", "path {}"), ("PathPrefix", "path {}…"), ("PathRegex", "path ~ {}")):
         if http.get(field):
             yield form.format(http[field]) + fold
@@ -104,17 +104,17 @@ def _matches(http: Mapping[str, Any]) -> Iterator[str]:
 
 def _condition(part: Mapping[str, Any]) -> str:
     forms = {"Exact": "= {}", "Prefix": "= {}…", "Suffix": "= …{}", "Contains": "= …{}…", "Regex": "~ {}"}
-    text = next((form.format(part[field]) for field, form in forms.items() if part.get(field)), "is there")
-    return ("not " if part.get("Invert") else "") + text + (" in any case" if part.get("IgnoreCase") else "")
+    text = next((form.format(part[field]) for field, form in forms.items() if part.get(field)), "present")
+    return ("not " if part.get("Invert") else "") + text + (" (case-insensitive)" if part.get("IgnoreCase") else "")
 
 
 def _settings(destination: Mapping[str, Any]) -> Iterator[str]:
     if destination.get("PrefixRewrite"):
-        yield f"as {destination['PrefixRewrite']}"
+        yield f"rewritten to {destination['PrefixRewrite']}"
     if destination.get("RequestTimeout"):
-        yield f"answer within {destination['RequestTimeout']}"
+        yield f"request timeout {destination['RequestTimeout']}"
     if destination.get("IdleTimeout"):
-        yield f"idle for {destination['IdleTimeout']} at most"
+        yield f"idle timeout {destination['IdleTimeout']}"
     if destination.get("NumRetries"):
         causes = [*destination.get("RetryOn", ()), *map(str, destination.get("RetryOnStatusCodes", ()))]
         causes += ["connect-failure"] if destination.get("RetryOnConnectFailure") else []

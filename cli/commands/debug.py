@@ -1,4 +1,4 @@
-"""``lictor debug``: what explains a problem of an agent, in one archive without secrets."""
+"""``lictor debug``: collects an agent's debugging information into an archive, with secrets redacted."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ STATIC = {
     "raft": "/v1/operator/raft/configuration?stale",
     "autopilot": "/v1/operator/autopilot/health",
 }
-"""What is asked for once, by the name of its file."""
+"""Endpoints that are captured once, by file name."""
 CAPTURES = (*STATIC, "metrics", "logs")
 HIDDEN = "<hidden>"
 _SECRET_NAME = re.compile(r"token|secret|passw|private_?key|encrypt|credential|authorization|cookie", re.IGNORECASE)
@@ -45,7 +45,7 @@ commands = Commands()
 
 
 def redacted(value: Any, secrets: tuple[str, ...] = ()) -> Any:
-    """Return JSON without what may be a secret: fields by their name, and parts of texts by their form."""
+    """Redact possible secrets in JSON: fields by their name, and parts of strings by pattern."""
     if isinstance(value, dict):
         return {
             name: HIDDEN
@@ -59,14 +59,14 @@ def redacted(value: Any, secrets: tuple[str, ...] = ()) -> Any:
 
 
 def redacted_text(text: str, secrets: tuple[str, ...] = ()) -> str:
-    """Return a text without keys, credentials, and ``secrets`` that are known to the caller."""
+    """Redact keys, credentials and the given ``secrets`` in a string."""
     for secret in filter(None, secrets):
         text = text.replace(secret, HIDDEN)
     return _SECRET_TEXT.sub(HIDDEN, text)
 
 
 class Archive:
-    """A gzipped tar file that is written as it grows; one directory holds all its files."""
+    """A gzipped tar file, written incrementally, with all files in one directory."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -77,7 +77,7 @@ class Archive:
         except FileExistsError:
             raise UsageError(f"{path} exists. Choose another -output") from None
         except OSError as error:
-            raise CliError(f"can't write {path}: {error.strerror}") from None
+            raise CliError(f"cannot write {path}: {error.strerror}") from None
 
     def add(self, name: str, text: str) -> None:
         """Add a file."""
@@ -99,7 +99,7 @@ class Archive:
             yield
         except OSError as error:
             self.path.unlink(missing_ok=True)
-            raise CliError(f"can't write {self.path}: {error.strerror}") from None
+            raise CliError(f"cannot write {self.path}: {error.strerror}") from None
 
 
 class _Log(threading.Thread):
@@ -119,7 +119,7 @@ class _Log(threading.Thread):
 
 
 class _Capture:
-    """Asks the agent for one thing after the other and keeps going where one is refused."""
+    """Captures API responses one by one, and continues if one fails."""
 
     def __init__(self, api: Api, archive: Archive) -> None:
         self._api, self._archive = api, archive
@@ -128,11 +128,11 @@ class _Capture:
         """Why something is not in the archive, by its name."""
 
     def json(self, name: str, path: str) -> None:
-        """Add an answer of the API."""
+        """Add an API response."""
         self._add(name, f"{name}.json", lambda: _json(self._api.get(path, accepted=(429,)).json(), self.secrets))
 
     def metrics(self, number: int) -> None:
-        """Add a reading of the metrics."""
+        """Add a metrics sample."""
         path = "/v1/agent/metrics?format=prometheus"
         self._add("metrics", f"metrics-{number:03}.prom", lambda: self._api.get(path).text + "\n")
 
@@ -141,25 +141,25 @@ class _Capture:
             text = read()
         except CliError as error:
             self.missing[name] = redacted_text(str(error), self.secrets)
-            note(f"Without {name}: {error}")
+            note(f"Skipped {name}: {error}")
         else:
             self._archive.add(file, text)
 
 
 @commands.add(
     "debug",
-    Flag("duration", f"how long to collect log and metrics (default {DURATION_S:g}s)", "TIME", duration),
-    Flag("interval", f"time between readings of the metrics (default {INTERVAL_S:g}s)", "TIME", duration),
-    Flag("capture", f"only this; may be repeated: {', '.join(CAPTURES)}", "NAME", many=True),
+    Flag("duration", f"how long to collect logs and metrics (default {DURATION_S:g}s)", "TIME", duration),
+    Flag("interval", f"time between metrics samples (default {INTERVAL_S:g}s)", "TIME", duration),
+    Flag("capture", f"capture only this; may be repeated: {', '.join(CAPTURES)}", "NAME", many=True),
     Flag("output", "the archive (default ./lictor-debug-TIME.tar.gz)", "FILE"),
     *API_FLAGS,
     example="-duration 1m -output web-17",
 )
 def debug(args: Args) -> int:
-    """Collect what explains a problem of an agent into one archive: its state, metrics and log.
+    """Collect an agent's state, metrics and log into an archive for debugging.
 
-    Fields and texts that look like secrets are replaced, and the file is readable by you alone.
-    Look into it before you pass it on. The exit code is 1 when a part could not be had.
+    Values that look like secrets are redacted, and only you can read the file. Review it before you share it.
+    The exit code is 1 if any part could not be collected.
     """
     chosen = args.many("capture") or list(CAPTURES)
     if unknown := [name for name in chosen if name not in CAPTURES]:
@@ -197,8 +197,8 @@ def _json(value: Any, secrets: tuple[str, ...]) -> str:
 
 
 def _collect(capture: _Capture, length_s: float, interval_s: float, *, metrics: bool) -> None:
-    """Read the metrics now and after each interval, until the time is over; the log is read meanwhile."""
-    say(f"Collecting for {length_s:g} s. Ctrl-C ends it early and keeps what there is.")
+    """Sample the metrics now and after each interval until the time is up. Another thread reads the log."""
+    say(f"Collecting for {length_s:g} s. Ctrl-C stops early and keeps the data collected so far.")
     began, number = time.monotonic(), 0
     try:
         while True:

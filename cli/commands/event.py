@@ -23,7 +23,7 @@ commands = Commands()
     example="-name deploy -service web v2.1",
 )
 def event(args: Args) -> None:
-    """Send a user event to the agents of the cluster, which programs see by lictor watch -type event."""
+    """Send a user event to the cluster's agents. Receive it with lictor watch -type event."""
     params = {flag: args.text(flag) for flag in ("node", "service", "tag") if args.text(flag)}
     for flag, pattern in params.items():
         try:

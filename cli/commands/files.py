@@ -1,4 +1,4 @@
-"""Files that users write: text, and objects in JSON or HCL."""
+"""Reads input files: text, and objects in JSON or HCL."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ BYTES_MAX = 16 << 20
 HCL, YAML, JSON = "hcl", "yaml", "json"
 
 EDITORS_LOCK = ".#"
-"""Begins the name of the link to nothing by which Emacs marks a file that is being edited."""
+"""The name prefix of the dangling symlinks that Emacs uses as lock files."""
 
 
 def files_in(directory: Path, endings: Collection[str]) -> list[Path]:
-    """Return a directory's files with these endings, all if none is given, in the order of their names.
+    """Return a directory's files with these extensions (all files if none is given), sorted by name.
 
-    A link to a file that is missing, or that cannot be looked at, is among them: reading it says what is wrong.
-    Raises :class:`UsageError` for a directory that cannot be read.
+    Dangling and inaccessible symlinks are included, so that reading them reports the problem. Raises
+    :class:`UsageError` if the directory cannot be read.
     """
     return [file for file in _entries(directory) if not endings or file.suffix in endings]
 
 
 def left_out(directory: Path, endings: Collection[str]) -> list[Path]:
-    """Return a directory's other files: those that `files_in` leaves out for their endings."""
+    """Return the files that `files_in` skips because of their extension."""
     return [file for file in _entries(directory) if endings and file.suffix not in endings]
 
 
@@ -37,7 +37,7 @@ def _entries(directory: Path) -> list[Path]:
     try:
         found = sorted(directory.iterdir())
     except OSError as error:
-        raise UsageError(f"can't read {directory}: {error.strerror}") from None
+        raise UsageError(f"cannot read {directory}: {error.strerror}") from None
     return [
         one
         for one in found
@@ -46,7 +46,7 @@ def _entries(directory: Path) -> list[Path]:
 
 
 def files_of(paths: Iterable[str], endings: Collection[str]) -> Iterator[str]:
-    """Yield the paths, and in place of a directory its files. Raises :class:`UsageError` for one without any."""
+    """Yield the paths, expanding each directory to its files. Raises :class:`UsageError` if it has none."""
     for path in paths:
         if path == "-" or not os.path.isdir(path):
             yield path
@@ -66,7 +66,7 @@ def read_bytes(source: str, bytes_max: int = BYTES_MAX) -> bytes:
             with Path(source).open("rb") as file:
                 data = file.read(bytes_max + 1)
     except (OSError, ValueError) as error:
-        raise UsageError(f"can't read {source}: {getattr(error, 'strerror', None) or error}") from None
+        raise UsageError(f"cannot read {source}: {getattr(error, 'strerror', None) or error}") from None
     if len(data) > bytes_max:
         raise UsageError(f"{named(source)} is longer than {bytes_max >> 20} MiB")
     return data
@@ -81,7 +81,7 @@ def read_text(source: str, bytes_max: int = BYTES_MAX) -> str:
 
 
 def text_of(given: str, *, if_empty: str = "") -> str:
-    """Return a text as it was typed, that of a file for ``@FILE``, or that of stdin for ``-``.
+    """Return the argument itself, a file's content for ``@FILE``, or stdin for ``-``.
 
     An empty file raises :class:`UsageError`, unless ``if_empty`` describes its effect for a warning.
     """
@@ -97,20 +97,20 @@ def text_of(given: str, *, if_empty: str = "") -> str:
 
 
 def read_object(source: str, what: str, *, may_be_empty: bool = False) -> dict[str, Any]:
-    """Read a file, or stdin for ``-``, that holds one object in JSON or HCL; ``what`` says what it should be.
+    """Read one JSON or HCL object from a file, or from stdin for ``-``; ``what`` describes it in errors.
 
-    An empty one is an error, as a full disk or a failed export leaves it, unless it ``may_be_empty``.
+    An empty file, as left by a full disk or a failed export, is an error unless ``may_be_empty`` is set.
     """
     return object_in(read_text(source), named(source), what, may_be_empty=may_be_empty)
 
 
 def object_in(text: str, name: str, what: str, *, may_be_empty: bool = False) -> dict[str, Any]:
-    """Return the object that a file's text holds; see `read_object`."""
+    """Parse the object in a file's text; see `read_object`."""
     value = parsed(text, JSON if first_line(text).startswith(("{", "[")) else HCL, name)
     if not isinstance(value, dict):
-        raise UsageError(f"{name} must hold {what}")
+        raise UsageError(f"{name} must contain {what}")
     if not value and not may_be_empty:
-        raise UsageError(f"{name} is empty: it must hold {what}")
+        raise UsageError(f"{name} is empty: it must contain {what}")
     return value
 
 
@@ -121,7 +121,7 @@ def first_line(text: str) -> str:
 
 
 def parsed(text: str, kind: str, name: str) -> Any:
-    """Return the value of a text in ``JSON`` or ``HCL``. Raises :class:`UsageError`, which names the place."""
+    """Parse ``JSON`` or ``HCL``. Raises :class:`UsageError` with the location of the error."""
     from cli.commands.hcl_entry import entry_of
     from node.input.json_text import BadText, parse_json
     from raftstate.acl.hcl import BadSyntax
@@ -129,7 +129,7 @@ def parsed(text: str, kind: str, name: str) -> Any:
     try:
         return entry_of(text) if kind == HCL else parse_json(text)
     except BadSyntax as error:
-        raise UsageError(f"{name} is no HCL that can be read: {error}") from None
+        raise UsageError(f"{name} is not valid HCL: {error}") from None
     except BadText as error:
         raise UsageError(f"{name} is {'not JSON: ' + str(error) if text.strip() else 'empty'}") from None
 
@@ -139,11 +139,11 @@ def lower_keys(value: dict[str, Any], name: str) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for key, inner in value.items():
         if found.get(key.lower(), inner) != inner:
-            raise UsageError(f"{name}: {key} is given twice, in other letters")
+            raise UsageError(f"{name}: {key} is given twice, differing only in case")
         found[key.lower()] = inner
     return found
 
 
 def named(source: str) -> str:
-    """Return how an error calls a source."""
+    """Return the name of a source for error messages."""
     return "stdin" if source == "-" else source

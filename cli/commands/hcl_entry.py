@@ -1,7 +1,7 @@
-"""Objects written in HCL, such as configuration entries and service definitions, in the form of their JSON. Pure.
+"""Converts HCL objects, such as configuration entries and service definitions, to their JSON form. No I/O.
 
-The rules are those of HCL 1 in Consul: a block is an object, one with labels an object by label, and several blocks
-of one name are a list. Expressions are not read.
+It follows HCL 1 as Consul uses it: a block is an object, a labelled block is an object keyed by label, and repeated
+blocks are a list. Expressions are not supported.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _WORDS = {"true": True, "false": False, "null": None}
 
 
 def entry_of(text: str) -> dict[str, Any]:
-    """Return the object that a text describes. Raises :class:`BadSyntax`, whose text names the place."""
+    """Parse HCL into an object. Raises :class:`BadSyntax` with the location of the error."""
     return _object(parse_hcl(text), "")
 
 
@@ -55,6 +55,6 @@ def _value(value: Any, where: str) -> Any:
         return [_value(each, f"{where}[{number}]") for number, each in enumerate(value[1])]
     if isinstance(value, tuple):
         if value[1] not in _WORDS:
-            raise BadSyntax(f"{where}: {value[1]} is neither true, false, null nor a text in quotes")
+            raise BadSyntax(f"{where}: {value[1]} must be true, false, null or a quoted string")
         return _WORDS[value[1]]
     return value

@@ -25,7 +25,7 @@ commands = Commands()
     example="-passing web",
 )
 def show(args: Args) -> None:
-    """Show the instances of a service, or all checks, with their health."""
+    """Show the health of a service's instances, or all health checks."""
     api = Api.of(args)
     if not args.words:
         columns: Columns = {
@@ -42,7 +42,7 @@ def show(args: Args) -> None:
     if print_if_json(args, found):
         return
     instances = rows_of(api, name, found, passing=args.on("passing"))
-    none = f"No instance of {name!r} passes its checks. All of them: lictor health {name}"
+    none = f"No instance of {name!r} passes its checks. To list all instances: lictor health {name}"
     print_table(HEAD, instances, empty=none if args.on("passing") else not_registered(name))
 
 
@@ -50,9 +50,9 @@ HEAD = ("ID", "Node", "Address", "Status", "Reason")
 
 
 def rows_of(api: Api, name: str, found: list[dict[str, Any]], *, passing: bool = False) -> list[tuple[object, ...]]:
-    """Return the rows of a service's instances, which are as well as their sidecars, below :data:`HEAD`.
+    """Return a table row (see :data:`HEAD`) for each instance. An instance's health includes its sidecar's.
 
-    ``passing``: only of those whose checks all pass.
+    With ``passing``, only instances whose checks all pass are included.
     """
     sidecars = {
         (row["Node"]["Node"], (row["Service"].get("Proxy") or {}).get("DestinationServiceID")): row["Checks"]
@@ -63,14 +63,14 @@ def rows_of(api: Api, name: str, found: list[dict[str, Any]], *, passing: bool =
         checks = [*row["Checks"], *sidecars.get((row["Node"]["Node"], row["Service"]["ID"]), ())]
         status = _worst(checks)
         if passing and status != "passing":
-            continue  # nobody reaches an instance whose sidecar is down
+            continue  # an instance is unreachable while its sidecar is down
         address = host_port(row["Service"]["Address"] or row["Node"]["Address"], row["Service"]["Port"])
         instances.append((row["Service"]["ID"], row["Node"]["Node"], address, _coloured(status), _reason(checks)))
     return instances
 
 
 def _reason(checks: list[dict[str, Any]]) -> str:
-    """Return what the worst check says, which may be that of the instance's sidecar."""
+    """Return the output of the worst check, which may belong to the instance's sidecar."""
     status = _worst(checks)
     bad = [check for check in checks if check["Status"] == status != "passing"]
     own = [check for check in bad if "Connect Sidecar Aliasing" not in check["Name"]] or bad

@@ -14,7 +14,7 @@ _KINDS = {"service-id": "instance", "service": "service", "serial": "serial"}
 
 _SUBJECT = (
     Flag("service-id", "one instance, by its id", "ID"),
-    Flag("service", "every instance of a service (with -service-id: whose instance)", "NAME"),
+    Flag("service", "every instance of a service; with -service-id, the service of that instance", "NAME"),
     Flag("serial", "one certificate, by its serial number", "NUMBER"),
 )
 
@@ -38,19 +38,19 @@ def _name(subject: dict[str, str]) -> str:
 @commands.add(
     "identity revoke",
     *_SUBJECT,
-    Flag("reason", "why, for those who list the revocations", "TEXT"),
+    Flag("reason", "reason, shown in the list of revocations", "TEXT"),
     *API_FLAGS,
     example="-service-id web-1 -reason 'key copied'",
 )
 def revoke(args: Args) -> None:
-    """Revoke an identity: its calls are refused and its open connections are closed."""
+    """Revoke an identity: its calls are rejected and its open connections are closed."""
     subject = _subject(args, "revoke")
     answer = Api.of(args).put(REVOCATIONS, {**subject, "Reason": args.text("reason")})
     say(f"Revoked: {_name(subject)}")
     if answer.headers.get(UNREGISTERED_HEADER):
         note(
-            f"Note: no {subject['Kind']} is registered as {subject['Value']!r}, so this ends no call. If it is a"
-            " mistake: lictor identity restore, then revoke the right one"
+            f"Note: no {subject['Kind']} is registered as {subject['Value']!r}, so no calls are affected. If this "
+            "was a mistake, run lictor identity restore, then revoke the right one"
         )
 
 

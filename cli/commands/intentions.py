@@ -21,14 +21,14 @@ EXACT = "/v1/connect/intentions/exact"
 
 _SIDES = (
     Flag("from", "source: a service, an instance's id, service:instance or *", "SOURCE", aliases=("source",)),
-    Flag("to", "destination, likewise", "DESTINATION", aliases=("destination",)),
+    Flag("to", "destination, in the same forms as the source", "DESTINATION", aliases=("destination",)),
 )
 _DESCRIBING = (
     *_SIDES,
-    Flag("verb", "permit HTTP only: http, or methods such as GET,POST", "VERBS"),
+    Flag("verb", "allow only HTTP: http for any method, or a list such as GET,POST", "VERBS"),
     Flag("allow", "allow (the default)", switch=True),
     Flag("deny", "deny", switch=True),
-    Flag("description", "a description, for people", "TEXT"),
+    Flag("description", "description", "TEXT"),
     Flag("meta", "metadata; may be repeated", "KEY=VALUE", many=True),
 )
 """Flags that describe an intention."""
@@ -58,11 +58,13 @@ def _pair(source: str, destination: str) -> dict[str, str]:
 def body_of(args: Args) -> dict[str, Any]:
     """Return the action that the flags ask for, or the permissions that ``-verb`` stands for."""
     if args.on("allow") and args.on("deny"):
-        raise UsageError("lictor intentions create: -allow and -deny contradict each other")
+        raise UsageError("lictor intentions create: -allow and -deny are mutually exclusive")
     body: dict[str, Any] = {"Action": "deny" if args.on("deny") else "allow"}
     if args.given("verb"):
         if args.on("deny"):
-            raise UsageError("lictor intentions create: -verb lists what is permitted; it does not go with -deny")
+            raise UsageError(
+                "lictor intentions create: -verb lists the allowed methods, so it cannot be used with -deny"
+            )
         import msgspec
 
         from raftstate.model.verbs import verbs_to_permissions
@@ -81,10 +83,10 @@ def body_of(args: Args) -> dict[str, Any]:
 
 
 def _rows_of(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
-    """Return (source, destination, body) of what is to be created: by the flags, or by files."""
+    """Return (source, destination, body) for each intention to create, from flags or files."""
     if not args.on("file"):
         return [(*_sides(args, "create"), body_of(args))]
-    args.refuse(_DESCRIBING, "write it into the file, or leave out -file")
+    args.refuse(_DESCRIBING, "set this in the file, or omit -file")
     found = []
     for path in args.words:
         row = lower_keys(read_object(path, "an intention"), path)
@@ -98,8 +100,8 @@ def _rows_of(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
 @commands.add(
     "intentions create",
     *_DESCRIBING,
-    Flag("file", "the words are files with an intention each, JSON or HCL", switch=True),
-    Flag("replace", "overwrite an intention of the same pair", switch=True),
+    Flag("file", "treat the arguments as files, each with one intention in JSON or HCL", switch=True),
+    Flag("replace", "overwrite an existing intention for the same source and destination", switch=True),
     *API_FLAGS,
     words=f"{_PAIR} | FILE…",
     example="-verb GET,POST web api",
@@ -122,8 +124,8 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
         except Refused as error:
             if "already" in str(error) or "duplicate" in str(error).lower():
                 raise CliError(
-                    f"an intention {source} => {destination} exists already; -replace overwrites it, and lictor"
-                    " intentions delete removes it"
+                    f"an intention {source} => {destination} already exists; -replace overwrites it, and lictor "
+                    "intentions delete removes it"
                 ) from None
             raise
     shown = body.get("Action") or body.get("action") or "allow"
@@ -132,7 +134,7 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
 
 
 def _note_unknown_services(api: Api, source: str, destination: str) -> None:
-    """Say which names were taken for services that are not registered: one might be a misspelt instance id."""
+    """Print a note for each name that is not a registered service, since it may be a misspelt instance id."""
     answer = api.get(EXACT, _pair(source, destination), allow_404=True)
     if answer.status != 200:
         return
@@ -142,12 +144,12 @@ def _note_unknown_services(api: Api, source: str, destination: str) -> None:
         name = row.get(f"{side}Name", typed)
         if typed == "*" or row.get(f"{side}Service") or name in services:
             continue
-        if not api.get(f"/v1/health/connect/{quote(name)}").json():  # nor does a gateway lead there
-            note(f"Note: nothing is registered as {typed!r} yet; the intention takes it as the name of a service.")
+        if not api.get(f"/v1/health/connect/{quote(name)}").json():  # and not behind a gateway either
+            note(f"Note: nothing is registered as {typed!r} yet; the intention treats it as a service name.")
 
 
 def _one_row(api: Api, args: Args, command: str) -> tuple[dict[str, Any], str]:
-    """Return the intention that an id or a pair of names means, and the words that an error calls it by."""
+    """Return the intention that an id or a pair of names selects, and its name for messages."""
     if len(args.words) == 1 and not args.given("from"):
         if not _UUID.fullmatch(args.words[0]):
             raise UsageError(
@@ -185,7 +187,7 @@ def action_of(row: dict[str, Any]) -> str:
 
 
 def side_of(row: dict[str, Any], side: str) -> str:
-    """Return how an intention's source or destination is written: ``name`` or ``service:instance``."""
+    """Format an intention's source or destination as ``name`` or ``service:instance``."""
     service = row.get(f"{side}Service")
     return f"{service}:{row[f'{side}Name']}" if service else str(row[f"{side}Name"])
 
@@ -207,7 +209,7 @@ def list_intentions(args: Args) -> int:
         (side_of(r, "Source"), action_of(r), side_of(r, "Destination"), r.get("Precedence", "-"), r.get("ID", ""))
         for r in rows
     ]
-    if called_as_consul():  # whose scripts cut out columns by their number
+    if called_as_consul():  # scripts select Consul's columns by position
         print_table(("ID", "Source", "Action", "Destination", "Precedence"), [(row[-1], *row[:-1]) for row in shown])
     else:
         print_table(("Source", "Action", "Destination", "Precedence", "ID"), shown)
@@ -232,7 +234,7 @@ def get(args: Args) -> None:
 
 @commands.add("intentions check", *_SIDES, *READ_FLAGS, words=_PAIR, example="web api")
 def check(args: Args) -> int:
-    """Say whether a connection would be allowed (exit code 1: it would not)."""
+    """Check whether a connection would be allowed (exit code 1 if not)."""
     source, destination = _sides(args, "check")
     found = Api.of(args).get("/v1/connect/intentions/check", _pair(source, destination)).json()
     if print_if_json(args, found):
@@ -260,7 +262,7 @@ def match(args: Args) -> None:
     if print_if_json(args, found):
         return
     if not found.get(name):
-        note(f"No intention names {name!r} as its {by}, or *. All of them: lictor intentions list")
+        note(f"No intention names {name!r} as its {by}, or *. To list all intentions: lictor intentions list")
     for row in found.get(name) or ():
         say(f"{side_of(row, 'Source')} => {side_of(row, 'Destination')} ({action_of(row)})")
 

@@ -1,4 +1,4 @@
-"""``lictor intentions learn`` and ``simulate``: intentions and the calls that were really seen."""
+"""``lictor intentions learn`` and ``simulate``: compare intentions with observed traffic."""
 
 from __future__ import annotations
 
@@ -11,12 +11,14 @@ from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.output import Styled, named, note, print_json, print_table, say
 
-if TYPE_CHECKING:  # it loads much that other commands of this family do not need
+if TYPE_CHECKING:  # a slow import that the family's other commands do not need
     from cli.commands.apply_rows import Row
 
 SINCE_S = 3600.0
 FRESH_S = 3.0
-"""How long to wait for the next report: sidecars report every 2 s while somebody looks, else every 15 s."""
+"""How long to wait for the next report: sidecars report every 2 s while traffic is being watched, otherwise every 15
+s.
+"""
 EXIT_CUT = 2
 _COLOURS = {"cut": "red", "allowed": "green", "depends": "yellow"}
 
@@ -33,18 +35,19 @@ def _look(api: Api) -> None:
 
 @commands.add(
     "intentions learn",
-    Flag("since", "only calls of this time (default 1h)", "TIME", duration),
+    Flag("since", "only calls within this period (default 1h)", "TIME", duration),
     Flag("apply", "write the intentions", switch=True),
-    Flag("prune", "with -apply: delete those that allow more than was seen", switch=True),
-    Flag("format", "print a file that lictor apply takes: hcl, yaml or json", "FORMAT"),
+    Flag("prune", "with -apply: delete intentions that allow more than the observed calls", switch=True),
+    Flag("format", "print a file for lictor apply: hcl, yaml or json", "FORMAT"),
     Flag("json", "the same as -format json", switch=True),
     *API_FLAGS,
     example="-since 24h -format hcl",
 )
 def learn(args: Args) -> None:
-    """Show the smallest set of intentions that allows the calls which were seen.
+    """Show the smallest set of intentions that allows the observed calls.
 
-    Intentions that deny stay. See docs/tasks/live-traffic.md for how long calls are remembered, and for paths.
+    Deny intentions are kept. See docs/tasks/live-traffic.md for how long calls are retained and how paths are
+    handled.
     """
     import msgspec
 
@@ -60,11 +63,9 @@ def learn(args: Args) -> None:
     if kind and kind not in SUFFIXES.values():
         raise UsageError(f"lictor intentions learn: -format must be hcl, yaml or json, not {kind!r}")
     if args.on("apply") and kind:
-        raise UsageError(
-            f"lictor intentions learn: -apply prints what it changes; it does not go with {kind.upper()}"
-        )
+        raise UsageError(f"lictor intentions learn: -apply prints a diff, so it cannot be used with {kind.upper()}")
     if args.on("prune") and not args.on("apply"):
-        raise UsageError("lictor intentions learn: -prune goes with -apply")
+        raise UsageError("lictor intentions learn: -prune requires -apply")
     api = Api.of(args)
     _look(api)
     seen, since = api.get("/v1/mesh/seen").json(), time.time() - args.seconds("since", SINCE_S)
@@ -88,7 +89,7 @@ def learn(args: Args) -> None:
 
 def _table(rows: list[Row], held: list[Row], seen: Mapping[str, Any]) -> None:
     if not rows:
-        say("No call was seen, so there is nothing to allow.")
+        say("No calls were observed, so there is nothing to allow.")
         return
     there = {row.name: row for row in held}
     calls = {f"{pair['Source']} => {pair['Destination']}": pair for pair in seen["Pairs"]}
@@ -96,13 +97,13 @@ def _table(rows: list[Row], held: list[Row], seen: Mapping[str, Any]) -> None:
     for row in rows:
         source, _, destination = row.name.partition(" => ")
         pair, before = calls.get(row.name, {}), there.get(row.name)
-        state = "new" if before is None else "as it is" if before == row else "changed"
+        state = "new" if before is None else "unchanged" if before == row else "changed"
         cells.append((source, destination, _action(row), pair.get("Calls", "-"), pair.get("LastCall") or "-", state))
     print_table(("Source", "Destination", "Action", "Calls", "Last call", "Intention"), cells)
 
 
 def _action(row: Row) -> str:
-    """Return an intention's action, or its first requests."""
+    """Return an intention's action, or a summary of its first permission."""
     if "Permissions" not in row.fields:
         return str(row.fields["Action"])
     first, *more = row.fields["Permissions"]
@@ -120,13 +121,13 @@ def _notes(seen: Mapping[str, Any], since: float, rows: list[Row], held: list[Ro
     if since < time.time() - KEEP_S - 1:
         yield f"a pair of services is forgotten {KEEP_S / 86400:.0f} days after its last call."
     if late := [f"{node} since {at}" for node, at in sorted(seen["Since"].items()) if at > asked]:
-        yield f"agents remember traffic only while they run: {named(late)}. What was called before is not in here."
+        yield f"agents remember traffic only while they run: {named(late)}. Earlier calls are not included."
     if seen["Silent"]:
         yield f"no report from the agents of {named(seen['Silent'])}: calls to their services may be missing."
     if uncounted := seen.get("Uncounted"):
         yield (
-            f"the sidecars of {named(uncounted)} have not told which calls they admitted, as Envoys never do: the"
-            " intentions for these services stay as they are."
+            f"the sidecars of {named(uncounted)} have not reported which calls they allowed (Envoy never does), so "
+            "the intentions for these services are unchanged."
         )
     names = {row.name for row in rows}
     refused = [
@@ -135,26 +136,26 @@ def _notes(seen: Mapping[str, Any], since: float, rows: list[Row], held: list[Ro
         if pair["LastRefusal"] >= asked and (name := f"{pair['Source']} => {pair['Destination']}") not in names
     ]
     if refused:
-        yield f"refused calls are left out: {named(refused)}."
+        yield f"denied calls are excluded: {named(refused)}."
     wide = [row.name for row in held if row.name not in names]
     if wide and not pruned:
-        yield f"these allow more than was seen: {named(wide)}. -apply -prune deletes them."
+        yield f"these intentions allow more than was observed: {named(wide)}. -apply -prune deletes them."
 
 
 @commands.add(
     "intentions simulate",
-    Flag("default", "what if calls that no intention covers were treated so: allow or deny", "ACTION"),
-    Flag("prune", "the intentions that the files do not have are deleted", switch=True),
-    Flag("detailed-exitcode", "exit code 2 if a call would be cut", switch=True),
+    Flag("default", "simulate this default action for calls that match no intention: allow or deny", "ACTION"),
+    Flag("prune", "simulate deleting the intentions that are not in the files", switch=True),
+    Flag("detailed-exitcode", "exit with code 2 if a call would be blocked", switch=True),
     Flag("json", "print the effects as JSON", switch=True),
     *API_FLAGS,
     words="[FILE…]",
     example="mesh.hcl",
 )
 def simulate(args: Args) -> int:
-    """Show which calls that were seen a change of intentions would cut or allow.
+    """Show which observed calls a change to the intentions would block or allow.
 
-    Files are those of lictor apply.
+    The files have the same format as for lictor apply.
     """
     from cli.commands.apply import read_wanted
     from cli.commands.apply_plan import plan
@@ -182,7 +183,7 @@ def simulate(args: Args) -> int:
     if args.on("json"):
         print_json(effects)
     elif not effects:
-        say("No call that was seen would be cut or newly allowed.")
+        say("No observed call would be blocked or newly allowed.")
     else:
         print_table(
             ("Effect", "Source", "Destination", "Request", "Last call", "Reason"),

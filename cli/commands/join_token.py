@@ -1,4 +1,4 @@
-"""``lictor join-token``: the secrets with which new hosts join the cluster."""
+"""``lictor join-token``: tokens that let new hosts join the cluster."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ commands = Commands()
 @commands.add(
     "join-token create",
     Flag("ttl", "how long it is valid, up to 168h (default 1h)", "TIME"),
-    Flag("role", "what the new hosts will be: client or server (default client)", "ROLE"),
+    Flag("role", "role of the new hosts: client or server (default client)", "ROLE"),
     Flag("json", "print JSON", switch=True),
     *API_FLAGS,
     example="-ttl 10m > join.token",
 )
 def create(args: Args) -> None:
-    """Make a token, with which hosts can join until it expires."""
+    """Create a token that lets hosts join until it expires."""
     body = {"Role": args.text("role", "client"), "TTL": args.text("ttl", "1h")}
     api = Api.of(args)
     made = api.put("/v1/operator/join-token", body).json()
@@ -27,7 +27,7 @@ def create(args: Args) -> None:
         return
     say(made["Token"])
     note(
-        f"For new {made['Role']}s until {made['ExpirationTime']}. Put it into a file on the new host, then run there:"
+        f"Valid for new {made['Role']}s until {made['ExpirationTime']}. Save it to a file on the new host, then run:"
     )
     servers = api.get("/v1/status/peers").json() or ["SERVER:8300"]
     note(f"  lictor agent -join {servers[0]} -token-file FILE")

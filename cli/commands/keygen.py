@@ -1,4 +1,4 @@
-"""``lictor keygen``: the secret by which the hosts of a cluster know each other."""
+"""``lictor keygen``: generates the shared secret that authenticates a cluster's hosts."""
 
 from __future__ import annotations
 
@@ -15,5 +15,5 @@ commands = Commands()
 
 @commands.add("keygen", example="> encrypt.key")
 def keygen(_: Args) -> None:
-    """Make a key for `encrypt`, the secret that the hosts of a cluster share: hosts that have it may join."""
+    """Generate a key for `encrypt`, the cluster's shared secret. Any host that has it can join."""
     say(base64.b64encode(os.urandom(KEY_BYTES)).decode())

@@ -81,7 +81,7 @@ def _print_names(api: Api, prefix: str, args: Args) -> None:
 
 
 def _separator(args: Args) -> dict[str, str]:
-    """Return up to which character names are listed: up to all, or as Consul's command does when called as that."""
+    """Return the separator parameter for listing keys: none by default, or ``/`` when run as ``consul``."""
     if args.given("separator"):
         return {"separator": args.text("separator")}
     return {"separator": "/"} if called_as_consul() and not args.on("recurse") else {}
@@ -90,10 +90,10 @@ def _separator(args: Args) -> dict[str, str]:
 @commands.add(
     "kv put",
     *_CAS,
-    Flag("flags", "a number stored beside the value", "NUMBER", parse=whole),
+    Flag("flags", "an integer stored with the value", "NUMBER", parse=whole),
     _BASE64,
     Flag("session", "the session for -acquire and -release", "ID", goes_with=("acquire", "release")),
-    Flag("acquire", "take the key's lock for the session", switch=True, goes_with=("session",)),
+    Flag("acquire", "acquire the key's lock for the session", switch=True, goes_with=("session",)),
     Flag("release", "release the key's lock", switch=True, goes_with=("session",)),
     *API_FLAGS,
     words="KEY [DATA]",
@@ -101,7 +101,7 @@ def _separator(args: Args) -> dict[str, str]:
     example="config/web/java-options -Xmx512m",
 )
 def put(args: Args) -> None:
-    """Set a key to DATA, to a file's content (@FILE) or to stdin's (-).
+    """Set a key to DATA, to a file's content (@FILE) or to stdin (-).
 
     A single argument after KEY is the value, even if it begins with a dash.
     """
@@ -143,7 +143,7 @@ def _decoded(value: bytes | str, key: str) -> bytes:
 
 @commands.add(
     "kv delete",
-    Flag("recurse", "all keys with this prefix; without one: all", switch=True),
+    Flag("recurse", "delete all keys with this prefix, or all keys if there is no prefix", switch=True),
     *_CAS,
     *API_FLAGS,
     words="[KEY]",
@@ -169,13 +169,13 @@ def export(args: Args) -> None:
 
 @commands.add(
     "kv import",
-    Flag("prefix", "put this before each key", "PREFIX"),
+    Flag("prefix", "prefix to add to each key", "PREFIX"),
     *API_FLAGS,
     words="DATA | @FILE | -",
     example="@config.json",
 )
 def import_(args: Args) -> None:
-    """Write the keys of an export, of lictor's or of consul's."""
+    """Import keys from the output of lictor kv export or consul kv export."""
     entries = [_entry(entry, place) for place, entry in enumerate(_entries(text_of(args.words[0])))]
     _warn_of_repeats(entries)
     prefix = args.text("prefix")
@@ -200,7 +200,7 @@ def _entries(text: str) -> list[Any]:
     except UsageError as error:
         raise UsageError(f"{error}. Give @FILE to read a file, - to read stdin") from None
     if not isinstance(entries, list):
-        raise UsageError("the data must be a list, as lictor kv export and consul kv export write it")
+        raise UsageError("the data must be a list, as written by lictor kv export or consul kv export")
     return entries
 
 
@@ -213,9 +213,9 @@ def _entry(entry: Any, place: int) -> tuple[str, int, bytes]:
     key, flags, value = fields.pop("key", None), fields.pop("flags", 0), fields.pop("value", "")
     for name in ("namespace", "partition"):
         if fields.pop(name, "") not in ("", "default"):
-            raise UsageError(f"{where} is of a {name} of its own, which Lictor has not. Take that field out")
+            raise UsageError(f"{where} has a non-default {name}, which Lictor does not support. Remove that field")
     if fields:
         raise UsageError(f"{where} has an unknown field: {', '.join(fields)}")
     if not isinstance(key, str) or not key or not isinstance(flags, int) or not isinstance(value, str | None):
-        raise UsageError(f"{where} needs a key (text), flags (number) and a value (base64)")
+        raise UsageError(f"{where} needs a key (string), flags (number) and a value (base64)")
     return key, flags, _decoded(value or "", key)

@@ -19,25 +19,25 @@ from cli.output import called_as_consul, note
 
 TTL_S, TTL_S_MIN = 15.0, 10.0
 KILL_AFTER_S = 5.0
-"""How long a program has to end after SIGTERM."""
+"""How long a program has to exit after SIGTERM."""
 CHILD_FAILED = 2
-"""The exit code that ``-child-exit-code`` asks for, as Consul's command gives it."""
+"""The exit code for ``-child-exit-code``, as in Consul."""
 _HANDED_ON = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 commands = Commands()
 
 
 class _Stopped(CliError):
-    """A signal came while the lock was waited for."""
+    """A signal arrived while waiting for the lock."""
 
     def __init__(self, number: int) -> None:
-        super().__init__(f"ended by {signal.Signals(number).name} before the lock was held")
+        super().__init__(f"interrupted by {signal.Signals(number).name} before the lock was acquired")
         self.exit_code = 128 + number
 
 
 @contextmanager
 def _signals(child: list[subprocess.Popen[bytes]]) -> Iterator[None]:
-    """Send signals on to the program; before it runs they end the wait. A terminal sends it Ctrl-C itself."""
+    """Forward signals to the program; before it starts, they abort the wait. A terminal sends it Ctrl-C itself."""
 
     def handle(number: int, _: FrameType | None) -> None:
         if not child:
@@ -70,7 +70,7 @@ def _run(held: SessionLock, command: list[str], child: list[subprocess.Popen[byt
             command, env={**os.environ, **variables}, stdin=None if stdin else subprocess.DEVNULL
         )
     except OSError as error:
-        raise CliError(f"can't run {command[0]!r}: {error.strerror}") from None
+        raise CliError(f"cannot run {command[0]!r}: {error.strerror}") from None
     child.append(process)
     over, lost = threading.Event(), []
 
@@ -83,15 +83,15 @@ def _run(held: SessionLock, command: list[str], child: list[subprocess.Popen[byt
     watcher.start()
     code = process.wait()
     over.set()
-    # The watcher may wait for the agent's answer for a quarter of the TTL; nothing depends on it any more.
+    # Do not join the watcher: it may block on the agent for a quarter of the TTL, and its result no longer matters.
     if lost:
         watcher.join()
-        raise CliError(f"the lock {held.key} was lost, and {command[0]} was ended: {lost[0]}")
+        raise CliError(f"the lock {held.key} was lost, and {command[0]} was terminated: {lost[0]}")
     return 128 - code if code < 0 else code
 
 
 def program(args: Args) -> list[str]:
-    """Return the program to run, by a shell if ``-shell`` asks for one or all of it was typed as one text."""
+    """Return the command to run, wrapped in a shell if ``-shell`` is set or it is one string with spaces."""
     command = args.rest
     as_text = len(command) == 1 and len(command[0].split()) > 1 and not os.path.exists(command[0])
     if command and (args.on("shell") if args.given("shell") else as_text):
@@ -101,32 +101,38 @@ def program(args: Args) -> list[str]:
 
 def _retries(text: str) -> int:
     if (number := whole(text)) < 1:
-        raise ValueError("at least 1: a lock outlives a failed request")
+        raise ValueError("at least 1, because a lock always survives a failed request")
     return number
 
 
 @commands.add(
     "lock",
-    Flag("n", "how many holders there may be at a time (default 1)", "N", parse=whole),
+    Flag("n", "maximum number of holders, for a semaphore (default 1)", "N", parse=whole),
     Flag(
         "timeout",
-        "give up when the lock is not free in this time (default: wait)",
+        "give up if the lock is not acquired within this time (default: wait forever)",
         "TIME",
         parse=duration,
         aliases=("try",),
     ),
-    Flag("ttl", "how soon the lock is free if this machine dies (default 15s)", "TIME", parse=duration),
+    Flag(
+        "ttl", "session TTL: how soon the lock is released if this host fails (default 15s)", "TIME", parse=duration
+    ),
     Flag("name", "name of the session"),
     Flag(
         "monitor-retry",
-        "accepted as Consul's, from 1: the lock is held through failures as long as its -ttl allows",
+        "accepted for Consul compatibility (at least 1); the lock survives failures for as long as -ttl allows",
         "N",
         parse=_retries,
     ),
-    Flag("child-exit-code", "exit with 2 if CMD fails; =false: with 0 (default: CMD's own)", switch=True),
-    Flag("shell", "run CMD by a shell (default: if it is one text with spaces)", switch=True),
-    Flag("pass-stdin", "give stdin to CMD (default); =false: do not", switch=True),
-    Flag("verbose", "say when the lock is waited for, taken and released", switch=True),
+    Flag(
+        "child-exit-code",
+        "exit with 2 if CMD fails, or with 0 if set to false (default: CMD's exit code)",
+        switch=True,
+    ),
+    Flag("shell", "run CMD in a shell (default: only if it is one string with spaces)", switch=True),
+    Flag("pass-stdin", "pass stdin to CMD (default true)", switch=True),
+    Flag("verbose", "report waiting for, acquiring and releasing the lock", switch=True),
     *API_FLAGS,
     words="PREFIX",
     rest=True,
@@ -134,9 +140,9 @@ def _retries(text: str) -> int:
     example="-timeout 10s jobs/backup ./backup.sh --full",
 )
 def lock(args: Args) -> int:
-    """Run CMD while holding the lock PREFIX/.lock, which one holder at a time has.
+    """Run CMD while holding the lock PREFIX/.lock.
 
-    When the lock is lost, CMD gets SIGTERM, after 5 s SIGKILL, and the exit code is 1.
+    If the lock is lost, CMD gets SIGTERM, then SIGKILL after 5 s, and the exit code is 1.
     """
     prefix, command = args.words[0].strip("/"), program(args)
     if not prefix:
@@ -169,6 +175,6 @@ def lock(args: Args) -> int:
             say_step("The lock is released")
     if args.given("child-exit-code") or called_as_consul():
         if code:
-            note(f"{command[0]} has ended with exit code {code}")
+            note(f"{command[0]} exited with code {code}")
         return CHILD_FAILED if code and args.on("child-exit-code") else 0
     return code

@@ -1,11 +1,11 @@
-"""Locks and semaphores on keys, by the protocol of Consul's client library, whose programs respect them.
+"""Locks and semaphores on keys, compatible with the protocol of Consul's client library.
 
-A lock is the key ``PREFIX/.lock``, held by a session. A semaphore is a key of that name which lists the sessions that
-hold a slot; each contender also has a key ``PREFIX/SESSION``, which ends with its session.
+A lock is the key ``PREFIX/.lock``, held by a session. For a semaphore, that key lists the sessions that hold a slot,
+and each contender also has a key ``PREFIX/SESSION``, which is deleted with its session.
 
-Sessions end by their TTL alone, not with the agent's node: otherwise the loss of an agent would pass the lock on
-while the program here still runs. The TTL is counted from before each renewal was sent, so that the holder knows of
-the loss before the servers may give the lock to another.
+Sessions expire only by TTL and are not tied to the agent's node. Otherwise, losing the agent would release the lock
+while the program still runs. The holder counts the TTL from before it sends each renewal, so it notices the loss
+before the servers can give the lock to someone else.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ SEMAPHORE_FLAGS = 0xE0F69A2BAA414DE0
 """The values by which Consul's client library recognises its keys."""
 RETRY_S = 0.5
 PASSING = (NoLeader, NoAgent, OutcomeUnknown)
-"""Errors after which another attempt makes sense."""
+"""Errors that are worth retrying."""
 
 
 class OtherUse(CliError):
-    """The key is there for something else than this lock."""
+    """The key is in use for something other than this lock."""
 
 
 class SessionLock(ABC):
-    """One attempt to hold something by a session of its own."""
+    """A lock or semaphore slot, held through a dedicated session."""
 
     behavior = "release"
     """What the servers do with the session's keys when it ends."""
@@ -50,16 +50,16 @@ class SessionLock(ABC):
         self._name = name
         self._blocked = tuple(hand_on)
         self.good_until = 0.0
-        """Until when (monotonic) the session lives for certain."""
+        """The monotonic time until which the session is certain to be valid."""
         self.session = ""
 
     @abstractmethod
     def _try(self, index: int, wait_s: float) -> tuple[bool, int]:
-        """Take it if it is free, or gets free within ``wait_s``. Return (whether it is held, the next index)."""
+        """Try to acquire it, waiting up to ``wait_s``. Return (whether it is held, the next index)."""
 
     @abstractmethod
     def _holds(self, index: int, wait_s: float) -> tuple[bool, int]:
-        """Return (whether the session still holds it, index), once that may have changed or the time has passed."""
+        """Wait for a change or the timeout, then return (whether the session still holds it, the index)."""
 
     @abstractmethod
     def _give_back(self) -> None:
@@ -68,7 +68,7 @@ class SessionLock(ABC):
     def open(self) -> None:
         """Create the session."""
         body = {"Name": self._name, "TTL": f"{self.ttl_s:g}s", "Behavior": self.behavior, "NodeChecks": []}
-        # A signal waits until the session's id is known: otherwise the session would not be ended.
+        # Block signals until the session id is known; otherwise the session could not be destroyed.
         signal.pthread_sigmask(signal.SIG_BLOCK, self._blocked)
         try:
             self.good_until = time.monotonic() + self.ttl_s
@@ -77,7 +77,7 @@ class SessionLock(ABC):
             signal.pthread_sigmask(signal.SIG_UNBLOCK, self._blocked)
 
     def acquire(self, give_up_at: float) -> None:
-        """Wait until it is held. Raises :class:`CliError` at ``give_up_at`` (monotonic), or when that can't be."""
+        """Wait to acquire it. Raises :class:`CliError` at ``give_up_at`` (monotonic), or on a permanent error."""
         index = 0
         while True:
             try:
@@ -92,11 +92,12 @@ class SessionLock(ABC):
                 time.sleep(RETRY_S)
             if time.monotonic() >= give_up_at:
                 raise CliError(
-                    f"the lock {self.key} was not free in time. Its holder: lictor kv get -detailed {self.key}"
+                    f"timed out waiting for the lock {self.key}. To see its holder: lictor kv get -detailed "
+                    f"{self.key}"
                 )
 
     def renew(self) -> None:
-        """Start the session's TTL again. Raises :class:`CliError` if it has ended."""
+        """Renew the session. Raises :class:`CliError` if it has expired."""
         sent_at = time.monotonic()
         answer = self.api.write("PUT", f"/v1/session/renew/{self.session}", allow_404=True)
         if answer.status == 404:
@@ -104,7 +105,7 @@ class SessionLock(ABC):
         self.good_until = sent_at + self.ttl_s
 
     def keep(self, over: threading.Event) -> str:
-        """Renew until ``over``; return why the lock is lost, or an empty text."""
+        """Renew until ``over`` is set. Return why the lock was lost, or "" if it was not."""
         index = 0
         while not over.is_set():
             try:
@@ -114,7 +115,7 @@ class SessionLock(ABC):
                     return "its key was released or deleted"
             except PASSING as error:
                 if time.monotonic() + RETRY_S > self.good_until:
-                    return f"the servers could not be asked for {self.ttl_s:g} s ({error})"
+                    return f"the servers were unreachable for {self.ttl_s:g} s ({error})"
                 over.wait(RETRY_S)
             except CliError as error:
                 return str(error)
@@ -127,7 +128,7 @@ class SessionLock(ABC):
         try:
             self._give_back()
         except (Refused, *PASSING) as error:
-            note(f"the lock {self.key} was not released ({error}); it is free {self.ttl_s:g} s from now")
+            note(f"the lock {self.key} was not released ({error}); it expires in {self.ttl_s:g} s")
 
     def _put(self, key: str, value: bytes, flags: int, **params: str) -> bool:
         return bool(self._patient_api.put(key_path(key), value, {**params, "flags": str(flags)}).json())
@@ -156,7 +157,7 @@ class Lock(SessionLock):
             return row["Session"] == self.session, index
         if self.api.put(key_path(self.key), b"", {"acquire": self.session, "flags": str(LOCK_FLAGS)}).json():
             return True, index
-        # Nobody holds it, and it can't be taken: its lock delay runs after its holder's failure.
+        # The lock is free but cannot be acquired: the lock delay after its holder's failure is still running.
         time.sleep(RETRY_S)
         return False, 0
 
@@ -199,7 +200,7 @@ class Semaphore(SessionLock):
         return self.session in holders, index
 
     def _holders(self, index: int, wait_s: float) -> tuple[set[str], int, int]:
-        """Return the sessions that hold a slot, the ModifyIndex of the key that lists them, the answer's index."""
+        """Return the sessions that hold a slot, the ModifyIndex of the lock key, and the response's index."""
         rows, index = self._read(key_path(f"{self.prefix}/"), index, wait_s, recurse="")
         row = next((row for row in rows if row["Key"] == self.key), None)
         self._check_flags(row, SEMAPHORE_FLAGS)
@@ -209,9 +210,9 @@ class Semaphore(SessionLock):
             state = json.loads(base64.b64decode(row["Value"] or ""))
             limit, listed = int(state["Limit"]), set(state["Holders"] or ())
         except (ValueError, KeyError, TypeError):
-            raise OtherUse(f"the key {self.key} is not a semaphore's; choose another PREFIX") from None
+            raise OtherUse(f"the key {self.key} is not a semaphore; choose another PREFIX") from None
         if limit != self.limit:
-            raise OtherUse(f"the semaphore {self.key} is for {limit} holders, and -n says {self.limit}")
+            raise OtherUse(f"the semaphore {self.key} has a limit of {limit} holders, but -n is {self.limit}")
         alive = {row["Session"] for row in rows if row.get("Session")}
         return listed & alive, row["ModifyIndex"], index
 
@@ -220,7 +221,7 @@ class Semaphore(SessionLock):
         return self._put(self.key, json.dumps(state).encode(), SEMAPHORE_FLAGS, cas=str(row_index))
 
     def _give_back(self) -> None:
-        with suppress(OtherUse):  # then it has no slot to give back
+        with suppress(OtherUse):  # in which case there is no slot to release
             holders, row_index, _ = self._holders(0, 0.0)
             while self.session in holders and not self._write_holders(holders - {self.session}, row_index):
                 holders, row_index, _ = self._holders(0, 0.0)

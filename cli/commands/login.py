@@ -1,4 +1,4 @@
-"""``lictor login`` and ``lictor logout``: a token for that of another system, and its end."""
+"""``lictor login`` and ``lictor logout``: exchange an external credential for an ACL token, and delete that token."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from node.host.files import write_private
 LISTEN = "localhost:8550"
 CALLBACK = "/oidc/callback"
 BROWSER_S = 600.0
-"""How long a login by browser may take; the servers allow as much."""
+"""The timeout of a browser login, which matches the servers' limit."""
 
 commands = Commands()
 
@@ -29,21 +29,21 @@ commands = Commands()
 @commands.add(
     "login",
     Flag("method", "the auth method's name", "NAME", required=True),
-    Flag("type", "its type: jwt, or oidc to log in by browser", "TYPE"),
-    Flag("bearer-token-file", "the file with the other system's token, or - for stdin", "FILE"),
+    Flag("type", "auth method type: jwt, or oidc to log in with a browser", "TYPE"),
+    Flag("bearer-token-file", "file with the bearer token (JWT), or - for stdin", "FILE"),
     Flag("token-sink-file", "the file to write the token's secret to", "FILE", required=True),
-    Flag("meta", "a note that is shown in the token's description", "KEY=VALUE", many=True),
+    Flag("meta", "metadata to add to the token's description", "KEY=VALUE", many=True),
     Flag(
         "oidc-callback-listen-addr",
-        f"where the browser comes back to (default {LISTEN}); http://HOST:PORT{CALLBACK} must be"
-        " allowed by the method and the provider",
+        f"listen address for the OIDC callback (default {LISTEN}); http://HOST:PORT{CALLBACK} must be allowed by "
+        "the method and the provider",
         "HOST:PORT",
     ),
     *API_FLAGS,
     example="-method ci -bearer-token-file ci.jwt -token-sink-file token",
 )
 def login(args: Args) -> None:
-    """Log in by an auth method, and write the token to a file."""
+    """Log in with an auth method, and write the ACL token to a file."""
     kind = args.text("type")
     if kind not in ("", "jwt", "oidc"):
         raise UsageError(f"lictor login: -type must be jwt or oidc, not {kind!r}")
@@ -53,13 +53,13 @@ def login(args: Args) -> None:
     try:
         write_private(sink, made["SecretID"].encode())
     except OSError as error:
-        raise CliError(f"can't write {sink}: {error.strerror}") from None
+        raise CliError(f"cannot write {sink}: {error.strerror}") from None
     note(f"Logged in until {made.get('ExpirationTime') or 'you log out'}. Use the token: -token-file {sink}")
 
 
 def _by_token(args: Args, api: Api) -> Any:
     if not args.given("bearer-token-file"):
-        raise UsageError("lictor login: missing -bearer-token-file, or -type oidc to log in by browser")
+        raise UsageError("lictor login: missing -bearer-token-file, or -type oidc to log in with a browser")
     bearer = read_text(args.text("bearer-token-file")).strip()
     if not bearer:
         raise UsageError(f"no bearer token found in {args.text('bearer-token-file')}")
@@ -68,7 +68,7 @@ def _by_token(args: Args, api: Api) -> Any:
 
 
 class _Callback(HTTPServer):
-    """Waits for the browser to come back from the provider."""
+    """Waits for the provider to redirect the browser back."""
 
     def __init__(self, host: str, port: int) -> None:
         super().__init__((host, port), _Answer)
@@ -82,20 +82,20 @@ class _Answer(BaseHTTPRequestHandler):
     server: _Callback
 
     def do_GET(self) -> None:
-        """Take the provider's code, if it belongs to this login."""
+        """Accept the authorization code if it belongs to this login."""
         url = urlsplit(self.path)
         given = {name: values[0] for name, values in parse_qs(url.query).items()}
         if url.path != CALLBACK or not secrets.compare_digest(
             given.get("state", "").encode(), self.server.state.encode()
         ):
-            self._say(404, "This address waits for a login by lictor, and this is not its answer.")
+            self._say(404, "This request does not belong to the lictor login in progress.")
         elif given.get("code"):
             self.server.code = given["code"]
             self._say(200, "Logged in. You can close this page and go back to the terminal.")
         else:
-            why = given.get("error_description") or given.get("error") or "it gave no code"
+            why = given.get("error_description") or given.get("error") or "no authorization code was returned"
             self.server.failure = one_line(why)[:300]
-            self._say(403, "The login failed. The terminal says why.")
+            self._say(403, "The login failed. See the terminal for details.")
 
     def _say(self, status: int, text: str) -> None:
         self.send_response(status)
@@ -105,7 +105,7 @@ class _Answer(BaseHTTPRequestHandler):
         self.wfile.write(text.encode())
 
     def log_message(self, format: str, *args: Any) -> None:
-        """Say nothing: the address holds the code."""
+        """Log nothing, because the URL contains the authorization code."""
 
 
 def _by_browser(args: Args, api: Api) -> Any:
@@ -115,7 +115,7 @@ def _by_browser(args: Args, api: Api) -> Any:
     try:
         server = _Callback(host, int(port))
     except OSError as error:
-        raise CliError(f"can't listen at {host}:{port}: {error.strerror}; see -oidc-callback-listen-addr") from None
+        raise CliError(f"cannot listen on {host}:{port}: {error.strerror}; see -oidc-callback-listen-addr") from None
     with server:
         nonce, method = secrets.token_urlsafe(24), args.text("method")
         begin = {
@@ -133,16 +133,16 @@ def _by_browser(args: Args, api: Api) -> Any:
         while not server.code and not server.failure:
             server.timeout = ends - time.monotonic()
             if server.timeout <= 0:
-                raise CliError("the login took too long: begin anew")
+                raise CliError("the login timed out; try again")
             server.handle_request()
     if server.failure:
-        raise CliError(f"the provider refused the login: {server.failure}")
+        raise CliError(f"the provider rejected the login: {server.failure}")
     end = {"AuthMethod": method, "State": server.state, "Code": server.code, "ClientNonce": nonce}
     return api.write("POST", "/v1/acl/oidc/callback", end).json()
 
 
 @commands.add("logout", *API_FLAGS, example="-token-file token")
 def logout(args: Args) -> None:
-    """Delete the token of a login."""
+    """Delete a token created by lictor login."""
     Api.of(args).write("POST", "/v1/acl/logout")
     say("Logged out: the token is deleted")

@@ -15,21 +15,20 @@ commands = Commands()
 @commands.add(
     "maint",
     Flag("enable", "enable maintenance mode", switch=True),
-    Flag("disable", "disable it", switch=True),
-    Flag("reason", "why, for those who see it", "TEXT"),
+    Flag("disable", "disable maintenance mode", switch=True),
+    Flag("reason", "reason, shown in the maintenance check", "TEXT"),
     Flag("service", "only this service (default: the whole node)", "ID"),
     *API_FLAGS,
     example="-enable -service web-1 -reason 'kernel upgrade'",
 )
 def maint(args: Args) -> None:
-    """Take the agent's node, or one service, out of DNS and of lists of healthy instances, and back.
+    """Enable or disable maintenance mode, which removes a node or service from DNS and from healthy instances.
 
-    Without -enable or -disable it shows what is in maintenance mode.
-    The mode stays on when the agent restarts.
+    Without -enable or -disable, it lists what is in maintenance mode. The mode persists across agent restarts.
     """
     enable, disable = args.on("enable"), args.on("disable")
     if enable and disable:
-        raise UsageError("lictor maint: -enable and -disable contradict each other; give one")
+        raise UsageError("lictor maint: -enable and -disable are mutually exclusive; use only one")
     if args.given("reason") and not enable:
         raise UsageError("lictor maint: -reason needs -enable")
     if args.given("service") and not (enable or disable):
@@ -53,7 +52,7 @@ def _show(api: Api) -> None:
         if check["CheckID"] == NODE_CHECK or check["CheckID"].startswith(SERVICE_CHECK)
     ]
     if not checks:
-        note("Neither this agent's node nor a service of it is in maintenance mode.")
+        note("Neither this agent's node nor any of its services is in maintenance mode.")
     for check in checks:
         if check["CheckID"] == NODE_CHECK:
             say(f"Node:\n  Name:   {one_line(check['Node'])}\n  Reason: {one_line(check['Notes'])}\n")

@@ -1,4 +1,4 @@
-"""``lictor monitor`` and ``lictor logs``: the agent's log, as it is written and as it was."""
+"""``lictor monitor`` and ``lictor logs``: stream the agent's log, or show its recent lines."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from cli.output import say
 
 LEVELS = ("trace", "debug", "info", "warn", "err")
 
-_LEVEL = Flag("log-level", f"the lowest level: {', '.join(LEVELS)} (default info)", "LEVEL")
+_LEVEL = Flag("log-level", f"minimum log level: {', '.join(LEVELS)} (default info)", "LEVEL")
 
 commands = Commands()
 
 
 def log_lines(api: Api, level: str, **more: str) -> Iterator[str]:
-    """Yield the lines that the agent logs from now on, from a level up. ``more``: other parameters of its stream."""
+    """Stream the agent's log lines at or above a level. ``more`` holds extra query parameters."""
     params = {"loglevel": level.lower(), **more}
     return lines_of(api.read_stream("/v1/agent/monitor", params, silence_s=None))
 
@@ -35,19 +35,19 @@ def lines_of(chunks: Iterable[bytes]) -> Iterator[str]:
 
 
 @commands.add(
-    "monitor", _LEVEL, Flag("log-json", "lines of JSON", switch=True), *API_FLAGS, example="-log-level debug"
+    "monitor", _LEVEL, Flag("log-json", "print JSON lines", switch=True), *API_FLAGS, example="-log-level debug"
 )
 def monitor(args: Args) -> int:
-    """Show the agent's log as it is written, until Ctrl-C."""
+    """Stream the agent's log until Ctrl-C."""
     form = {"logjson": "true"} if args.on("log-json") else {}
     for line in log_lines(Api.of(args), args.text("log-level", "info"), **form):
         say(line)
-    raise CliError("the agent closed the log stream: it has ended or was restarted")
+    raise CliError("the agent closed the log stream: it stopped or restarted")
 
 
 @commands.add(
     "logs",
-    Flag("follow", "go on with what is logged from now on, until Ctrl-C", switch=True),
+    Flag("follow", "keep streaming new lines until Ctrl-C", switch=True),
     Flag("lines", "how many lines, up to 1000 (default 100)", "N", parse=whole),
     _LEVEL,
     *API_FLAGS,
@@ -56,12 +56,12 @@ def monitor(args: Args) -> int:
 def logs(args: Args) -> None:
     """Show the last lines of the agent's log.
 
-    These are the lines of the agent that is asked, since its start. The log of a sidecar that
-    systemd runs: journalctl -u lictor-sidecar@NAME
+    This covers only the agent you connect to, since it started. For a sidecar that runs under systemd, use:
+    journalctl -u lictor-sidecar@NAME
     """
     follow, ends = args.on("follow"), {} if args.on("follow") else {"follow": "false"}
     lines = str(args.number("lines", 100))
     for line in log_lines(Api.of(args), args.text("log-level", "info"), recent=lines, **ends):
         say(line)
     if follow:
-        raise CliError("the agent closed the log stream: it has ended or was restarted")
+        raise CliError("the agent closed the log stream: it stopped or restarted")

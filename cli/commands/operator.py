@@ -1,4 +1,4 @@
-"""``lictor operator``: the servers that replicate the state: raft peers, leadership, autopilot."""
+"""``lictor operator``: Raft peers, leadership and autopilot."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ if TYPE_CHECKING:
 
 _AUTOPILOT = "/v1/operator/autopilot/configuration"
 RECOVER_DETAILS = """
-Run it on the server's host, as the user that runs the server, while the server is stopped and the other
-servers have a leader. The damaged data is kept under another name. When the server starts again, it takes no
-part in raft until the others have removed it as a peer: it may have voted, and must not vote twice. Then it
-joins as a new server does, and gets the state from its peers.
+Run this on the server's host, as the user that runs the server, while the server is stopped and the other
+servers have a leader. The damaged data is kept under another name. After the restart, the server stays out of
+Raft until the others have removed it as a peer, because it may have voted and must not vote twice. It then
+joins as a new server and gets the state from its peers.
 
-With -peers the server goes on with the state on its own disk instead, where too many servers are lost for a
-quorum. Give the servers that still have their data, and run the same command on each of them before you start
-any. All others join by themselves: with an empty data directory at once, with old data after `raft recover`
-without -peers. FILE may be as Consul's peers.json: [{"id": "server-1", "address": "10.0.0.11:8300"}].
+If too many servers are lost for a quorum, use -peers: the server then keeps the state on its own disk. List
+the servers that still have their data, and run the same command on each of them before you start any. The
+other servers join automatically: at once if their data directory is empty, or after `raft recover` without
+-peers if it has old data. FILE can use Consul's peers.json format: [{"id": "server-1", "address": "10.0.0.11:8300"}].
 """
 
 commands = Commands()
@@ -59,13 +59,13 @@ def list_peers(args: Args) -> None:
 
 @commands.add(
     "operator raft remove-peer",
-    Flag("id", "the server's raft id", "ID"),
-    Flag("address", "or its address", "HOST:PORT"),
+    Flag("id", "the server's Raft id", "ID"),
+    Flag("address", "the server's address, instead of -id", "HOST:PORT"),
     *API_FLAGS,
     example="-id server-3",
 )
 def remove_peer(args: Args) -> None:
-    """Remove a server that will not come back."""
+    """Remove a permanently failed server from the Raft configuration."""
     params = {key: args.text(key) for key in ("id", "address") if args.text(key)}
     if len(params) != 1:
         raise UsageError("lictor operator raft remove-peer: give one of -id ID, -address HOST:PORT")
@@ -76,31 +76,31 @@ def remove_peer(args: Args) -> None:
 
 @commands.add(
     "operator raft add-peer",
-    Flag("id", "its node name", "ID", required=True),
-    Flag("address", "where its RPC listens", "HOST:PORT", required=True),
+    Flag("id", "the server's node name", "ID", required=True),
+    Flag("address", "the server's RPC address", "HOST:PORT", required=True),
     *API_FLAGS,
     example="-id server-4 -address 10.0.0.14:8300",
 )
 def add_peer(args: Args) -> None:
-    """Add a running server, and wait until it has caught up and votes.
+    """Add a running server, and wait until it has caught up and become a voter.
 
-    Ask a server for this (-http-addr). One with join = true in cluster.toml joins by itself.
+    Send this command to a server (-http-addr). A server with join = true in cluster.toml joins automatically.
     """
     params = {"id": args.text("id"), "address": args.text("address")}
     Api.of(args).write("PUT", "/v1/operator/raft/peer", params=params)
-    say(f'Added peer with id "{params["id"]}": it votes')
+    say(f'Added peer with id "{params["id"]}": it is a voter')
 
 
 @commands.add(
     "operator raft recover",
-    Flag("config", "the cluster's file", "FILE", required=True, aliases=("config-file",)),
-    Flag("node", "which server of the file: this machine's", "NODE", required=True),
+    Flag("config", "path to cluster.toml", "FILE", required=True, aliases=("config-file",)),
+    Flag("node", "name of this host's server in that file", "NODE", required=True),
     Flag("peers", "keep this server's state, with these servers as the only members", "NAME,…|FILE"),
     details=RECOVER_DETAILS,
     example="-config cluster.toml -node server-3",
 )
 def recover(args: Args) -> None:
-    """Let a stopped server whose raft data is damaged or lost rejoin its peers."""
+    """Let a stopped server whose Raft data is damaged or lost rejoin its peers."""
     from node.kept_state import load_config_of
     from node.server.recovery import recover as prepare
 
@@ -111,8 +111,8 @@ def recover(args: Args) -> None:
         return
     aside = prepare(config, node)
     if aside is not None:
-        say(f"Kept the old raft data in {aside}: delete it when you no longer need it")
-    say(f"{node.name} rejoins when it starts: its peers remove it, then add it again, without a vote until it has")
+        say(f"Kept the old Raft data in {aside}: delete it when you no longer need it")
+    say(f"{node.name} rejoins when it starts: its peers remove it, then add it again as a non-voter until it has")
     say("caught up. Start it, and see: lictor operator raft list-peers")
 
 
@@ -122,7 +122,7 @@ def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
 
     recovered = force_members(config, node, parse_peers(peers, config))
     state, recovery = recovered.state, recovered.recovery
-    say(f"{node.name} goes on with its own state, up to log index {state.index} (term {state.last_term}).")
+    say(f"{node.name} keeps its own state, up to log index {state.index} (term {state.last_term}).")
     say(f"Members: {', '.join(recovery.members.voters)}. New cluster id: {recovery.cluster_id}")
     own = certified_name(node.data_dir) or node.name
     others = [name for name in recovery.members.voters if name != own]
@@ -133,20 +133,20 @@ def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
 
 @commands.add(
     "operator raft transfer-leader",
-    Flag("id", "the server to lead (default: the one with the longest log)", "ID"),
+    Flag("id", "the new leader (default: the server with the longest log)", "ID"),
     *API_FLAGS,
     example="-id server-2",
 )
 def transfer(args: Args) -> None:
-    """Hand the leadership to another server."""
+    """Transfer leadership to another server."""
     params = {"id": args.text("id")} if args.text("id") else {}
     Api.of(args).write("POST", "/v1/operator/raft/transfer-leader", params=params, once=not params)
-    say("Success" + (f": {args.text('id')} leads now" if args.text("id") else ""))
+    say("Success" + (f": {args.text('id')} is now the leader" if args.text("id") else ""))
 
 
 @commands.add("operator autopilot health", *READ_FLAGS, example="-json")
 def autopilot(args: Args) -> int:
-    """Show the servers' health and how many may fail (exit code 1: one is unhealthy)."""
+    """Show server health and failure tolerance (exit code 1 if a server is unhealthy)."""
     answer = Api.of(args).get("/v1/operator/autopilot/health", accepted=(429,)).json()
     if args.on("json"):
         print_json(answer)
@@ -166,7 +166,7 @@ def autopilot(args: Args) -> int:
 
 @commands.add("operator autopilot state", *READ_FLAGS, example="-json")
 def state(args: Args) -> None:
-    """Show which server leads, votes and is healthy, and since when."""
+    """Show the leader, the voters, and how long each server has been stable."""
     answer = Api.of(args).get("/v1/operator/autopilot/state").json()
     if print_if_json(args, answer):
         return
@@ -183,7 +183,7 @@ def state(args: Args) -> None:
 
 @commands.add("operator autopilot get-config", *READ_FLAGS, example="-json")
 def get_config(args: Args) -> None:
-    """Show when dead servers are removed."""
+    """Show the autopilot configuration."""
     found = Api.of(args).get(_AUTOPILOT).json()
     if print_if_json(args, found):
         return
@@ -194,16 +194,16 @@ def get_config(args: Args) -> None:
 
 @commands.add(
     "operator autopilot set-config",
-    Flag("cleanup-dead-servers", "remove servers that stay dead", "true|false", truth),
+    Flag("cleanup-dead-servers", "automatically remove dead servers", "true|false", truth),
     Flag("max-trailing-logs", "a server this many entries behind the leader is unhealthy", "N", whole),
-    Flag("min-quorum", "how many voters must remain", "N", whole),
+    Flag("min-quorum", "minimum number of voters to keep", "N", whole),
     *API_FLAGS,
     example="-cleanup-dead-servers false",
 )
 def set_config(args: Args) -> None:
-    """Change when dead servers are removed.
+    """Change the autopilot configuration.
 
-    How long a server must have failed is liveness.remove_server_after in cluster.toml.
+    liveness.remove_server_after in cluster.toml sets how long a server must be down before it is removed.
     """
     given: dict[str, bool | int] = {}
     if args.given("cleanup-dead-servers"):
@@ -212,17 +212,17 @@ def set_config(args: Args) -> None:
         if args.given(flag):
             given[key] = args.number(flag)
     if not given:
-        raise UsageError("lictor operator autopilot set-config: give what to change; see -help")
+        raise UsageError("lictor operator autopilot set-config: specify at least one setting; see -help")
     api = Api.of(args)
     found = api.get(_AUTOPILOT).json()
     if not api.put(_AUTOPILOT, {**found, **given}, {"cas": str(found["ModifyIndex"])}).json():
-        raise CliError("the configuration has changed meanwhile: look at it and try again")
+        raise CliError("the configuration was changed concurrently: review it and try again")
     say("Configuration updated!")
 
 
 @commands.add("operator usage", *READ_FLAGS, example="-json")
 def usage(args: Args) -> None:
-    """Show how many nodes and services there are."""
+    """Show the number of nodes and services."""
     found = Api.of(args).get("/v1/operator/usage").json()
     if args.on("json"):
         print_json(found)

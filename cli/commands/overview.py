@@ -1,4 +1,4 @@
-"""How the whole mesh is, and what is wrong in it, worst first: the lines of ``lictor status`` below the leader."""
+"""The mesh summary that ``lictor status`` prints below the leader: counts, then problems, worst first."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from cli.output import one_line
 
 SHOWN_MAX = 8
 COLOURS = ("red", "red", "yellow", "yellow")
-"""By the level of a trouble."""
+"""Indexed by a problem's severity level."""
 
 
 def shown(api: Api) -> Iterator[tuple[str, str]]:
-    """Yield lines with their colours; without the rights for it, why there are none."""
+    """Yield (line, colour) pairs, or the reason why the status is unavailable."""
     try:
         found: dict[str, Any] = api.get("/v1/mesh/status", {"fresh": ""}).json()
     except CliError as error:
-        yield f"Nothing is known of services and calls: {error}", "yellow"
+        yield f"Cannot get the status of services and calls: {error}", "yellow"
         return
     yield ", ".join(_counts(found)), ""
     yield from troubles(found["Troubles"]) if found["Troubles"] else [("All is well.", "green")]
 
 
 def troubles(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:
-    """Yield what is wrong and what to do, as lines with their colours."""
+    """Yield (line, colour) pairs for each problem and its fix."""
     for one in rows[:SHOWN_MAX]:
         yield f"- {one_line(one['Text'])}", COLOURS[min(one["Level"], len(COLOURS) - 1)]
         if one["Remedy"]:
-            yield f"  To mend it: {one_line(one['Remedy'])}", ""
+            yield f"  To fix it: {one_line(one['Remedy'])}", ""
     if len(rows) > SHOWN_MAX:
         yield f"… and {len(rows) - SHOWN_MAX} more: lictor ui", ""
 

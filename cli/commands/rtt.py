@@ -11,7 +11,7 @@ from cli.flags import Args, Commands
 from cli.output import say
 
 UNMEASURED = 1.5
-"""The error of a coordinate that nobody has measured."""
+"""The error value of a coordinate that has never been measured."""
 
 commands = Commands()
 
@@ -25,9 +25,9 @@ def distance_s(one: dict[str, Any], other: dict[str, Any]) -> float:
 
 @commands.add("rtt", *QUERY_FLAGS, words="NODE [NODE]", example="web-1 db-1")
 def rtt(args: Args) -> None:
-    """Estimate the round-trip time between two nodes, by the coordinates that programs have stored.
+    """Estimate the round-trip time between two nodes from their stored network coordinates.
 
-    Without the second node it is the agent's own.
+    The second node defaults to the agent's own.
     """
     api = Api.of(args)
     own = [] if len(args.words) > 1 else [str(api.get("/v1/agent/self").json()["Config"]["NodeName"])]
@@ -35,11 +35,11 @@ def rtt(args: Args) -> None:
     known = {str(row["Node"]).lower(): row["Coord"] for row in api.rows("/v1/coordinate/nodes")}
     for name in names:
         if name.lower() not in known:
-            raise CliError(f"there is no coordinate of a node {name}. See: lictor members")
+            raise CliError(f"node {name} has no coordinate. See: lictor members")
         if known[name.lower()]["Error"] >= UNMEASURED:
             raise CliError(
-                f"nobody has measured the coordinate of {name}: agents do not. A program may, by PUT"
-                " /v1/coordinate/update; or use ping"
+                f"the coordinate of {name} has never been measured: agents do not measure coordinates. Store one "
+                "with PUT /v1/coordinate/update, or use ping"
             )
     first, second = (known[name.lower()] for name in names)
     say(f"Estimated {names[0]} <-> {names[1]} rtt: {distance_s(first, second) * 1000:.3f} ms (using LAN coordinates)")

@@ -19,7 +19,7 @@ from cli.output import Styled, note, one_line, print_json, print_table, say
 _DESCRIBING = (
     Flag("name", "the service's name", "NAME"),
     Flag("id", "the instance's id, unique on this agent (default: the name)", "ID"),
-    Flag("port", "the port the app listens on; 0: it takes no calls", "PORT", parse=port),
+    Flag("port", "the port the app listens on; 0 if it accepts no connections", "PORT", parse=port),
     Flag("address", "the app's address (default: the agent's)", "ADDRESS"),
     Flag("tag", "a tag; may be repeated", "TAG", many=True),
     Flag("meta", "metadata; may be repeated", "KEY=VALUE", many=True),
@@ -32,9 +32,9 @@ commands = Commands()
 
 
 def read_definitions(path: str) -> list[dict[str, Any]]:
-    """Read the service definitions of a file, JSON or HCL, as Consul's agent takes them.
+    """Read service definitions from a JSON or HCL file in Consul's format.
 
-    It holds one definition, ``service`` blocks or a list called ``services``; keys may be spelled in any case.
+    The file has one definition, ``service`` blocks or a ``services`` list. Keys are case-insensitive.
     """
     return definitions_in(read_object(path, "a service definition"), path)
 
@@ -51,7 +51,7 @@ def definitions_in(content: dict[str, Any], path: str) -> list[dict[str, Any]]:
     if not found:
         found = [content]
     elif others:
-        note(f"Note: of {path} only the services are taken, not: {', '.join(others)}")
+        note(f"Note: only services are read from {path}; ignoring: {', '.join(others)}")
     for place, definition in enumerate(found):
         if not isinstance(definition, dict) or not service_name(definition):
             raise UsageError(f'{path}: service {place + 1} has no name: write service {{ name = "…" … }}')
@@ -59,7 +59,7 @@ def definitions_in(content: dict[str, Any], path: str) -> list[dict[str, Any]]:
 
 
 def service_name(definition: dict[str, Any]) -> str:
-    """Return the name in a definition, whose keys may be spelled in any case."""
+    """Return the name in a definition, ignoring the case of its keys."""
     return next((str(value).strip() for key, value in definition.items() if key.lower() == "name"), "")
 
 
@@ -98,11 +98,11 @@ def _address(text: str) -> dict[str, Any]:
 
 @commands.add("services register", *_DESCRIBING, *API_FLAGS, words="[FILE…]", example="-name web -port 8080 -tag v2")
 def register(args: Args) -> None:
-    """Register services with the agent, by flags or by definition files (JSON or HCL)."""
+    """Register services with the agent, from flags or from definition files (JSON or HCL)."""
     if bool(args.words) == args.given("name"):
         raise UsageError("lictor services register: give either -name NAME or definition files")
     if args.words:
-        args.refuse(_DESCRIBING, f"write it into {args.words[0]}, or give -name and no file")
+        args.refuse(_DESCRIBING, f"set this in {args.words[0]}, or use -name without a file")
     from node.agent.definition_files import from_file, repeated
     from node.agent.definitions import ServiceDefinition
 
@@ -120,12 +120,12 @@ def register(args: Args) -> None:
     "services deregister", Flag("id", "the instance's id", "ID"), *API_FLAGS, words="[FILE…]", example="-id web"
 )
 def deregister(args: Args) -> None:
-    """Deregister a service, and its sidecar with it."""
+    """Deregister a service and its sidecar."""
     if bool(args.words) == args.given("id"):
         raise UsageError("lictor services deregister: give either -id ID or definition files")
     if missing := next((path for path in args.words if path != "-" and not os.path.exists(path)), None):
         raise UsageError(
-            f"there is no definition file {missing}. By its id: lictor services deregister -id {missing}"
+            f"there is no definition file {missing}. To deregister by id: lictor services deregister -id {missing}"
         )
     ids = [service_id(d) for path in args.words for d in read_definitions(path)] or [args.text("id")]
     api = Api.of(args)
@@ -134,7 +134,7 @@ def deregister(args: Args) -> None:
         say(f"Deregistered service: {one}")
 
 
-_NONE_HERE = "No service is registered with this agent. Those of all agents: lictor catalog services"
+_NONE_HERE = "No service is registered with this agent. To list the whole cluster's services: lictor catalog services"
 
 
 @commands.add("services list", *READ_FLAGS, example="-json")
@@ -159,7 +159,7 @@ _CALLS = ("Service", "Calls/s", "Errors", "Refused/s", "p99 ms")
 
 @commands.add("services show", *READ_FLAGS, words="NAME", example="web")
 def show(args: Args) -> None:
-    """Show a service of the whole cluster: its instances, who calls it and whom it calls, what is wrong."""
+    """Show a service across the cluster: its instances, callers, upstreams and problems."""
     api, name = Api.of(args), args.words[0]
     instances = api.rows(f"/v1/health/service/{quote(name)}")
     if not instances:
@@ -177,14 +177,14 @@ def show(args: Args) -> None:
         })  # fmt: skip
         return
     count = len(instances)
-    protocol = entry.get("Protocol") or "tcp, as no protocol is declared"
+    protocol = entry.get("Protocol") or "tcp (none is declared)"
     say(one_line(f"{name}: {count} instance{'' if count == 1 else 's'}, protocol {protocol}"))
     for line, colour in troubles(found):
         say(Styled(line, colour) if colour else line)
     say("")
     print_table(HEAD, rows_of(api, name, instances))
     for title, pairs, side in (("Called by", callers, "Source"), ("Calls", called, "Destination")):
-        say(f"\n{title}" + ("" if pairs else ": none has been seen"))
+        say(f"\n{title}" + ("" if pairs else ": none observed"))
         if pairs:
             print_table(_CALLS, [_row(pair, side) for pair in pairs])
 
@@ -201,7 +201,7 @@ def _row(pair: dict[str, Any], side: str) -> tuple[object, ...]:
 
 
 def errors(pair: dict[str, Any]) -> str:
-    """Return the share of the calls that fail; of TCP only connections that the app did not take are known."""
+    """Return the error rate. For TCP, only connections that the app did not accept count as errors."""
     calls, failed = pair["CallsPerSecond"], pair["ErrorsPerSecond"]
     if not failed and pair["Protocol"] == "tcp":
         return "not measured"

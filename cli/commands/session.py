@@ -56,14 +56,14 @@ def info(args: Args) -> None:
 
 @commands.add(
     "session create",
-    Flag("name", "a name, for people"),
+    Flag("name", "session name"),
     Flag("ttl", "end the session unless it is renewed in this time, 10s to 24h", "TIME"),
     Flag("behavior", "what happens to its keys when it ends: release (default) or delete"),
-    Flag("lock-delay", "how long its locks stay closed after it has failed (default 15s)", "TIME"),
-    Flag("node", "the node whose failure ends it (default: the agent's)", "NODE"),
+    Flag("lock-delay", "how long its locks cannot be acquired after it is invalidated (default 15s)", "TIME"),
+    Flag("node", "node whose failure invalidates the session (default: the agent's)", "NODE"),
     Flag(
         "check",
-        "a node check whose failure ends it (default serfHealth); empty: none",
+        "node check whose failure invalidates the session (default serfHealth); empty for none",
         "ID",
         many=True,
     ),
@@ -85,7 +85,7 @@ def create(args: Args) -> None:
 
 @commands.add("session renew", *API_FLAGS, words="ID", example=_ID)
 def renew(args: Args) -> None:
-    """Start a session's TTL again."""
+    """Renew a session's TTL."""
     answer = Api.of(args).write("PUT", f"/v1/session/renew/{quote(args.words[0])}", allow_404=True)
     if answer.status == 404:
         raise CliError(f"no session {args.words[0]!r}: it has ended; its locks are free. See: lictor session create")
@@ -94,7 +94,7 @@ def renew(args: Args) -> None:
 
 @commands.add("session destroy", *API_FLAGS, words="ID", example=_ID)
 def destroy(args: Args) -> None:
-    """End a session and release its locks."""
+    """Destroy a session and release its locks."""
     api = Api.of(args)
     _known(api, args.words[0])
     api.put(f"/v1/session/destroy/{quote(args.words[0])}")

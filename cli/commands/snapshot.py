@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 INTERVAL_S, RETAIN = 3600.0, 30
 RETRY_S = 60.0
-"""After a failure the next attempt comes at the latest then."""
+"""The maximum delay before a retry after a failure."""
 
 
 def prune(directory: Path, keep: int) -> None:
@@ -61,7 +61,7 @@ def _read(path: Path, on_chunk: Callable[[bytes], None]) -> SnapshotSummary:
         reader.finish()
         return decoder.finish()
     except OSError as error:
-        raise UsageError(f"can't read {path}: {error.strerror or error}") from None
+        raise UsageError(f"cannot read {path}: {error.strerror or error}") from None
     except RaftError as error:
         raise CliError(str(error)) from None
 
@@ -80,12 +80,12 @@ def _write_whole(path: Path, chunks: Iterable[bytes]) -> SnapshotSummary:
         temporary.replace(path)
         directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            os.fsync(directory)  # the new name must outlive a power cut too
+            os.fsync(directory)  # the rename must survive a power failure too
         finally:
             os.close(directory)
         return summary
     except OSError as error:
-        raise CliError(f"can't write {path}: {error.strerror}") from None
+        raise CliError(f"cannot write {path}: {error.strerror}") from None
     finally:
         temporary.unlink(missing_ok=True)
 
@@ -93,13 +93,13 @@ def _write_whole(path: Path, chunks: Iterable[bytes]) -> SnapshotSummary:
 @commands.add(
     "snapshot save",
     Flag("data-dir", "read the state of a stopped server from its data directory", "DIR"),
-    Flag("stale", "accepted as Consul's: the leader always takes it", switch=True),
+    Flag("stale", "accepted for Consul compatibility; the leader always takes the snapshot", switch=True),
     *API_FLAGS,
     words="FILE",
     example="backup.snap",
 )
 def save(args: Args) -> None:
-    """Save a snapshot while the cluster runs, or of a stopped server."""
+    """Save a snapshot of a running cluster, or of a stopped server."""
     path = Path(args.words[0])
     chunks = _stored(args) if args.text("data-dir") else Api.of(args).read_stream("/v1/snapshot")
     summary = _write_whole(path, chunks)
@@ -120,13 +120,13 @@ def _stored(args: Args) -> Iterator[bytes]:
 
 @commands.add(
     "snapshot restore",
-    Flag("foreign", "accept the state of another cluster, with its identities and roots", switch=True),
+    Flag("foreign", "allow a snapshot from another cluster, including its identities and CA roots", switch=True),
     *API_FLAGS,
     words="FILE",
     example="backup.snap",
 )
 def restore(args: Args) -> None:
-    """Replace the cluster's state with a saved one."""
+    """Restore the cluster's state from a snapshot."""
     path = Path(args.words[0])
     summary = _verified(path)
     with path.open("rb") as file:
@@ -136,21 +136,21 @@ def restore(args: Args) -> None:
 
 @commands.add(
     "snapshot agent",
-    Flag("interval", "time between snapshots; 0: save one and end (default 1h)", "TIME", duration),
-    Flag("retain", "how many to keep; 0: all (default 30)", "N", whole),
-    Flag("local-path", "the directory for them (default: this one)", "DIR"),
+    Flag("interval", "time between snapshots; 0 saves one and exits (default 1h)", "TIME", duration),
+    Flag("retain", "number of snapshots to keep; 0 keeps all (default 30)", "N", whole),
+    Flag("local-path", "directory for the snapshots (default: the current directory)", "DIR"),
     *API_FLAGS,
     example="-interval 1h -retain 48 -local-path /var/backups/lictor",
 )
 @serving_output()
 def agent(args: Args) -> None:
-    """Save a snapshot at intervals, and keep the newest.
+    """Save snapshots periodically, and keep the newest.
 
-    On several hosts, let the one that holds a lock do it: lictor lock backups lictor snapshot agent …
+    To run it on several hosts with only one active, use a lock: lictor lock backups lictor snapshot agent …
     """
     directory, interval_s = Path(args.text("local-path", ".")), args.seconds("interval", INTERVAL_S)
     if not directory.is_dir():
-        raise UsageError(f"lictor snapshot agent: -local-path {directory} is no directory")
+        raise UsageError(f"lictor snapshot agent: -local-path {directory} is not a directory")
     over = threading.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: over.set())
@@ -163,7 +163,7 @@ def agent(args: Args) -> None:
             if not interval_s:
                 raise
             wait_s = min(interval_s, RETRY_S)
-            note(f"No snapshot: {error}. The next attempt is in {wait_s:g} s")
+            note(f"Snapshot failed: {error}. Retrying in {wait_s:g} s")
         if not interval_s:
             break
         over.wait(wait_s)
@@ -171,7 +171,7 @@ def agent(args: Args) -> None:
 
 @commands.add("snapshot inspect", Flag("json", "print JSON", switch=True), words="FILE", example="backup.snap")
 def inspect(args: Args) -> None:
-    """Check a snapshot file and describe it."""
+    """Verify a snapshot file and show its metadata."""
     from raftstate.state.snapshot import trust_domain_in
 
     path = Path(args.words[0])
@@ -197,4 +197,4 @@ def inspect(args: Args) -> None:
     if args.on("json"):
         print_json(facts)
     else:
-        print_table(("Snapshot", "verified, whole"), facts.items())
+        print_table(("Snapshot", "verified, complete"), facts.items())

@@ -1,4 +1,4 @@
-"""What ``consul snapshot inspect`` prints of a file: its metadata, and how much of it is of each type."""
+"""The output of ``consul snapshot inspect``: a snapshot's metadata and its size by record type."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 _UNITS = ("B", "KB", "MB", "GB", "TB")
 _VERSION = 1
-"""Of the archive's form."""
+"""The version of the archive format."""
 
 
 class Contents:
@@ -21,7 +21,7 @@ class Contents:
         self.tables: dict[str, tuple[int, int]] = {}
 
     def count(self, chunk: bytes) -> None:
-        """Take one chunk into account."""
+        """Add one chunk to the counts."""
         from raftstate.state.snapshot import rows_in
 
         name, rows = rows_in(chunk)

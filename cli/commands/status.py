@@ -17,7 +17,7 @@ from raftstate.model.address import host_port
 
 _COLUMNS: tuple[str, ...] = ("Node", "Address", "Status", "Type", "Build", "DC", "Version")
 _CONSULS_COLUMNS = ("Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Partition", "Segment")
-"""Scripts that call ``consul members`` count them."""
+"""Scripts that call ``consul members`` select these by position."""
 _STATES = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
 commands = Commands()
@@ -42,7 +42,7 @@ def members(args: Args) -> int:
     if print_if_json(args, found):
         return 0
     if not found:
-        return EXIT_USAGE  # as Consul's command, for scripts
+        return EXIT_USAGE  # as Consul does, for scripts
     found.sort(key=lambda one: str(one["Name"]))
     if args.on("detailed"):
         rows = [(one["Name"], _address(one), _state(one), _tags(one.get("Tags") or {})) for one in found]
@@ -86,7 +86,7 @@ def _consuls_member_row(member: dict[str, Any]) -> tuple[str, ...]:
 
 @commands.add("status", *READ_FLAGS, example="-json")
 def status(args: Args) -> int:
-    """Show the raft leader, its peers, and what is wrong in the cluster, worst first."""
+    """Show the Raft leader, its peers, and the cluster's problems, worst first."""
     api = Api.of(args)
     leader, peers = api.get("/v1/status/leader").json(), api.get("/v1/status/peers").json()
     if args.on("json"):
@@ -104,7 +104,7 @@ def _is_well(sidecar: dict[str, Any]) -> bool:
 
 
 _CONFIGURATIONS = {"present": Styled("present", "green"), "old": Styled("old", "yellow")}
-"""Whether a sidecar has the present one; one of an older release does not say."""
+"""Whether a sidecar's configuration is up to date. Sidecars of older releases do not report this."""
 _SIDECAR: Columns = {
     **{name: name for name in ("Service", "Instance", "Node")},
     "State": lambda one: Styled("ready", "green") if one["Ready"] else Styled("down", "red"),
@@ -117,9 +117,9 @@ _SIDECAR: Columns = {
 
 @commands.add("sidecars", *READ_FLAGS, example="-json")
 def sidecars(args: Args) -> None:
-    """List the sidecars of all hosts, those in trouble first.
+    """List the sidecars on all hosts, unhealthy ones first.
 
-    Configuration: whether all that was changed for a sidecar is in force there.
+    The Configuration column shows whether the sidecar has applied the latest changes.
     """
     found: list[dict[str, Any]] = Api.of(args).get("/v1/mesh/traffic").json()["Sidecars"]
     found.sort(key=lambda one: (_is_well(one), one["Service"], one["Instance"]))
@@ -143,7 +143,7 @@ def info(args: Args) -> None:
 
 @commands.add("reload", *API_FLAGS, example="-token-file operator.token")
 def reload(args: Args) -> None:
-    """Have the agent reload its configuration."""
+    """Reload the agent's configuration."""
     headers = Api.of(args).put("/v1/agent/reload").headers
     say(f"Configuration reloaded. Changed: {headers.get('X-Lictor-Applied') or 'nothing'}")
     if later := headers.get("X-Lictor-Need-Restart"):
@@ -152,23 +152,22 @@ def reload(args: Args) -> None:
 
 @commands.add("leave", *API_FLAGS, example="-wait 30s")
 def leave(args: Args) -> None:
-    """Have the agent deregister its services, leave the cluster and end.
+    """Deregister the agent's services, leave the cluster gracefully and shut down.
 
-    A server also leaves raft, unless the others would then have no quorum. It comes back when it
-    is started again.
+    A server also leaves Raft, unless that would cost the others their quorum. It rejoins when it is started again.
     """
     headers = Api.of(args).put("/v1/agent/leave").headers
     say("Graceful leave complete")
     if reason := headers.get("X-Lictor-Still-Member"):
         note(
-            f"Note: this server is still counted as one that is down: {reason}. If it will not come back, run at "
-            "another server: lictor operator raft remove-peer -id NAME"
+            f"Note: this server remains a Raft peer and counts as failed: {reason}. If it will not come back, run "
+            "on another server: lictor operator raft remove-peer -id NAME"
         )
 
 
 @commands.add(
     "force-leave",
-    Flag("prune", "accepted as Consul's: a removed node is never listed again", switch=True),
+    Flag("prune", "accepted for Consul compatibility; removed nodes are always pruned", switch=True),
     *API_FLAGS,
     words="NODE",
     example="web-17",
@@ -176,8 +175,8 @@ def leave(args: Args) -> None:
 def force_leave(args: Args) -> None:
     """Remove a node whose agent has failed, with its services and checks.
 
-    A node whose agent runs is refused: stop that agent first.
-    A failed server is also a raft peer: lictor operator raft remove-peer -id NODE
+    If the node's agent is still running, stop it first. To also remove a failed server from Raft, run:
+    lictor operator raft remove-peer -id NODE
     """
     name = args.words[0]
     Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params={"prune": ""} if args.on("prune") else {})
@@ -186,15 +185,15 @@ def force_leave(args: Args) -> None:
 
 @commands.add("join", *API_FLAGS, words="ADDRESS…", example="10.0.0.11")
 def join(args: Args) -> None:
-    """Have an agent that waits for it join the cluster of another, or confirm that they are in one.
+    """Join a waiting agent to a cluster, or confirm that the agents are already in the same one.
 
-    Agents join when they start, by the servers that their configuration names. One that knows
-    the hosts' secret and no server waits for this command. For scripts that expect consul join, it
-    succeeds as well when the addresses are those of members.
+    Agents normally join at startup, through the servers in their configuration. An agent that has the shared
+    secret but no server address waits for this command. For scripts that run consul join, the command also
+    succeeds if the addresses already belong to members.
     """
     api = Api.of(args)
     known = {one["Addr"] for one in api.rows("/v1/agent/members")}
-    # An agent that has no members waits to be told of a cluster.
+    # An agent without members is still waiting to join a cluster.
     strangers = [address for address in args.words if known and not known & _resolved(address)]
     for address in args.words:
         if address not in strangers:
@@ -213,5 +212,5 @@ def _resolved(address: str) -> set[str]:
     try:
         found = socket.getaddrinfo(host.strip("[]"), None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
-        raise CliError(f"can't find the address of {address!r}: {error}") from None
+        raise CliError(f"cannot resolve {address!r}: {error}") from None
     return {str(entry[4][0]) for entry in found}

@@ -1,4 +1,4 @@
-"""``lictor tap``: the calls to a service as they happen."""
+"""``lictor tap``: streams live calls to a service."""
 
 from __future__ import annotations
 
@@ -16,23 +16,25 @@ commands = Commands()
 
 @commands.add(
     "tap",
-    Flag("from", "only calls of this service or instance", "SOURCE"),
-    Flag("path", "only requests whose path begins so", "PREFIX"),
+    Flag("from", "only calls from this service or instance", "SOURCE"),
+    Flag("path", "only requests with this path prefix", "PREFIX"),
     Flag("method", "only requests with this method", "METHOD"),
-    Flag("status", "only this HTTP status, or a class of them such as 5xx", "STATUS"),
-    Flag("json", "a line of JSON for each call", switch=True),
+    Flag("status", "only this HTTP status, or a status class such as 5xx", "STATUS"),
+    Flag("json", "print one JSON line per call", switch=True),
     *API_FLAGS,
     words="SERVICE",
     example="api -status 5xx",
 )
 def tap(args: Args) -> int:
-    """Show the calls to a service as they happen, from all its sidecars, until Ctrl-C."""
+    """Stream live calls to a service from all its sidecars, until Ctrl-C."""
     api = Api.of(args)
     service = args.words[0]
     if not api.get(f"/v1/catalog/connect/{quote(service)}").json():
-        raise CliError(f"no instance of {service!r} has a sidecar: nothing can be seen. See: lictor catalog services")
+        raise CliError(
+            f"no instance of {service!r} has a sidecar, so there is nothing to tap. See: lictor catalog services"
+        )
     params = {name: args.text(flag) for flag, name in _FILTERS.items() if args.given(flag)}
-    # The first bytes come when the sidecars are asked; an idle stream has an empty line several times a second.
+    # The stream starts once the sidecars are notified. While idle, it sends an empty line several times a second.
     for line in lines_of(api.read_stream(f"/v1/mesh/tap/{quote(service)}", params)):
         if not line:
             continue
@@ -41,9 +43,12 @@ def tap(args: Args) -> int:
             continue
         call = json.loads(line)
         if call["Missed"]:
-            note(f"({call['Missed']} calls are left out: there are too many. -from, -path, -method, -status choose)")
+            note(
+                f"({call['Missed']} calls were dropped because there are too many. Filter with -from, -path, "
+                "-method or -status)"
+            )
         say(*shown(call))
-    raise CliError("the agent closed the stream: it has ended or was restarted")
+    raise CliError("the agent closed the stream: it stopped or restarted")
 
 
 _FILTERS = {"from": "source", "path": "path", "method": "method", "status": "status"}

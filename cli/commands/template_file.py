@@ -1,6 +1,6 @@
-"""Files that say which policy templates a token or role gets, in HCL or JSON.
+"""Reads HCL or JSON files that list the policy templates of a token or role.
 
-``TemplatedPolicy "builtin/service" { Name = "web" }``, as often as needed, is Consul's form.
+Consul's format is one or more blocks such as ``TemplatedPolicy "builtin/service" { Name = "web" }``.
 """
 
 from __future__ import annotations
@@ -17,28 +17,30 @@ _SECTION = "templatedpolicy"
 
 
 def templated_policies(source: str) -> list[dict[str, Any]]:
-    """Return the templated policies of a file as the API takes them. Raises :class:`UsageError`."""
+    """Return the templated policies of a file in the API's format. Raises :class:`UsageError`."""
     text = read_text(source)
     try:
         found = list(_json(text) if text.lstrip().startswith("{") else _hcl(text))
     except (BadSyntax, BadText) as error:
         raise UsageError(f"{named(source)} cannot be read: {error}") from None
     if not found:
-        raise UsageError(f'{named(source)} has none: write TemplatedPolicy "builtin/service" {{ Name = "web" }}')
+        raise UsageError(
+            f'{named(source)} has no templated policies: write TemplatedPolicy "builtin/service" {{ Name = "web" }}'
+        )
     return found
 
 
 def _hcl(text: str) -> Iterator[dict[str, Any]]:
     for name, labels, body in parse_hcl(text):
         if len(labels) != 1 or not isinstance(body, list):
-            raise BadSyntax(f"{name}: write a block with a template's name")
+            raise BadSyntax(f"{name}: expected a block labelled with a template name")
         yield _row(name, labels[0], {key: value for key, _, value in body})
 
 
 def _json(text: str) -> Iterator[dict[str, Any]]:
     for name, templates in parse_json(text).items():
         if not isinstance(templates, dict):
-            raise BadSyntax(f"{name}: write an object by the templates' names")
+            raise BadSyntax(f"{name}: expected an object keyed by template name")
         for template, bodies in templates.items():
             for body in bodies if isinstance(bodies, list) else [bodies]:
                 yield _row(name, template, body)
@@ -46,9 +48,9 @@ def _json(text: str) -> Iterator[dict[str, Any]]:
 
 def _row(section: str, template: str, body: Any) -> dict[str, Any]:
     if section.lower().replace("_", "") != _SECTION or not isinstance(body, dict):
-        raise BadSyntax(f"{section} {template}: write TemplatedPolicy with an object of variables")
+        raise BadSyntax(f"{section} {template}: expected TemplatedPolicy with an object of variables")
     for key, value in body.items():
         if key.lower() != "name" or not isinstance(value, str):
-            raise BadSyntax(f"{template}: its one variable is Name, a text; there is {key[:60]!r}")
+            raise BadSyntax(f"{template}: the only variable is Name, a string; found {key[:60]!r}")
     named_by = next(iter(body.values()), "")
     return {"TemplateName": template} | ({"TemplateVariables": {"name": named_by}} if named_by else {})

@@ -1,4 +1,4 @@
-"""What a translation of Consul's configuration has to know of this host: its name and its network interfaces."""
+"""Facts about this host that are needed to translate Consul configuration: its name and network interfaces."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ ROUTES = Path("/proc/net/route")
 IPV6_ROUTES = Path("/proc/net/ipv6_route")
 _ANY_IPV6 = "0" * 32
 _FLAGS = {"pointopoint": "point-to-point"}
-"""How the kernel's names of flags differ from those in templates."""
+"""Kernel interface flags whose names differ in address templates."""
 
 
 def this_host() -> Host:
-    """Return what there is to know."""
+    """Return this host's name, interfaces and working directory."""
     from node.consul_config.translate import Host
 
     return Host(socket.gethostname().partition(".")[0] or "localhost", interfaces(), str(Path.cwd()))

@@ -1,4 +1,4 @@
-"""``lictor tls``: node certificates for a cluster on several hosts; ``lictor cluster up`` makes its own."""
+"""``lictor tls``: node certificates for a cluster on several hosts; ``lictor cluster up`` creates its own."""
 
 from __future__ import annotations
 
@@ -11,34 +11,34 @@ from cli.output import print_json, say
 
 DEFAULT_DIR = "tls"
 
-_DIR = Flag("dir", f"where the files are (default ./{DEFAULT_DIR})", "DIR")
+_DIR = Flag("dir", f"certificate directory (default ./{DEFAULT_DIR})", "DIR")
 
 commands = Commands()
 
 
 @commands.add("tls ca create", _DIR, example="-dir tls")
 def create_ca(args: Args) -> None:
-    """Make the node CA and the cluster key."""
+    """Create the node CA and the cluster key."""
     from node.tls.certificates import create_cluster_key, create_node_ca
 
     directory = Path(args.text("dir", DEFAULT_DIR))
     files, cluster_key = create_node_ca(directory), create_cluster_key(directory)
-    say(f"Made {files.ca} and {files.ca_key} (secret; a server that has it issues and renews certificates)")
-    say(f"Made {cluster_key} (servers only: it encrypts the key of the services' certificate authority)")
+    say(f"Created {files.ca} and {files.ca_key} (secret; a server that has it issues and renews certificates)")
+    say(f"Created {cluster_key} (servers only: it encrypts the mesh CA's private key)")
 
 
 @commands.add("tls ca rotate", *API_FLAGS)
 def rotate_ca(args: Args) -> None:
-    """Replace the node CA of a running cluster; no node restarts."""
+    """Rotate the node CA of a running cluster, without restarts."""
     Api.of(args).put("/v1/operator/node-ca/rotate")
-    say("The rotation has begun. Every node gets a certificate of the new CA without a restart; nodes that are down")
-    say("may come back with one of the old CA until `liveness.deregister_after` has passed.")
-    say("How far it is: lictor tls ca status")
+    say("Rotation started. Every node gets a certificate from the new CA without a restart; nodes that are down")
+    say("can rejoin with a certificate from the old CA until `liveness.deregister_after` has passed.")
+    say("To follow its progress: lictor tls ca status")
 
 
 @commands.add("tls ca status", *READ_FLAGS, example="-json")
 def ca_status(args: Args) -> None:
-    """Show how far a rotation of the node CA is, and which nodes it waits for."""
+    """Show the progress of a node CA rotation, and which nodes it is waiting for."""
     found = Api.of(args).get("/v1/operator/node-ca").json()
     if args.on("json"):
         print_json(found)
@@ -46,24 +46,26 @@ def ca_status(args: Args) -> None:
         say("One CA signs the nodes' certificates. No rotation is in progress.")
     else:
         step = (
-            "1 of 2: all nodes learn to trust the new CA" if found["Step"] == "trust" else "2 of 2: the new CA signs"
+            "1 of 2: distributing the new CA certificate to all nodes"
+            if found["Step"] == "trust"
+            else "2 of 2: issuing certificates from the new CA"
         )
         say(f"A rotation is in progress, step {step}.")
         if found["WaitsFor"]:
-            say(f"It waits for: {', '.join(found['WaitsFor'])}")
+            say(f"Waiting for: {', '.join(found['WaitsFor'])}")
         elif until := found["OldTrustedUntil"]:
-            say(f"Every living node has its new certificate. The old CA stays trusted until {until}, so that nodes")
+            say(f"Every live node has its new certificate. The old CA stays trusted until {until}, so that nodes")
             say("that are down can come back.")
 
 
 def create_https_cert(args: Args) -> None:
-    """Issue the certificate with which a node's HTTP API serves HTTPS."""
+    """Issue the certificate for a node's HTTPS API."""
     from node.tls.certificates import issue_https_cert
 
     directory, node = Path(args.text("dir", DEFAULT_DIR)), args.text("node")
     names = (*args.many("additional-dnsname"), *args.many("additional-ipaddress"))
     cert, key = issue_https_cert(directory, node, names)
-    say(f"Made {cert} and {key}: copy them to the node, and set https_cert_file and https_key_file")
+    say(f"Created {cert} and {key}: copy them to the node, and set https_cert_file and https_key_file")
     say(f"Clients need {directory / 'ca.pem'}: CONSUL_CACERT, or -ca-file")
 
 
@@ -71,9 +73,9 @@ def create_https_cert(args: Args) -> None:
     "tls cert create",
     Flag("node", "the node's name, as in cluster.toml", "NODE", required=True),
     Flag("role", "server or client (default client)", "ROLE"),
-    Flag("https", "make the certificate of the node's HTTPS API instead", switch=True),
-    Flag("additional-dnsname", "with -https: a name by which clients call it", "NAME", many=True),
-    Flag("additional-ipaddress", "with -https: an address likewise", "ADDRESS", many=True),
+    Flag("https", "create a certificate for the node's HTTPS API instead", switch=True),
+    Flag("additional-dnsname", "with -https: an additional DNS name", "NAME", many=True),
+    Flag("additional-ipaddress", "with -https: an additional IP address", "ADDRESS", many=True),
     Flag("server", "the same as -role server", switch=True),
     Flag("client", "the same as -role client", switch=True),
     Flag("dc", "the datacenter (default dc1)", "DC"),
@@ -81,14 +83,14 @@ def create_https_cert(args: Args) -> None:
     example="-node web-17 -role client",
 )
 def create_cert(args: Args) -> None:
-    """Make a node's key and certificate."""
+    """Create a node's key and certificate."""
     if args.on("https"):
         if typed := [name for name in ("role", "server", "client", "dc") if args.given(name)]:
-            raise UsageError(f"lictor tls cert create: -{typed[0]} has no meaning with -https")
+            raise UsageError(f"lictor tls cert create: -{typed[0]} cannot be used with -https")
         create_https_cert(args)
         return
     if args.given("additional-dnsname") or args.given("additional-ipaddress"):
-        raise UsageError("lictor tls cert create: further names are for HTTPS certificates: add -https")
+        raise UsageError("lictor tls cert create: additional names are only for HTTPS certificates: add -https")
     from node.tls.certificates import issue_node_cert
 
     role = args.text("role")
@@ -99,4 +101,4 @@ def create_cert(args: Args) -> None:
         role = typed[0]
     directory = Path(args.text("dir", DEFAULT_DIR))
     cert, key = issue_node_cert(directory, args.text("node"), role or "client", args.text("dc", "dc1"))
-    say(f"Made {cert} and {key}: copy them, with ca.pem, into the node's tls_dir")
+    say(f"Created {cert} and {key}: copy them, with ca.pem, into the node's tls_dir")

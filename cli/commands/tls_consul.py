@@ -1,6 +1,6 @@
-"""``consul tls``: the certificates for HTTPS that Consul's configuration files name.
+"""``consul tls``: creates the HTTPS certificates that Consul configuration files refer to.
 
-They are there only under Consul's name: ``lictor tls`` makes the certificates of nodes.
+These commands exist only when run as ``consul``; ``lictor tls`` creates node certificates.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from raftstate.clock import utc_now
 
 CA_DAYS, DAYS = 1825, 365
 
-_DOMAIN = Flag("domain", "the domain of DNS names (default consul)", "DOMAIN")
+_DOMAIN = Flag("domain", "DNS domain (default consul)", "DOMAIN")
 
 commands = Commands()
 
@@ -29,11 +29,11 @@ def _new(*paths: Path) -> None:
     "tls ca create",
     _DOMAIN,
     Flag("days", f"how long it is valid (default {CA_DAYS})", "N", whole),
-    Flag("common-name", "its name", "NAME"),
+    Flag("common-name", "the CA's common name", "NAME"),
     example="-domain consul",
 )
 def create_ca(args: Args) -> None:
-    """Make an authority for certificates, in this directory."""
+    """Create a CA in the current directory."""
     from node.host.files import write_private, write_public
     from node.host.x509_parts import key_pem
     from node.tls.certificates import certificate_pem, make_ca
@@ -50,23 +50,23 @@ def create_ca(args: Args) -> None:
 
 @commands.add(
     "tls cert create",
-    Flag("server", "for an agent that is a server", switch=True),
-    Flag("client", "for a client agent", switch=True),
-    Flag("cli", "for a command", switch=True),
+    Flag("server", "create a server certificate", switch=True),
+    Flag("client", "create a client agent certificate", switch=True),
+    Flag("cli", "create a CLI certificate", switch=True),
     Flag("dc", "the datacenter (default dc1)", "DC"),
     _DOMAIN,
-    Flag("node", "with -server: the node's name, which is added", "NODE"),
+    Flag("node", "with -server: a node name to add to the certificate", "NODE"),
     Flag("days", f"how long it is valid (default {DAYS})", "N", whole),
-    Flag("ca", "the authority (default #DOMAIN#-agent-ca.pem)", "FILE"),
-    Flag("key", "its key (default #DOMAIN#-agent-ca-key.pem)", "FILE"),
-    Flag("additional-dnsname", "a further name; may be repeated", "NAME", many=True),
-    Flag("additional-ipaddress", "a further address; may be repeated", "ADDRESS", many=True),
+    Flag("ca", "CA certificate (default #DOMAIN#-agent-ca.pem)", "FILE"),
+    Flag("key", "CA private key (default #DOMAIN#-agent-ca-key.pem)", "FILE"),
+    Flag("additional-dnsname", "additional DNS name; may be repeated", "NAME", many=True),
+    Flag("additional-ipaddress", "additional IP address; may be repeated", "ADDRESS", many=True),
     example="-server -dc dc1",
 )
 def create_cert(args: Args) -> None:
-    """Make a certificate, in this directory.
+    """Create a certificate in the current directory.
 
-    Nodes of Lictor get the certificates for speaking to each other when they join.
+    Lictor nodes get their certificates for node-to-node traffic when they join.
     """
     from node.host.files import write_private, write_public
     from node.tls.certificates import issue_named_cert

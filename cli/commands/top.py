@@ -1,4 +1,4 @@
-"""``lictor top``: services with their calls, errors and refusals, live in the terminal."""
+"""``lictor top``: live call, error and denial rates by service."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
 FRESH_S = 3.0
-"""How long to wait for newer reports than the first ones: sidecars report every 2 s while somebody looks."""
+"""How long to wait for fresh reports. Sidecars report every 2 s while traffic is being watched."""
 HELD_S = 5.0
 RETRY_S = 1.0
 HEAD = ("Service", "Sidecars", "Callers", "Calls/s", "Errors/s", "Refused/s", "p50 ms", "p99 ms", "Open")
@@ -28,17 +28,17 @@ commands = Commands()
 
 @dataclass(frozen=True)
 class View:
-    """What is shown at one moment."""
+    """The data for one screen."""
 
     leader: str
     services: list[dict[str, Any]]
     refused: list[dict[str, Any]]
-    """Pairs that were refused, or would have been but for audit mode; the last one first."""
+    """Pairs that were denied, or would have been without audit mode; most recent first."""
     silent: list[str]
 
 
 def view_of(traffic: dict[str, Any], leader: str) -> View:
-    """Return the view of an answer of ``/v1/mesh/traffic``: services in trouble first, then the busiest."""
+    """Build a view from a ``/v1/mesh/traffic`` response: services with problems first, then the busiest."""
     found: dict[str, dict[str, Any]] = {}
 
     def row(service: str) -> dict[str, Any]:
@@ -68,7 +68,7 @@ def in_trouble(service: dict[str, Any]) -> bool:
 
 
 def last_refusal(pair: dict[str, Any]) -> str:
-    """Return when intentions last denied a pair's call, whether it was let through or not."""
+    """Return when intentions last denied a pair's call, including denials that audit mode let through."""
     return max(str(pair["LastRefusal"]), str(pair["LastAudited"]))
 
 
@@ -94,31 +94,31 @@ def _alarming(rate: float) -> str:
 
 
 def refusal(pair: dict[str, Any]) -> str:
-    """Return the line of a refused pair."""
+    """Return the line for a denied pair."""
     audited = pair["LastAudited"] > pair["LastRefusal"]
     count, by = (pair["Audited"], pair["AuditedBy"]) if audited else (pair["Refusals"], pair["RefusedBy"])
-    outcome = "Let through, as the service is in audit mode," if audited else "Refused"
+    outcome = "Allowed only by audit mode" if audited else "Refused"
     times = f"{count} time{'' if count == 1 else 's'}"
     return one_line(f"{last_refusal(pair)[11:19]}  {by['Text']} {outcome} {times}.")
 
 
 @commands.add(
     "top",
-    Flag("once", "print it once and end, as it does into a file or pipe", switch=True),
-    Flag("json", "once, as JSON", switch=True),
+    Flag("once", "print once and exit (the default if stdout is not a terminal)", switch=True),
+    Flag("json", "print once, as JSON", switch=True),
     *API_FLAGS,
     example="-once",
 )
 def top(args: Args) -> None:
-    """Show services with their calls, errors and refusals, live until Ctrl-C.
+    """Show live call, error and denial rates by service, until Ctrl-C.
 
-    Rates are of the last ten seconds; p50 and p99 are those of the slowest caller. A - stands for
-    what is not measured: how the calls of protocols other than HTTP and gRPC end.
+    Rates cover the last ten seconds; p50 and p99 are those of the slowest caller. A dash means not measured:
+    results and latency are known only for HTTP and gRPC.
     """
     api = Api.of(args)
     if args.on("json") or args.on("once") or not has_terminal():
         views = _views(api, FRESH_S)
-        next(views)  # it may be older: sidecars report rarely while nobody looks
+        next(views)  # may be stale: sidecars report less often while nobody is watching
         view = next(views)
         if args.on("json"):
             print_json({
@@ -131,12 +131,12 @@ def top(args: Args) -> None:
 
 
 def has_terminal() -> bool:
-    """Whether somebody looks."""
+    """Whether stdout is a terminal."""
     return sys.stdout.isatty()
 
 
 def _views(api: Api, held_s: float) -> Iterator[View]:
-    """Yield what there is now, then each change, or the same again after ``held_s``."""
+    """Yield the current view, then a new one after each change or after ``held_s``."""
     index = "0"
     while True:
         held = {"index": index, "wait": f"{held_s:.0f}s"} if index != "0" else {}
@@ -169,7 +169,7 @@ def _print(view: View) -> None:
 
 
 def _live(api: Api) -> None:
-    """Draw each view over the one before."""
+    """Redraw the screen for each new view."""
     from rich.console import Console
     from rich.live import Live
 
@@ -180,19 +180,19 @@ def _live(api: Api) -> None:
                 for view in _views(api, HELD_S):
                     live.update(picture(view, console.height), refresh=True)
             except (NoAgent, NoLeader) as error:
-                live.update(one_line(f"Still trying: {error}"), refresh=True)
+                live.update(one_line(f"Retrying: {error}"), refresh=True)
                 time.sleep(RETRY_S)
             except KeyboardInterrupt:
                 return
 
 
 def picture(view: View, height: int) -> RenderableType:
-    """Return a view as it fits a terminal of so many lines."""
+    """Render a view to fit a terminal of the given height."""
     from rich.console import Group
     from rich.table import Table
     from rich.text import Text
 
-    def text(value: object) -> Text:  # never markup: names come from other people
+    def text(value: object) -> Text:  # never markup, because names are untrusted
         return Text(one_line(value), style=value.style if isinstance(value, Styled) else "")
 
     refused = view.refused[: max(1, height // 4)]
@@ -211,7 +211,7 @@ def picture(view: View, height: int) -> RenderableType:
     ]
     if hidden:
         troubled = sum(map(in_trouble, hidden))
-        lines.append(Text(f"… and {len(hidden)} more" + (f", {troubled} of them in trouble" if troubled else "")))
+        lines.append(Text(f"… and {len(hidden)} more" + (f", {troubled} of them with problems" if troubled else "")))
     if refused:
         lines += [Text(), Text("Refused", style="bold"), *_lines(text(refusal(pair)) for pair in refused)]
     if view.silent:

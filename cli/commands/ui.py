@@ -1,4 +1,4 @@
-"""``lictor ui``: the agent's web page, opened in a browser where there is one."""
+"""``lictor ui``: opens the web UI in a browser, if one is available."""
 
 from __future__ import annotations
 
@@ -18,16 +18,19 @@ commands = Commands()
 
 @commands.add("ui", Flag("print", "only print the address", switch=True), *API_FLAGS, example="-print")
 def ui(args: Args) -> None:
-    """Open the agent's web page in a browser, and print its address."""
+    """Open the web UI in a browser, and print its URL."""
     api = Api.of(args)
     if api.endpoint.scheme == "unix":
-        raise UsageError("a browser can't ask a Unix socket: give the agent's address by -http-addr HOST:PORT")
-    api.get("/v1/status/leader")  # says what is wrong where no agent answers
+        raise UsageError(
+            "a browser cannot connect to a Unix socket: set the agent's address with -http-addr HOST:PORT"
+        )
+    api.get("/v1/status/leader")  # fails with a clear error if the agent is unreachable
     address = f"{api.endpoint.url}/ui/"
     say(address)
     if args.on("print"):
         return
     if not any(os.environ.get(name) for name in _SCREENS) or not webbrowser.open(address):
         note(
-            "There is no browser here. From another host: ssh -L 8500:127.0.0.1:8500 THIS_HOST, then the same address"
+            "No browser is available. From another host, run ssh -L 8500:127.0.0.1:8500 THIS_HOST and open the "
+            "same URL"
         )

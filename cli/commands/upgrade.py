@@ -1,4 +1,4 @@
-"""``lictor upgrade``: run a command for each node of the cluster, one by one, and check each before the next."""
+"""``lictor upgrade``: a rolling upgrade that runs a command for each node and checks health before the next."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PROGRESS_FILE = "lictor-upgrade.json"
 WITHIN_S = 300.0
 POLL_S = 1.0
 LOOKS = 3
-"""How many times in a row all must be well: a node's end shows after a moment."""
+"""Consecutive healthy polls that are required, because a node's failure takes a moment to show."""
 EXIT_STOPPED = 130
 _ALIVE = 1
 
@@ -40,13 +40,14 @@ class Member(NamedTuple):
 
 
 def in_order(members: Sequence[Member]) -> list[Member]:
-    """Return the order of an upgrade: servers first, because newer agents ask for what older servers do not know, and
-    of them the leader last, so that the leadership moves once."""
+    """Return the upgrade order. Servers go first, because newer agents make requests that older servers do not
+    support. The leader is the last server, so that leadership moves only once.
+    """
     return sorted(members, key=lambda one: (one.role != "server", one.leads, one.name))
 
 
 def members_of(api: Api) -> tuple[list[Member], list[str]]:
-    """Return the members, and the names of those that do not answer."""
+    """Return the members, and the names of those that are not responding."""
     rows = [row for row in api.rows("/v1/agent/members") if row["Status"] != 3]  # 3: it has left
     leader = next(
         (s["Node"] for s in api.get("/v1/operator/raft/configuration").json()["Servers"] if s["Leader"]), ""
@@ -66,10 +67,10 @@ def failing_checks(api: Api, node: str) -> dict[str, str]:
 
 
 def trouble(api: Api, node: str, known: dict[str, str]) -> str:
-    """Return why the next node must wait; empty if all is well. ``known``: checks of ``node`` that failed before."""
+    """Return why the next node must wait; empty if healthy. ``known``: checks of ``node`` that already failed."""
     members, silent = members_of(api)
     if silent:
-        return f"{', '.join(silent)} does not answer"
+        return f"{', '.join(silent)} is not responding"
     health: dict[str, Any] = api.get("/v1/operator/autopilot/health", accepted=(429,)).json()
     if bad := [row["Name"] for row in health.get("Servers") or () if not row["Healthy"]]:
         return f"{', '.join(bad)} is not a healthy server yet"
@@ -77,7 +78,7 @@ def trouble(api: Api, node: str, known: dict[str, str]) -> str:
         return "the servers are not healthy"
     servers = sum(one.role == "server" for one in members)
     if servers >= 3 and not health.get("FailureTolerance"):
-        return "no server may fail now"
+        return "the cluster cannot tolerate a server failure"
     for check, output in failing_checks(api, node).items():
         if check not in known:
             return f"check {check} of {node} is critical: {output}"
@@ -85,7 +86,7 @@ def trouble(api: Api, node: str, known: dict[str, str]) -> str:
 
 
 def await_well(api: Api, node: str, known: dict[str, str], within_s: float) -> None:
-    """Wait until all is well. Raises CliError with what is not."""
+    """Wait until the cluster is healthy. Raises CliError with the reason on timeout."""
     deadline, good, reason = time.monotonic() + within_s, 0, ""
     while good < LOOKS:
         try:
@@ -102,10 +103,10 @@ def await_well(api: Api, node: str, known: dict[str, str], within_s: float) -> N
 
 
 class Progress:
-    """The nodes that are done, in a file: the same command goes on where it was stopped."""
+    """Records the upgraded nodes in a file, so that running the same command again resumes the upgrade."""
 
     def __init__(self, path: Path, command: Sequence[str]) -> None:
-        """Raises CliError if the file is of another command."""
+        """Raises CliError if the file belongs to another command."""
         self._path, self._command = path, list(command)
         self.done: list[str] = []
         try:
@@ -114,15 +115,15 @@ class Progress:
         except FileNotFoundError:
             return
         except (OSError, ValueError, KeyError, TypeError) as error:
-            raise CliError(f"{path} can't be read: {error}. Delete it to begin with the first node") from None
+            raise CliError(f"{path} cannot be read: {error}. Delete it to begin with the first node") from None
         if known != self._command:
             raise CliError(
-                f"{path} is of an upgrade by another command ({' '.join(map(str, known))}), which has done"
-                f" {', '.join(self.done) or 'no node'}. Run that again, or delete the file"
+                f"{path} belongs to an upgrade with another command ({' '.join(map(str, known))}), which has "
+                f"upgraded {', '.join(self.done) or 'no node'}. Run that again, or delete the file"
             )
 
     def add(self, name: str) -> None:
-        """Note that a node is done."""
+        """Record that a node is upgraded."""
         self.done.append(name)
         new = self._path.with_name(f".{self._path.name}.new")
         new.write_text(json.dumps({"Command": self._command, "Done": self.done}, indent=2) + "\n")
@@ -137,34 +138,37 @@ class Progress:
     "upgrade",
     Flag("node", "only this node; may be repeated (default: all)", "NAME", many=True),
     Flag("dry-run", "show the order, and change nothing", switch=True),
-    Flag("within", "how long a node may take to be well again (default 5m)", "TIME", parse=duration),
-    Flag("progress", f"where the nodes that are done are noted (default {PROGRESS_FILE})", "FILE"),
-    Flag("shell", "run the command by a shell (default: if it is one text)", switch=True),
+    Flag("within", "how long a node may take to become healthy again (default 5m)", "TIME", parse=duration),
+    Flag("progress", f"file that records the upgraded nodes (default {PROGRESS_FILE})", "FILE"),
+    Flag("shell", "run the command in a shell (default: only if it is one string)", switch=True),
     *API_FLAGS,
     rest=True,
     example="-- 'ssh root@$ADDRESS upgrade-lictor'",
 )
 def upgrade(args: Args) -> int:
-    """Run a command for each node, one after the other, and check that all is well before the next.
+    """Run a rolling upgrade: run a command for each node in turn, and check health before the next.
 
-    The command runs here, with the node's name in $NODE, its address in $ADDRESS and `server` or
-    `client` in $ROLE, and should return once the node's agent runs again. Servers come first, the leader
-    last of them. Ctrl-C stops it, as a failure does; the same command goes on with that node.
+    The command runs on this host, with the node's name in $NODE, its address in $ADDRESS and `server` or `client`
+    in $ROLE. It should return once the node's agent is running again. Servers go first, with the leader last among
+    them. After Ctrl-C or a failure, run the same command again to resume with that node.
     """
     command = program(args)
     if not command:
-        raise UsageError("lictor upgrade: which command upgrades a node? See: lictor upgrade -help")
+        raise UsageError("lictor upgrade: the command that upgrades a node is missing. See: lictor upgrade -help")
     api, within_s = Api.of(args), args.seconds("within", WITHIN_S)
     progress = Progress(Path(args.text("progress", PROGRESS_FILE)), command)
     members, _ = members_of(api)
     wanted = args.many("node")
     if unknown := set(wanted) - {one.name for one in members}:
-        raise UsageError(f"lictor upgrade: no node is called {', '.join(sorted(unknown))}. See: lictor members")
+        raise UsageError(f"lictor upgrade: no node is named {', '.join(sorted(unknown))}. See: lictor members")
     plan = in_order([one for one in members if not wanted or one.name in wanted])
     rows = [(n, one.name, one.role, one.address, one.version, _state(one, progress)) for n, one in enumerate(plan, 1)]
     print_table(("", "Node", "Type", "Address", "Version", ""), rows)
-    say(f"For each, one after the other: {' '.join(command)}")
-    say("The next one begins when all nodes answer, the servers are healthy, and no other check of the node fails.")
+    say(f"Command to run for each node in turn: {' '.join(command)}")
+    say(
+        "The next node starts once all nodes respond, the servers are healthy, and no new check fails on the "
+        "last node."
+    )
     if args.on("dry-run"):
         return 0
     left = [one for one in plan if one.name not in progress.done]
@@ -173,7 +177,7 @@ def upgrade(args: Args) -> int:
             _upgrade_one(api, one, command, within_s)
             progress.add(one.name)
     except KeyboardInterrupt:
-        say(f"Stopped at {one.name}. The same command goes on there")
+        say(f"Stopped at {one.name}. Run the same command to resume")
         return EXIT_STOPPED
     progress.finish()
     say(f"Done: {len(plan)} nodes")
@@ -183,7 +187,7 @@ def upgrade(args: Args) -> int:
 
 
 def _state(one: Member, progress: Progress) -> str:
-    return "done" if one.name in progress.done else "leads: last of the servers" if one.leads else ""
+    return "done" if one.name in progress.done else "leader: last of the servers" if one.leads else ""
 
 
 def _upgrade_one(api: Api, one: Member, command: Sequence[str], within_s: float) -> None:
@@ -191,21 +195,21 @@ def _upgrade_one(api: Api, one: Member, command: Sequence[str], within_s: float)
     try:
         await_well(api, one.name, known, 0.0)
     except CliError as error:
-        raise CliError(f"{one.name} is not touched while {error}. Then run the same command") from None
-    say(f"{one.name}: begins")
+        raise CliError(f"cannot upgrade {one.name} while {error}. Fix this, then run the same command") from None
+    say(f"{one.name}: upgrading")
     began = time.monotonic()
     variables = {**os.environ, "NODE": one.name, "ADDRESS": one.address, "ROLE": one.role}
     try:
         code = subprocess.run(command, env=variables, check=False).returncode
     except OSError as error:
-        raise CliError(f"can't run {command[0]}: {error.strerror}") from None
-    again = f"No other node is touched. Mend it, and run the same command: it goes on with {one.name}"
+        raise CliError(f"cannot run {command[0]}: {error.strerror}") from None
+    again = f"No further nodes were changed. Fix the problem, then run the same command to resume with {one.name}"
     if code:
-        raise CliError(f"{one.name}: the command ended with {code}. {again}")
+        raise CliError(f"{one.name}: the command exited with code {code}. {again}")
     try:
         await_well(api, one.name, known, within_s)
     except CliError as error:
-        raise CliError(f"{one.name}: not well {within_s:g} s after its upgrade: {error}. {again}") from None
+        raise CliError(f"{one.name}: not healthy {within_s:g} s after its upgrade: {error}. {again}") from None
     version = next((member.version for member in members_of(api)[0] if member.name == one.name), one.version)
     change = f"still {version}" if version == one.version else f"{one.version} -> {version}"
     say(f"{one.name}: healthy after {time.monotonic() - began:.0f} s, version {change}")

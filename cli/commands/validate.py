@@ -24,15 +24,16 @@ SHARED_KEYS = {
 """Keys of an agent's configuration that service definitions have as well."""
 
 _OF_SERVICES = frozenset(("address", "check", "checks", "connect", "id", "port", "tags"))
-"""Keys that service definitions have, and rules have not."""
+"""Keys that service definitions have but ACL rules do not."""
 _MESH_KEYS = frozenset(section.lower() for section in SECTIONS)
 
 commands = Commands()
 
 
 def subject_of(path: str, text: str) -> str:
-    """Return what a file is about. ``agent``: the configuration of one of Consul's agents, which has more in it than
-    services. Raises :class:`CliError` for a file that is neither JSON nor HCL."""
+    """Return a file's type. ``agent`` is Consul agent configuration that contains more than services. Raises
+    :class:`CliError` for a file that is neither JSON nor HCL.
+    """
     from node.consul_config.keys import KEYS, OLD_NAMES, TABLES
 
     if Path(path).suffix in (".yaml", ".yml"):
@@ -43,7 +44,7 @@ def subject_of(path: str, text: str) -> str:
     keys = {key.lower() for key in content}
     if {key.replace("_", "") for key in keys} <= _MESH_KEYS:
         return "agent" if _has_bootstrap_entries(content) else "mesh"
-    if keys & {"name", "kind"}:  # a service definition without its wrapping, or a configuration entry
+    if keys & {"name", "kind"}:  # a bare service definition, or a configuration entry
         return "entry" if "kind" in keys and "service" not in keys else "services"
     if _has_form_of_rules(content):
         return "rules"
@@ -52,13 +53,13 @@ def subject_of(path: str, text: str) -> str:
 
 
 def _has_bootstrap_entries(content: dict[str, Any]) -> bool:
-    """Whether these are the entries with which a server founds a cluster (``config_entries { bootstrap { … } }``)."""
+    """Whether the content has bootstrap entries (``config_entries { bootstrap { … } }``)."""
     parts = content.get("config_entries")
     return any("bootstrap" in part for part in (parts if isinstance(parts, list) else [parts]) if part)
 
 
 def problems_of(path: str, text: str) -> Iterator[str]:
-    """Yield the problems of a file that belongs to no agent."""
+    """Yield the problems in a file that is not agent configuration."""
     try:
         match subject_of(path, text):
             case "rules":
@@ -77,11 +78,11 @@ def _is_agents(path: str, text: str) -> bool:
     try:
         return subject_of(path, text) == "agent"
     except CliError:
-        return False  # its own check says what is wrong with it
+        return False  # the per-file check reports the error
 
 
 def agents_problems(texts: Mapping[str, str]) -> Iterator[str]:
-    """Yield what is wrong with an agent's configuration, and print what is not needed in it."""
+    """Yield the problems in an agent's configuration, and print the keys that are not needed."""
     from node.consul_config.translate import Refused
     from node.errors import ConfigErrors, NodeError
 
@@ -108,7 +109,7 @@ def _say_all(lines: Iterator[str]) -> None:
 
 
 def _rules_problem(text: str) -> str:
-    """Return why a text is not the rules of a policy, or an empty text."""
+    """Return why a text is not valid ACL policy rules, or "" if it is."""
     from raftstate.acl import BadRules, parse_rules
 
     try:
@@ -160,7 +161,7 @@ def _check_entry(entry: dict[str, Any]) -> None:
 
 
 def _service_problems(content: dict[str, Any]) -> Iterator[str]:
-    """Yield what is wrong with definitions of services and checks, as an agent reads them."""
+    """Yield the problems that an agent would find in service and check definitions."""
     from node.consul_config.definitions import checks_of, services_of
     from node.consul_config.merge import merge
     from node.consul_config.reading import read
@@ -168,23 +169,23 @@ def _service_problems(content: dict[str, Any]) -> Iterator[str]:
     wrapped = not {"service", "services", "check", "checks"}.isdisjoint(key.lower() for key in content)
     reading = read(merge([content if wrapped and not service_name(content) else {"service": content}]))
     for _ in (*services_of(reading), *checks_of(reading)):
-        pass  # what is wrong is among the problems
+        pass  # errors are collected in reading.problems
     yield from reading.problems
 
 
 @commands.add(
     "validate",
     Flag("quiet", "print nothing if everything is valid", switch=True),
-    Flag("config-format", "take all files for an agent's configuration: hcl or json", "FORMAT"),
+    Flag("config-format", "treat all files as agent configuration: hcl or json", "FORMAT"),
     words="FILE|DIR…",
     example="cluster.toml services/",
 )
 def validate(args: Args) -> int:
-    """Check files: cluster.toml, Consul's configuration of an agent, service definitions, configuration entries,
-    rules of policies, mesh files.
+    """Validate cluster.toml, Consul agent configuration, service definitions, configuration entries, ACL rules and
+    mesh files.
 
-    Of an agent's configuration it says which keys are not needed and why, and which are refused and what to do
-    instead: the same as lictor agent says when it starts with it.
+    For agent configuration, it reports which keys are not needed and why, and which are rejected and what to use
+    instead. lictor agent reports the same at startup.
     """
     if args.text("config-format", "hcl") not in ("hcl", "json"):
         raise UsageError("lictor validate: -config-format must be hcl or json")

@@ -18,7 +18,7 @@ commands = Commands()
 def run(args: Args) -> None:
     """Print the version.
 
-    Called as consul, by a link of that name, it prints the version of Consul that it stands for.
+    When run as consul, through a symlink, it prints the Consul version that it is compatible with.
     """
     form = args.text("format", "pretty")
     if form not in ("pretty", "json"):
@@ -37,7 +37,7 @@ def run(args: Args) -> None:
 
 
 def _consuls(form: str) -> None:
-    """Print what programs read that look for a version of Consul."""
+    """Print the version in Consul's format, for programs that parse it."""
     facts: dict[str, Any] = {
         "Version": CONSUL_VERSION,
         "Revision": f"lictor-{LICTOR_VERSION}",
@@ -50,4 +50,4 @@ def _consuls(form: str) -> None:
         return
     say(f"Consul v{CONSUL_VERSION}")
     say(f"Revision {facts['Revision']}")
-    say(f"This is Lictor v{LICTOR_VERSION}, which answers as this version of Consul does.")
+    say(f"This is Lictor v{LICTOR_VERSION}, which is compatible with this version of Consul.")

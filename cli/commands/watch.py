@@ -1,4 +1,4 @@
-"""``lictor watch``: wait for a change of the data, print the new state or run a program with it."""
+"""``lictor watch``: watches for changes, and prints the new state or passes it to a handler."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from cli.flags import Args, Commands, Flag, truth
 from cli.output import note, print_json
 
 HELD_S = 60.0
-"""How long the agent holds a request while nothing changes."""
+"""The wait time of each blocking query."""
 RETRY_S, RETRY_S_MAX = 1.0, 60.0
 _UNKNOWN = object()
 
@@ -39,7 +39,7 @@ _TYPES: dict[str, tuple[str, tuple[str, ...], tuple[str, ...]]] = {
     "connect_leaf": ("/v1/agent/connect/ca/leaf/{service}", ("service",), ()),
     "agent_service": ("/v1/agent/service/{service-id}", ("service-id",), ()),
 }
-"""By type: a path with flags in it, the flags it needs, and others it takes."""
+"""By watch type: the path template, the required flags and the optional flags."""
 
 
 def query_of(args: Args) -> Query:
@@ -52,7 +52,7 @@ def query_of(args: Args) -> Query:
         raise UsageError(f"lictor watch: -type {kind} needs -{missing[0]}")
     known = {flag for _, first, second in _TYPES.values() for flag in (*first, *second)}
     if strange := [flag for flag in sorted(known - {*needed, *others}) if args.given(flag)]:
-        raise UsageError(f"lictor watch: -{strange[0]} has no meaning for -type {kind}")
+        raise UsageError(f"lictor watch: -{strange[0]} cannot be used with -type {kind}")
     if kind == "checks" and args.text("service"):
         path = "/v1/health/checks/{service}"
     params = [("tag", tag) for tag in args.many("tag")]
@@ -66,7 +66,7 @@ def query_of(args: Args) -> Query:
 def changes(
     api: Api, query: Query, *, one: bool, is_over: Callable[[], bool] = lambda: False
 ) -> Iterator[tuple[int, Any]]:
-    """Yield (index, state) now and after each change, until it is over; ``one``: a single row, None without it."""
+    """Yield (index, state) now and after each change, until ``is_over``. With ``one``, state is one row or None."""
     path, params = query
     index, content_hash, pause_s = 0, "", RETRY_S
     last: Any = _UNKNOWN
@@ -88,14 +88,14 @@ def changes(
         found = answer.json() if answer.status == 200 else None
         if one and found is not None:
             found = found[0]
-        content_hash = answer.headers.get("X-Consul-ContentHash", "")  # of what this agent has, instead of an index
+        content_hash = answer.headers.get("X-Consul-ContentHash", "")  # agent-local data has a hash, not an index
         new = int(answer.headers.get("X-Consul-Index", "0"))
-        index = new if new >= index else 0  # it goes back when a snapshot was restored
+        index = new if new >= index else 0  # the index goes backwards after a snapshot restore
         if found != last:
             last = found
             yield new, found
         elif not new and not content_hash:
-            time.sleep(RETRY_S)  # an endpoint without an index answers at once
+            time.sleep(RETRY_S)  # an endpoint without an index does not block
 
 
 def run_handler(command: Sequence[str], index: int, state: Any) -> None:
@@ -106,9 +106,9 @@ def run_handler(command: Sequence[str], index: int, state: Any) -> None:
             command, input=json.dumps(state).encode() + b"\n", env={**os.environ, **variables}, check=False
         )
     except OSError as error:
-        raise CliError(f"can't run {command[0]!r}: {error.strerror}") from None
+        raise CliError(f"cannot run {command[0]!r}: {error.strerror}") from None
     if done.returncode:
-        raise CliError(f"{command[0]} failed with exit code {done.returncode}; the watch ends")
+        raise CliError(f"{command[0]} failed with exit code {done.returncode}; stopping the watch")
 
 
 @commands.add(
@@ -127,14 +127,14 @@ def run_handler(command: Sequence[str], index: int, state: Any) -> None:
     ),
     Flag("state", "for -type checks: only checks with this status (default any)", "STATUS"),
     Flag("name", "for -type event: only events with this name", "NAME"),
-    Flag("shell", "run CMD by a shell (default: if it is one text with spaces)", switch=True),
+    Flag("shell", "run CMD in a shell (default: only if it is one string with spaces)", switch=True),
     *QUERY_FLAGS,
     rest=True,
     program_after=0,
     example="-type service -service web -passingonly true ./update-backends",
 )
 def watch(args: Args) -> None:
-    """Print the state of something; with CMD, run it with the state now and after each change.
+    """Print the current state, or run CMD with the state now and after each change.
 
     CMD gets the state as JSON on stdin, and its index as LICTOR_INDEX and CONSUL_INDEX.
     """

@@ -1,4 +1,4 @@
-"""Watches that report by HTTP: Consul's ``handler_type = "http"``."""
+"""HTTP watch handlers (Consul's ``handler_type = "http"``)."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ class HttpHandler:
     timeout_s: float = TIMEOUT_S
     headers: tuple[tuple[str, str], ...] = ()
     verify: bool = True
-    """Whether an https server must show a certificate that this host trusts."""
+    """Whether to verify the certificate of an HTTPS server."""
 
     def run(self, index: int, state: Any) -> None:
-        """Send the request. Raises :class:`CliError` unless the answer is 2xx."""
+        """Send the request. Raises :class:`CliError` unless the response is 2xx."""
         target = urlsplit(self.url)
         body = json.dumps(state).encode() + b"\n"
         given = {name.lower() for name, _ in self.headers}
         own = {"Content-Type": "application/json", "X-Consul-Index": str(index), "Content-Length": str(len(body))}
-        shown = f"{self.method} {self.url.partition('?')[0]}"  # what follows may be secret
+        shown = f"{self.method} {self.url.partition('?')[0]}"  # the query string may contain secrets
         connection = self._connection(target.hostname or "", target.port, tls=target.scheme == "https")
         try:
             path = (target.path or "/") + (f"?{target.query}" if target.query else "")
@@ -47,11 +47,13 @@ class HttpHandler:
         except (OSError, http.client.HTTPException) as error:
             raise CliError(f"{shown} failed: {error}") from None
         except ValueError:
-            raise CliError(f"{shown}: its method, path or header has a character that HTTP cannot carry") from None
+            raise CliError(
+                f"{shown}: its method, path or header contains a character that is not valid in HTTP"
+            ) from None
         finally:
             connection.close()
         if not 200 <= status < 300:
-            raise CliError(f"{shown} was answered with {status}")
+            raise CliError(f"{shown} returned status {status}")
 
     def _connection(self, host: str, port: int | None, *, tls: bool) -> http.client.HTTPConnection:
         if not tls:
@@ -65,7 +67,7 @@ class HttpHandler:
 def handler_of(config: Any) -> HttpHandler:
     """Return what ``http_handler_config`` describes. Raises :class:`UsageError`."""
     if isinstance(config, list) and len(config) == 1:
-        config = config[0]  # as HCL has a block
+        config = config[0]  # an HCL block parses as a list
     if not isinstance(config, Mapping):
         raise UsageError("handler_type http needs http_handler_config, a table")
     fields = {key.lower(): value for key, value in config.items()}
@@ -80,7 +82,7 @@ def handler_of(config: Any) -> HttpHandler:
         right = False
     if not right:
         raise UsageError(
-            "http_handler_config: path must be a URL such as http://127.0.0.1:8080/changed, without a user"
+            "http_handler_config: path must be a URL such as http://127.0.0.1:8080/changed, without credentials"
         )
     if not isinstance(headers, Mapping) or not all(isinstance(values, list) for values in headers.values()):
         raise UsageError("http_handler_config: header must have a list of values for each name")

@@ -1,4 +1,4 @@
-"""``lictor why``: the first thing that stands in the way of calls to a service, from another one or from outside."""
+"""``lictor why``: finds the first problem that blocks calls to a service, from the mesh or through ingress."""
 
 from __future__ import annotations
 
@@ -20,18 +20,19 @@ commands = Commands()
 
 @commands.add(
     "why",
-    Flag("method", "of the HTTP request (default with -path: GET)", "METHOD"),
-    Flag("path", "of the HTTP request, on which routes and permissions may decide", "PATH"),
-    Flag("json", "print all that was found as JSON", switch=True),
+    Flag("method", "HTTP method to test (default with -path: GET)", "METHOD"),
+    Flag("path", "HTTP path to test against routes and permissions", "PATH"),
+    Flag("json", "print all findings as JSON", switch=True),
     *API_FLAGS,
     words="[SOURCE] DESTINATION",
-    details="Without SOURCE it shows by which gateways, listeners and routes clients outside reach it.\n\n"
-    "The caller's sidecar makes trial calls, which those of the callees decide. Their apps see\n"
-    "nothing of them. Any node can be asked.\n" + _CODES,
+    details="Without SOURCE, it shows the gateways, listeners and routes through which external clients reach the "
+    "service.\n\n"
+    "The source's sidecar sends probes, which the destination's sidecars authorize. The probes\n"
+    "never reach the apps. You can run this against any agent.\n" + _CODES,
     example="web api -path /v2/users",
 )
 def why(args: Args) -> int:
-    """Say why calls from one service or instance to another fail, or those of clients outside of the mesh."""
+    """Diagnose why calls to a service fail, from another service or instance, or from external clients."""
     if len(args.words) == 1:
         return _from_outside(args, args.words[0])
     source, destination = args.words
@@ -45,15 +46,15 @@ def why(args: Args) -> int:
     well = found["Cause"] == NOTHING
     say(Styled(one_line(found["Text"]), "green" if well else "red"))
     if found["Remedy"]:
-        say(f"To mend it: {one_line(found['Remedy'])}")
+        say(f"To fix it: {one_line(found['Remedy'])}")
     others = [text for text in found["Troubles"] if text.partition(": ")[2] not in found["Text"]]
     for text in others:
-        say(f"Besides: {one_line(text)}")
+        say(f"Also: {one_line(text)}")
     return int(found["Status"])
 
 
 def _from_outside(args: Args, service: str) -> int:
-    """Show by which gateways, listeners and routes clients outside reach a service, and what hinders them."""
+    """Show the gateways, listeners and routes through which external clients reach a service, and any problems."""
     if flag := next((name for name in ("method", "path") if args.text(name)), ""):
         raise UsageError(f"lictor why: -{flag} needs a source too, such as the gateway: lictor why GATEWAY {service}")
     api = Api.of(args)
@@ -65,8 +66,8 @@ def _from_outside(args: Args, service: str) -> int:
     if any(row["ServiceKind"] in GATEWAYS for row in rows):
         raise UsageError(f"lictor why: {service} is a gateway: name a service behind it")
     if not ways:
-        say(Styled(f"nobody outside of the mesh can call {service}: no gateway leads to it", "red"))
-        say("To mend it: write an http-route or a tcp-route: docs/tasks/ingress.md")
+        say(Styled(f"external clients cannot reach {service}: no gateway routes to it", "red"))
+        say("To fix it: write an http-route or a tcp-route: docs/tasks/ingress.md")
         return status
     rows = [
         (
@@ -79,11 +80,11 @@ def _from_outside(args: Args, service: str) -> int:
         )
         for way in ways
     ]
-    print_table(("From outside", "Only with", "Gateway", "Listener", "By", "Reaches it"), rows)
+    print_table(("URL", "Conditions", "Gateway", "Listener", "By", "Reaches it"), rows)
     for text, remedy in dict.fromkeys((way["Text"], way["Remedy"]) for way in ways if way["Cause"] != NOTHING):
         say(Styled(one_line(text), "red"))
         if remedy:
-            say(f"To mend it: {one_line(remedy)}")
+            say(f"To fix it: {one_line(remedy)}")
     return status
 
 
@@ -94,6 +95,6 @@ def _reaches(cause: str) -> Styled:
 
 
 def url_of(way: dict[str, Any]) -> str:
-    """Return what clients call; ``*`` stands for any host."""
+    """Return the URL that clients use; ``*`` means any host."""
     port = "" if (way["Protocol"], way["Port"]) in (("http", 80), ("https", 443)) else f":{way['Port']}"
     return f"{way['Protocol']}://{way['Host'] or '*'}{port}{way['Path']}"

@@ -1,1 +1,1 @@
-"""``lictor demo``: a local cluster with two apps that are refused, allowed, revoked and killed."""
+"""``lictor demo``: a local cluster with two apps that shows intentions, revocation and failover."""

@@ -1,4 +1,4 @@
-"""``lictor demo``: the mesh at work on this machine. Each step is checked; the exit code is 0 only if all held."""
+"""``lictor demo``: demonstrates the mesh on this machine. Every step is verified, and a failure exits with 1."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from cli.flags import Args, Commands, Flag
 from cli.output import Styled, say
 
 SETTLE_S = 5.0
-"""How long a change may take to show before the step counts as failed."""
+"""How long a change may take to take effect before the step counts as failed."""
 BALANCE_CALLS = 40
 BALANCE_LEAST = 10
 WALKTHROUGH_PORT = 8080
@@ -33,15 +33,15 @@ commands = Commands()
 
 @commands.add(
     "demo",
-    Flag("keep", "leave everything running, with calls to see in the web page", switch=True),
+    Flag("keep", "leave everything running, with live traffic in the web UI", switch=True),
     Flag("dir", "an empty directory to use (default: a temporary one)", "DIR"),
     example="-keep",
 )
 def run(args: Args) -> int:
-    """Show the mesh at work on this machine: a cluster, two apps, refusals, failures."""
+    """Run a local demo: a cluster, two apps, denied calls and failover."""
     given = args.text("dir")
     if given and Path(given).exists() and any(Path(given).iterdir()):
-        raise UsageError(f"lictor demo: {given} is not empty. Give a directory that is, or none")
+        raise UsageError(f"lictor demo: {given} is not empty. Use an empty directory, or omit -dir")
     directory = Path(given or tempfile.mkdtemp(prefix="lictor-demo-")).absolute()
     directory.mkdir(parents=True, exist_ok=True)
     stage = DemoRunner(directory, free_offset(3, 2))
@@ -97,7 +97,7 @@ def _time(seconds: float) -> str:
 
 
 def _outcomes(lines: list[str]) -> list[bool]:
-    """Return for each call whether it was answered."""
+    """Return for each call whether it succeeded."""
     return [not call.failed for call in calls(lines)]
 
 
@@ -144,9 +144,9 @@ class Demo:
         return done.returncode == 0, (done.stdout or done.stderr).strip()
 
     def _changes(self, allowed: bool, what: str, *command: str) -> tuple[str, str]:
-        """Run a command while calls go on, and wait until they are all allowed, or all refused.
+        """Run a command during continuous calls, and wait until they are all allowed or all denied.
 
-        Returns (the time from the command to the change, the answer of the first call after it).
+        Returns (the time from the command to the change, the response to the first call after it).
         """
         stage = self.stage
         load = stage.client("load", self.address)
@@ -156,24 +156,24 @@ class Demo:
         returned = time.monotonic()
         settled = wait_until(lambda: _outcomes(load.lines[-5:]) == [allowed] * 5, SETTLE_S)
         found = calls(load.finish())
-        stage.require(settled, f"{what}, but the client still says {found[-1].answer!r}")
+        stage.require(settled, f"{what}, but the client still gets {found[-1].answer!r}")
         stage.require(_outcomes(load.lines[:3]) == [not allowed] * 3, f"{what} before the command was typed")
         first = next(n for n, call in enumerate(found) if call.failed != allowed)
         back = [call.answer for call in found[first:] if call.failed == allowed]
-        stage.require(not back, f"{what}, and after that a call was answered {back[:1]}")
+        stage.require(not back, f"{what}, but a later call got {back[:1]}")
         took = _time(found[first].began_s + found[first].took_ms / 1000 - typed)
         self.measured.append((f"{what} after", f"{took} (the command itself took {_time(returned - typed)})"))
         return took, found[first].answer.removeprefix("!")
 
     def _stays_refused(self, what: str) -> str:
-        """Call a few times: each must be refused, while the app itself is up."""
+        """Call a few times: each must be denied, while the app itself is up."""
 
         text = ""
         for _ in range(3):
             works, text = self._call()
-            self.stage.require(not works, f"{what}, and yet a call got through: {text}")
+            self.stage.require(not works, f"{what}, but a call got through: {text}")
         self.stage.require(
-            answers_plainly(self.ports[0]), "the echo server itself is down, so refusals prove nothing"
+            answers_plainly(self.ports[0]), "the echo server itself is down, so failed calls prove nothing"
         )
         return text
 
@@ -181,10 +181,10 @@ class Demo:
 
     def start_cluster(self) -> None:
         stage = self.stage
-        stage.title(1, "A cluster: three servers that replicate by Raft, a client agent on each of two hosts")
+        stage.title(1, "Start a cluster: three Raft servers, and a client agent on each of two hosts")
         arguments = ["cluster", "up", "-servers", "3", "-clients", "2", "-dir", str(stage.directory / "cluster")]
         if stage.offset:
-            stage.explain("The standard ports are taken on this machine, so this cluster uses others.")
+            stage.explain("The standard ports are in use on this machine, so this cluster uses others.")
             arguments += ["-port-offset", str(stage.offset)]
             stage.show(f"export LICTOR_HTTP_ADDR={stage.hosts[0]}")
         began = time.monotonic()
@@ -204,7 +204,7 @@ class Demo:
         printed = stage.lictor("connect", "env", "-service-id", "echo-client-1", host=0).stdout
         variables = dict(line.removeprefix("export ").split("=", 1) for line in printed.splitlines())
         self.address = variables["BACKEND_ADDR"]
-        stage.confirm(f"The client's program knows one thing: BACKEND_ADDR={self.address}, its own sidecar.")
+        stage.confirm(f"The client app has only one setting: BACKEND_ADDR={self.address}, its own sidecar.")
 
     def _start_server(self, instance: str, host: int, port: int) -> None:
         self._sidecar(
@@ -232,54 +232,54 @@ class Demo:
     def refused_without_intention(self) -> None:
         self.stage.title(3, "Without an intention the client may not call the server")
         text = self._stays_refused("there is no intention")
-        self.stage.confirm(f"Refused. The client says: {text}")
+        self.stage.confirm(f"Denied. The client reports: {text}")
 
     def allowed_by_intention(self) -> None:
         stage = self.stage
         stage.title(4, "An intention allows it")
-        took, text = self._changes(True, "intention created: calls answered", *CREATE)
+        took, text = self._changes(True, "intention created: calls succeed", *CREATE)
         expected = f"Hello from echo-server on port {self.ports[0]}!"
-        stage.require(text == expected, f"the client was to get {expected!r} and got {text!r}")
+        stage.require(text == expected, f"the client expected {expected!r} but got {text!r}")
         works, text = self._call()
         stage.require(works, f"the call was refused: {text}")
         stage.confirm(f"{text}   (after {took})")
 
     def refused_after_deletion(self) -> None:
         stage = self.stage
-        stage.title(5, "The intention is deleted: the live connection ends, new calls are refused")
+        stage.title(5, "The intention is deleted: the open connection is closed, and new calls are denied")
         holding = stage.client("hold", self.address)
         holding.wait_line("holding", SETTLE_S)
         stage.explain("A client holds a connection on which the server sends a tick every 50 ms.")
         stage.explain("Another calls every 20 ms.")
         before = time.monotonic()
         took, text = self._changes(
-            False, "intention deleted: calls refused",
+            False, "intention deleted: calls denied",
             "intentions", "delete", "-from", "echo-client-1", "-to", "echo-server-1",
         )  # fmt: skip
         ended = float(holding.wait_line("ended", 1.0).split()[1])
         stage.require(ended > before, "the live connection ended before the intention was deleted")
         holding.finish()
-        stage.confirm(f"The live connection ended, and calls were refused after {took}: {text}")
+        stage.confirm(f"The open connection was closed, and calls were denied after {took}: {text}")
         self._stays_refused("the intention was deleted")
 
     def refused_after_revocation(self) -> None:
         stage = self.stage
         stage.title(6, "The client's identity is revoked although an intention allows it; then it is restored")
-        self._changes(True, "intention created again: calls answered", *CREATE)
+        self._changes(True, "intention created again: calls succeed", *CREATE)
         took, text = self._changes(
-            False, "identity revoked: calls refused", "identity", "revoke", "-service-id", "echo-client-1"
+            False, "identity revoked: calls denied", "identity", "revoke", "-service-id", "echo-client-1"
         )
         stage.lictor("intentions", "list", host=0)
         self._stays_refused("the identity was revoked")
-        stage.confirm(f"The intention stands, and yet calls were refused after {took}: {text}")
+        stage.confirm(f"The intention still exists, but calls were denied after {took}: {text}")
         took, _ = self._changes(
-            True, "identity restored: calls answered", "identity", "restore", "-service-id", "echo-client-1"
+            True, "identity restored: calls succeed", "identity", "restore", "-service-id", "echo-client-1"
         )
-        stage.confirm(f"Restored: calls are answered again after {took}.")
+        stage.confirm(f"Restored: calls succeed again after {took}.")
 
     def balanced(self) -> None:
         stage = self.stage
-        stage.title(7, "A second instance on the other host; one goes, the other serves on")
+        stage.title(7, "Load balancing and failover: add a second instance on the other host, then kill it")
         port = str(self.ports[1])
         stage.lictor("services", "register", "-name", "echo-server", "-port", port, "-id", "echo-server-2", host=1)
         self._start_server("echo-server-2", 1, self.ports[1])
@@ -292,7 +292,7 @@ class Demo:
         wait_until(lambda: len(load.lines) >= BALANCE_CALLS, SETTLE_S)
         found = calls(load.finish())
         counts = Counter(call.answer for call in found)
-        stage.require(len(counts) == 2, f"expected the answers of two instances and nothing else, got {dict(counts)}")
+        stage.require(len(counts) == 2, f"expected responses from two instances and nothing else, got {dict(counts)}")
         stage.require(min(counts.values()) >= BALANCE_LEAST, f"the calls are not balanced: {dict(counts)}")
         stage.confirm(
             f"{len(found)} calls went to both: " + ", ".join(f"{n} x {a!r}" for a, n in sorted(counts.items()))
@@ -309,7 +309,7 @@ class Demo:
         self._under_load(kill, "the killed instance", cut_at_most=1)
 
     def _under_load(self, fault: Callable[[], None], what: str, *, cut_at_most: int) -> None:
-        """Inject a fault while calls go on; each must be answered, but those under way on the killed process."""
+        """Inject a fault during continuous calls. All must succeed, except those in flight on the killed process."""
 
         stage = self.stage
         load = stage.client("load", self.address)
@@ -320,27 +320,27 @@ class Demo:
         wait_until(lambda: len(load.lines) >= after + BALANCE_CALLS, SETTLE_S)
         found = calls(load.finish())
         failed = [call for call in found if call.failed]
-        # A call that was on the killed instance when it died can't be saved: its request may have been acted upon.
+        # A call in flight on the killed instance cannot be retried, because its request may have been processed.
         cut = [call for call in failed if call.began_s <= struck + 0.1]
         stage.require(
             len(failed) == len(cut) <= cut_at_most and len(found) >= 10 + BALANCE_CALLS,
             f"{len(failed)} of {len(found)} calls failed with {what}: {[call.answer for call in failed[:3]]}",
         )
         slowest = max(call.took_ms for call in found if not call.failed)
-        in_flight = f" ({len(cut)} was in flight on it and broke off)" if cut else ""
+        in_flight = f" ({len(cut)} was in flight on it and failed)" if cut else ""
         stage.confirm(
-            f"{len(found)} calls meanwhile, {len(found) - len(cut)} answered{in_flight}, slowest {slowest:.0f} ms."
+            f"{len(found)} calls meanwhile, {len(found) - len(cut)} succeeded{in_flight}, slowest {slowest:.0f} ms."
         )
-        self.measured.append((f"calls during {what}: answered / all", f"{len(found) - len(cut)} / {len(found)}"))
+        self.measured.append((f"calls during {what}: succeeded / all", f"{len(found) - len(cut)} / {len(found)}"))
         self.measured.append((f"slowest call during {what}", f"{slowest:.0f} ms"))
 
     def leader_killed(self) -> None:
         stage = self.stage
-        stage.title(8, "The raft leader is killed with kill -9: another is elected, calls do not notice")
+        stage.title(8, "The Raft leader is killed with kill -9: a new one is elected, and calls are unaffected")
         where = ["-dir", str(stage.directory / "cluster")]
         supervisor = Supervisor(Layout(stage.directory / "cluster"))
         old = supervisor.leader()
-        stage.require(bool(old), "no server says that it leads")
+        stage.require(bool(old), "no server reports being the leader")
         before = stage.lictor("intentions", "list", "-json", host=0, quiet=True).stdout
         gap: list[float] = []
 
@@ -354,9 +354,11 @@ class Demo:
         new = wait_until(lambda: (name := supervisor.leader()) != old and name, SETTLE_S)
         stage.require(new not in ("", old), f"no new leader: {new or 'none'} leads")
         took = self._measure("leader killed: next write acknowledged after", gap[0])
-        stage.confirm(f"{new} leads now; a write that began right after the kill was acknowledged {took} later.")
+        stage.confirm(
+            f"{new} is the new leader; a write that began right after the kill was acknowledged {took} later."
+        )
         after = stage.lictor("intentions", "list", "-json", host=1, quiet=True).stdout
-        stage.require(before == after, "the intentions are not what they were before the leader was killed")
+        stage.require(before == after, "the intentions changed after the leader was killed")
         stage.lictor("cluster", "start", old, *where)
         stage.lictor("cluster", "status", *where)
         caught = self._caught_up(supervisor, old)
@@ -374,12 +376,12 @@ class Demo:
         return f"applied index {index}"
 
     def call_on(self) -> None:
-        """Leave two clients that call the server each 200 ms: one is allowed to, the other is not."""
+        """Leave two clients running that call the server every 200 ms: one allowed, one denied."""
         stage = self.stage
         say("\n", end="")
-        say(Styled("The client calls on, and so does a guest whom no intention allows to", "bold"))
+        say(Styled("The client keeps calling, and so does a guest that no intention allows", "bold"))
         stage.lictor("services", "register", "-name", "echo-guest", "-port", "0", "-id", "echo-guest-1", host=0)
         client = (sys.executable, "-I", app("echo_client"), "steady")
-        # Its upstream names the service: one that gives a port alone leads to no service that refuses it.
+        # Name the service: an upstream with only a port does not resolve to a service that denies the caller.
         self._sidecar("echo-guest", "echo-guest-1", 0, 0, "--", *client, upstream="backend=echo-server")
         stage.client("steady", self.address)

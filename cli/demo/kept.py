@@ -1,4 +1,4 @@
-"""What ``lictor demo -keep`` leaves running: calls to look at in the web page, and what a user may try."""
+"""The instructions that ``lictor demo -keep`` prints."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cli.output import Styled, say
 
 
 def tell(hosts: tuple[str, str], upstream: str, directory: Path, running: Sequence[Background]) -> None:
-    """Say how to use what runs, how to end it, and where the web page is."""
+    """Print commands to try, how to stop the demo, and the web UI's URL."""
     host, other = hosts
     cluster = directory / "cluster"
     say("\nEverything keeps running. Try:")
@@ -18,10 +18,14 @@ def tell(hosts: tuple[str, str], upstream: str, directory: Path, running: Sequen
     say("   lictor members; lictor intentions list; lictor health echo-server")
     say(f"   curl http://{upstream}/            # through the client's sidecar")
     say(f"   lictor cluster status -dir {cluster}")
-    say("To end it:")
+    say("To stop it:")
     say(f"   kill {' '.join(str(one.process.pid) for one in running)}")
     say(f"   lictor cluster down -remove -dir {cluster} && rm -r {directory}")
-    say("\nThe web page shows who calls whom. echo-guest is refused there: see why, and allow it with a click.")
+    say(
+        "\n"
+        "The web UI shows which services call which. echo-guest is denied: see why there, and allow it with a "
+        "click."
+    )
     say("  ", Styled(f"http://{host}/ui/", "bold"))
     for one in running:
-        one.process.returncode = 0  # they outlive us on purpose, and Python need not warn of it
+        one.process.returncode = 0  # they outlive this process on purpose, so suppress Python's warning

@@ -1,6 +1,6 @@
-"""The demo's runner: commands shown as typed, background processes, measured waits, and the removal of all of it.
+"""The demo's runner: echoes and runs commands, manages background processes, and cleans up.
 
-Every process that the demo starts is ended in any case, also after Ctrl-C.
+Every process that the demo starts is stopped at the end, even after Ctrl-C.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _APPS = Path(__file__).parent / "apps"
 
 
 class StepFailed(CliError):
-    """A step of the demo did not end as it must."""
+    """A demo step did not have the expected result."""
 
 
 def app(name: str) -> str:
@@ -61,7 +61,7 @@ class Background:
             return  # the whole group has ended
 
     def end(self) -> None:
-        """End it: gracefully, and by force after 5 s."""
+        """Stop it gracefully, and kill it after 5 s."""
         if self.process.poll() is None:
             try:
                 self.process.terminate()
@@ -92,7 +92,7 @@ class DemoRunner:
         return f"{HOST}:{ports['client-1']['http_port']}", f"{HOST}:{ports['client-2']['http_port']}"
 
     def environment(self, more: Mapping[str, str] | None = None) -> dict[str, str]:
-        """Return the environment of what the demo starts; the user's own agent must not be asked."""
+        """Return the environment for the demo's processes, which must not contact the user's own agent."""
         kept = {k: v for k, v in os.environ.items() if not k.startswith(("CONSUL_", "LICTOR_"))}
         return {**kept, "PYTHONUNBUFFERED": "1", "LICTOR_HTTP_ADDR": self.hosts[0], **(more or {})}
 
@@ -145,7 +145,7 @@ class DemoRunner:
     def lictor(
         self, *arguments: str, host: int | None = None, may_fail: bool = False, quiet: bool = False
     ) -> subprocess.CompletedProcess[str]:
-        """Run a command to its end and show it with its output; ``host`` says at which client agent it is typed."""
+        """Run a command and print it with its output; ``host`` selects the client agent."""
         typed = [*arguments, *([] if host is None else self._address(host))]
         if not quiet:
             self.show("lictor " + shlex.join(typed))
@@ -208,15 +208,15 @@ class DemoRunner:
         return client
 
     def clear(self) -> None:
-        """End everything. Never raises: it runs while another error is on its way."""
+        """Stop everything. Never raises, because it may run while another error propagates."""
         for background in self.backgrounds:
             if background.process.poll() is None:
-                background.process.terminate()  # at once for all: a sidecar waits for its app's end
+                background.process.terminate()  # all at once, because a sidecar waits for its app to exit
         for background in reversed(self.backgrounds):
             try:
                 background.end()
             except OSError as error:
-                note(f"could not end {background.name}, pid {background.process.pid}: {error}")
+                note(f"could not stop {background.name}, pid {background.process.pid}: {error}")
         self.backgrounds.clear()
         if self.cluster_up:
             self.lictor(
@@ -258,7 +258,7 @@ class Client:
 
 @dataclass(frozen=True)
 class Call:
-    """One line of the load: when it began (monotonic seconds), how long it took, and the answer or ``!error``."""
+    """One line of the load: when it began (monotonic seconds), how long it took, and the response or ``!error``."""
 
     began_s: float
     took_ms: float
@@ -266,7 +266,7 @@ class Call:
 
     @property
     def failed(self) -> bool:
-        """Whether there was no answer."""
+        """Whether the call failed."""
         return self.answer.startswith("!")
 
 
@@ -282,7 +282,7 @@ def calls(lines: Sequence[str]) -> list[Call]:
 def wait_until(condition: Callable[[], T], timeout_s: float) -> T:
     """Return the condition's value once it is true, or its last value when the time is up.
 
-    Asking takes half of the time at most: what is waited for needs the processor too.
+    Polling uses at most half of the time, leaving CPU for the process being waited for.
     """
     deadline = time.monotonic() + timeout_s
     asked = time.monotonic()

@@ -1,1 +1,1 @@
-"""``lictor import``: what a running Consul cluster has, read by its API and written here."""
+"""``lictor import``: migrates data from a Consul cluster to this one."""

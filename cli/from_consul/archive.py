@@ -1,6 +1,6 @@
-"""A snapshot file of Consul's servers, read as the answers that their API would give.
+"""Reads a Consul snapshot file into the responses that Consul's API would return.
 
-The form is that of `raftstate.storage.archive`. A record's type and fields are those of Consul's `agent/structs`.
+The archive format is that of `raftstate.storage.archive`. Record types and fields follow Consul's `agent/structs`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _LISTS = {
     POLICY: "/v1/acl/policies", ROLE: "/v1/acl/roles", METHOD: "/v1/acl/auth-methods",
     RULE: "/v1/acl/binding-rules", PEERING: "/v1/peerings",
 }  # fmt: skip
-"""Types whose records are rows of a list as they stand."""
+"""Record types that map directly to the rows of a list endpoint."""
 _DURATIONS = (
     "Interval",
     "Timeout",
@@ -49,14 +49,14 @@ def is_snapshot(address: str) -> bool:
 
 
 def answers_in(path: str) -> dict[str, Any]:
-    """Return what the cluster would answer, by the API's paths. Raises :class:`CliError` for what is no such file."""
+    """Return the API responses by path. Raises :class:`CliError` if the file is not a valid Consul snapshot."""
     found: dict[str, Any] = {"/v1/kv/?recurse": [], "/v1/catalog/nodes": [], "/v1/health/state/any": []}
     found |= {name: [] for name in _LISTS.values()}
     try:
         for type_, record in _records(_state_in(path)):
             _take(found, type_, record)
     except (OSError, EOFError, zlib.error, tarfile.TarError, msgpack.UnpackException, ValueError, KeyError) as error:
-        raise CliError(f"{path} is not a whole snapshot of Consul's servers: {_first_line(error)}") from None
+        raise CliError(f"{path} is not a complete Consul snapshot: {_first_line(error)}") from None
     for policy in found["/v1/acl/policies"]:
         found[f"/v1/acl/policy/{policy['ID']}"] = policy
     return found
@@ -71,7 +71,7 @@ def _state_in(path: str) -> bytes:
         files = {member.name: file.read() for member in archive if (file := archive.extractfile(member))}
     listed = dict(line.split()[::-1] for line in files.pop("SHA256SUMS").decode().splitlines())
     if listed != {name: hashlib.sha256(content).hexdigest() for name, content in files.items()}:
-        raise ValueError("it fails its checksums")
+        raise ValueError("its checksums do not match")
     return files["state.bin"]
 
 
@@ -129,7 +129,7 @@ def _sources(entry: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
 
 
 def _register(found: dict[str, Any], request: Mapping[str, Any]) -> None:
-    """Take a registration: of a node, then of each service and each check on it."""
+    """Add a registration record. A node comes first, followed by its services and checks."""
     node = request["Node"]
     services = found.setdefault(f"/v1/catalog/node-services/{node}", {"Services": []})["Services"]
     if request.get("Service"):

@@ -1,4 +1,4 @@
-"""``lictor import``: make this cluster as a running Consul cluster is, once or until it is stopped."""
+"""``lictor import``: imports a Consul cluster's data, once or continuously."""
 
 from __future__ import annotations
 
@@ -33,16 +33,16 @@ commands = Commands()
     "import",
     Flag(
         "from",
-        "the old cluster, HOST:PORT, http(s)://HOST:PORT or unix:///PATH, or a snapshot of it",
+        "the Consul cluster (HOST:PORT, http(s)://HOST:PORT or unix:///PATH) or a snapshot file of it",
         "ADDRESS|FILE",
         required=True,
     ),
-    Flag("from-token", "its access token; with acl:write, tokens are carried over too", "TOKEN"),
+    Flag("from-token", "ACL token for that cluster; with acl:write, tokens are imported too", "TOKEN"),
     Flag("from-token-file", "file with that token", "FILE"),
-    Flag("from-ca-file", "CA certificates to check its certificate with", "FILE"),
-    Flag("dry-run", "report, and write nothing", switch=True),
-    Flag("watch", "go on until stopped: carry each change over, deletions too", switch=True),
-    Flag("every", "with -watch: time between two readings (default 10s)", "TIME", duration),
+    Flag("from-ca-file", "CA certificates for verifying that cluster's certificate", "FILE"),
+    Flag("dry-run", "print the report without writing anything", switch=True),
+    Flag("watch", "keep importing changes, including deletions, until stopped", switch=True),
+    Flag("every", "with -watch: the polling interval (default 10s)", "TIME", duration),
     Flag(
         "prune",
         "delete keys, intentions, configuration entries and prepared queries that the old cluster does not have",
@@ -53,25 +53,25 @@ commands = Commands()
     example="-from http://consul.example:8500 -from-token-file old.token --dry-run",
 )
 def run(args: Args) -> int:
-    """Read a running Consul cluster and write what it has to this one: keys, intentions, configuration entries,
-    policies, roles, tokens with their secrets, prepared queries and external nodes.
+    """Import from a Consul cluster: keys, intentions, configuration entries, policies, roles, tokens with their
+    secrets, prepared queries and external nodes.
 
-    It can be run again and again: what is the same already is left alone. Services are not carried over, as agents
-    register their own. The report names what Lictor has no place for, and why. Exit code 1 if something could not be
-    read or was refused.
+    It is safe to run repeatedly: unchanged objects are not rewritten. Services are not imported, because agents
+    register their own. The report lists what Lictor does not support, and why. The exit code is 1 if something
+    could not be read or was rejected.
     """
     old: Source
     new = Api.of(args)
     if is_snapshot(args.text("from")):
         if args.on("watch"):
-            raise UsageError("lictor import: -watch follows a running cluster, and -from names a file")
+            raise UsageError("lictor import: -watch needs a running cluster, but -from is a file")
         old = answers_in(args.text("from"))
     else:
         old = _old(args)
         _require_two(old, new)
     if args.on("watch"):
         if args.on("dry-run") or args.on("json"):
-            raise UsageError("lictor import: -watch writes and reports as it goes: leave out -dry-run and -json")
+            raise UsageError("lictor import: -watch cannot be used with -dry-run or -json")
         assert isinstance(old, Api)
         return _watch(args, old, new)
     left_out = read_unserved(old)
@@ -93,24 +93,24 @@ def run(args: Args) -> int:
 
 def _old(args: Args) -> Api:
     typed = {name: args.value(f"from-{name}") for name in ("token", "token-file") if args.given(f"from-{name}")}
-    # What the environment says is for this cluster: a token must not go to the other.
+    # The environment's settings are for this cluster, and its token must not be sent to the other one.
     token = token_of(Args(typed, [], [])) if typed else ""
     tls = TlsSettings(ca_file=args.text("from-ca-file"))
     return Api(args.text("from"), token=token, tls=tls, wait_s=args.seconds("wait", DEFAULT_WAIT_S), prints_json=True)
 
 
 def _require_two(old: Api, new: Api) -> None:
-    """Refuse to import a cluster into itself, as when the environment still names the old one."""
+    """Reject importing a cluster into itself, which happens if the environment still points at the old one."""
     ids = [_about(api).get("NodeID") for api in (old, new)]
     if old.endpoint == new.endpoint or (ids[0] and ids[0] == ids[1]):
         raise UsageError(
-            f"lictor import: -from and the agent to write to are the same, {new.address}. Name Lictor's agent with"
-            " -http-addr"
+            f"lictor import: -from and the agent to write to are the same, {new.address}. Set the address of the "
+            "Lictor agent with -http-addr"
         )
 
 
 def _about(api: Api) -> dict[str, Any]:
-    """Return what an agent says of itself; nothing if the token may not read it."""
+    """Return an agent's configuration; empty if the token may not read it."""
     try:
         answer = api.get("/v1/agent/self", accepted=(404,))
     except Refused:
@@ -119,19 +119,19 @@ def _about(api: Api) -> dict[str, Any]:
 
 
 def compare(there: Content, here: Content, *, prune: bool) -> tuple[list[Change], list[LeftOut]]:
-    """Return the changes that make ``here`` as ``there`` is, and the rows that have no place here."""
+    """Return the changes that make ``here`` match ``there``, and the rows that cannot be imported."""
     secrets = {row.fields.get("SecretID"): row.name for row in here.rows if row.kind == TOKEN}
     obstacles = [(row, _obstacle(row, here, secrets)) for row in there.rows]
     served = [row for row, obstacle in obstacles if row.kind in here.kinds and not obstacle]
     absent = Counter(row.kind for row in there.rows if row.kind not in here.kinds)
-    reason = "this cluster does not show them: its access control is off, or -token may not"
+    reason = "cannot list them in this cluster: ACLs are disabled, or -token lacks permission"
     left = [LeftOut(kind, f"{count} of them", reason, failed=True) for kind, count in absent.items()]
     left += [LeftOut(row.kind, row.name, obstacle) for row, obstacle in obstacles if obstacle]
     held = {row.name: row for row in here.rows if row.kind == NODE}
     served = [with_results(row, held[row.name]) if row.kind == NODE and row.name in held else row for row in served]
     changes = plan(Wanted(served), here.rows)
     if prune:
-        # A row that could not be carried over has a reason; what this cluster has under its name stays.
+        # If a row could not be imported, keep this cluster's row of the same name.
         kept = {(row.kind, row.name) for row in there.rows} | {(one.kind, one.name) for one in there.left_out}
         whole = there.kinds - {one.kind for one in there.left_out if one.failed}
         changes += [
@@ -143,16 +143,16 @@ def compare(there: Content, here: Content, *, prune: bool) -> tuple[list[Change]
 
 
 def _obstacle(row: Row, here: Content, secrets: Mapping[str | None, str]) -> str:
-    """Return what stands here in a row's place, and stays; an empty text if nothing does."""
+    """Return why an existing object prevents importing a row, or "" if none does."""
     if row.kind == NODE and row.name in here.agents:
-        return "a node with an agent has its name here, and stays: give it another one"
-    # Both clusters may have been given the same first token.
+        return "a node with an agent already has this name here: rename the external node"
+    # Both clusters may have been bootstrapped with the same token secret.
     holder = secrets.get(row.fields.get("SecretID"), row.name) if row.kind == TOKEN else row.name
-    return "" if holder == row.name else f"token {holder} has its secret here, and stays"
+    return "" if holder == row.name else f"token {holder} already uses this secret here, and is kept"
 
 
 class Follower:
-    """Carries the changes of an old cluster over, pass by pass. What vanishes there is deleted here."""
+    """Imports the old cluster's changes, including deletions, one pass at a time."""
 
     def __init__(self, old: Api, new: Api, *, prune: bool) -> None:
         self._old, self._new, self._prune = old, new, prune
@@ -160,7 +160,7 @@ class Follower:
         self._reported: set[LeftOut] = set()
 
     def step(self) -> tuple[list[Change], list[LeftOut]]:
-        """Make one pass. Returns the changes, and what was left out for the first time."""
+        """Make one pass. Returns the changes, and the newly skipped objects."""
         there, here = read_content(self._old), read_content(self._new)
         changes, left_out = compare(there, here, prune=self._prune)
         names = {(row.kind, row.name) for row in there.rows}
@@ -179,7 +179,7 @@ def _watch(args: Args, old: Api, new: Api) -> int:
     """Import until the command is stopped."""
     follower, pause_s = Follower(old, new, prune=args.on("prune")), args.seconds("every", PAUSE_S)
     _tell((), read_unserved(old))
-    note(f"Importing every {pause_s:g} s; stop with Ctrl-C when the programs have moved")
+    note(f"Importing every {pause_s:g} s; stop with Ctrl-C once your clients have migrated")
     try:
         while True:
             try:
@@ -199,16 +199,16 @@ def _tell(changes: Iterable[Change], left_out: Iterable[LeftOut]) -> None:
     for change in changes:
         say(f"{_now()} {change.sign} {change.row.kind} {change.row.name}")
     for one in left_out:
-        say(Styled(f"{_now()} left out: {one.kind} {one.name}: {one.reason}", "yellow"))
+        say(Styled(f"{_now()} skipped: {one.kind} {one.name}: {one.reason}", "yellow"))
 
 
 def _report(there: Content, changes: Sequence[Change], left_out: Sequence[LeftOut], *, dry: bool) -> None:
-    """Print what was read and what came of it, by kind, then what was left out and why."""
+    """Print the counts by kind, then the skipped objects with their reasons."""
     read = Counter(row.kind for row in there.rows)
     signs = Counter((change.row.kind, change.sign) for change in changes)
     left = Counter(one.kind for one in left_out)
     kinds = dict.fromkeys([*read, *(change.row.kind for change in changes), *left])
-    head = ("Kind", "Read", *(word.capitalize() for word in _WORDS.values()), "Left out")
+    head = ("Kind", "Read", *(word.capitalize() for word in _WORDS.values()), "Skipped")
     print_table(
         head, [(kind, read[kind], *(signs[kind, sign] for sign in _WORDS), left[kind]) for kind in kinds]
     )  # fmt: skip
@@ -217,10 +217,16 @@ def _report(there: Content, changes: Sequence[Change], left_out: Sequence[LeftOu
         for change in changes:
             say(f"{change.sign} {change.row.kind} {change.row.name}")
     if left_out:
-        say("\nLeft out:")
+        say("\nSkipped:")
         for one in left_out:
             say(Styled(f"  {one.kind} {one.name}: {one.reason}", "red" if one.failed else "yellow"))
-    say("\nNothing was written." if dry else "\nImported." if changes else "\nNothing to do: all of it is here.")
+    say(
+        "\nNothing was written."
+        if dry
+        else "\nImported."
+        if changes
+        else "\nNothing to do: everything is already imported."
+    )
 
 
 def _json(changes: Iterable[Change], left_out: Iterable[LeftOut], *, applied: bool) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Reading what a cluster has, Consul's or Lictor's, by Consul's HTTP API or from a snapshot file."""
+"""Reads the data of a Consul or Lictor cluster, through Consul's HTTP API or from a snapshot file."""
 
 from __future__ import annotations
 
@@ -30,15 +30,15 @@ from raftstate.chain import stored_kinds
 from raftstate.chain.kinds import ABSENT
 
 _UNKNOWN = (400, 404, 405, 500, 501)
-"""How a cluster answers that does not know an endpoint, or a kind of entries."""
+"""The statuses that a cluster returns for an unknown endpoint or entry kind."""
 _NO_ACCESS_CONTROL = 401
 
 Source = Api | Mapping[str, Any]
-"""A cluster's API, or its answers by path."""
+"""A cluster's API, or its responses by path."""
 
 
 def read_content(source: Source) -> Content:
-    """Return all that an import can carry over, and what it cannot."""
+    """Return everything that can be imported, and what has to be skipped."""
     found = Content()
     reader = _Reader(source, found)
     reader.take(KEY, "/v1/kv/?recurse", key_of)
@@ -52,7 +52,7 @@ def read_content(source: Source) -> Content:
 
 
 def read_unserved(source: Source) -> list[LeftOut]:
-    """Return what an old cluster has and Lictor does not serve, beside what `read_content` reports."""
+    """Return the old cluster's objects of unsupported kinds, which `read_content` does not report."""
     reader = _Reader(source, Content())
     left = [
         LeftOut(kind, name_of(row), reason)
@@ -61,9 +61,9 @@ def read_unserved(source: Source) -> list[LeftOut]:
         for row in reader.rows(kind, f"/v1/config/{kind}") or ()
     ]
     for row in reader.rows("peering", "/v1/peerings") or ():
-        left.append(LeftOut("peering", name_of(row), "Lictor has one datacenter, and no peers"))
+        left.append(LeftOut("peering", name_of(row), "Lictor has one datacenter and does not support peering"))
     if sessions := reader.rows("session", "/v1/session/list"):
-        reason = "programs make their sessions anew, and take their locks again"
+        reason = "clients must create new sessions and acquire their locks again"
         left.append(LeftOut("session", f"{len(sessions)} of them", reason))
     authority = reader.rows("CA", "/v1/connect/ca/configuration")
     if isinstance(authority, Mapping) and authority.get("Provider"):
@@ -71,20 +71,20 @@ def read_unserved(source: Source) -> list[LeftOut]:
             LeftOut(
                 "CA",
                 str(authority["Provider"]),
-                "its key cannot be read by the API: sidecars get certificates of Lictor's own CA",
+                "its key cannot be read through the API; sidecars get certificates from Lictor's own CA",
             )
         )
     return left
 
 
 class _Reader:
-    """Reads lists from one cluster. What it may not read is noted in ``found`` as left out."""
+    """Reads lists from one cluster, recording unreadable ones in ``found`` as skipped."""
 
     def __init__(self, source: Source, found: Content) -> None:
         self._source, self._found = source, found
 
     def rows(self, kind: str, path: str) -> Any:
-        """Return what an endpoint answers; None if it is not known there, or not readable."""
+        """Return an endpoint's response; None if it is unknown or not readable."""
         if not isinstance(self._source, Api):
             return self._source.get(path)
         path, _, query = path.partition("?")
@@ -95,18 +95,18 @@ class _Reader:
                 self._found.left_out.append(LeftOut(kind, "all", f"not readable: {error}", failed=True))
             return None
         if answer.status == 404 and kind == KEY:
-            return []  # so an empty store answers
+            return []  # an empty store returns 404
         if answer.status != 200:
             return None
         if answer.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in answer.headers:
-            reason = "access control hides some: read with a token that may see everything"
+            reason = "ACLs hide some of them: use a token that can read everything"
             self._found.left_out.append(LeftOut(kind, "some", reason, failed=True))
         return answer.json() or []
 
     def take(
         self, kind: str, path: str, read: Callable[[Any], Row], whole: Callable[[Any], Any] = lambda row: row
     ) -> None:
-        """Carry over what an endpoint lists. ``whole`` returns a row with what the list leaves out."""
+        """Add the objects that an endpoint lists. ``whole`` fetches the fields that the list omits."""
         if (rows := self.rows(kind, path)) is not None:
             self._found.take(kind, map(whole, rows), read)
 

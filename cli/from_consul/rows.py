@@ -1,6 +1,6 @@
-"""The rows of a cluster that an import carries over, and those that it leaves out, each with the reason. Pure.
+"""Converts API objects to rows for an import, or skips them with a reason. No I/O.
 
-A row is read in the same way from Consul and from Lictor, so that equal ones are equal.
+Rows from Consul and from Lictor are normalized in the same way, so that they can be compared.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from raftstate.model.acl import ANONYMOUS_ID
 
 TOKEN, QUERY, NODE = "token", "prepared query", "external node"
 METHOD, RULE = "auth method", "binding rule"
-"""Kinds of rows beside those of mesh files."""
+"""Row kinds in addition to those of mesh files."""
 HIDDEN = "<hidden>"
-"""Stands for a secret that the token in use may not see."""
+"""The placeholder for a secret that the token may not read."""
 AGENT_CHECK = "serfHealth"
 """The check that every node with an agent has, and no other."""
 
 _ONE_DATACENTER = "Lictor has one datacenter, and no partitions or peers"
 _EXACT = ("Weights", "Weight", "Config", "Meta")
-"""Fields in which 0 and false are no defaults."""
+"""Fields in which 0 and false are significant."""
 _EMPTY: tuple[Any, ...] = (None, "", {}, [])
 _RESULT = ("Status", "Output")
 _STORED = frozenset(("CreateIndex", "ModifyIndex", "Hash", "CreateTime", "LocalityBlindingHash"))
@@ -33,18 +33,18 @@ _PLACE = ("Namespace", "Partition", "Datacenter", "PeerName")
 
 @dataclass(frozen=True)
 class LeftOut:
-    """Something that is not carried over."""
+    """An object that is not imported."""
 
     kind: str
     name: str
     reason: str
     failed: bool = False
-    """Whether it could have been: it was not readable, or the cluster refused it."""
+    """Whether this is an error: the object was not readable, or the cluster rejected it."""
 
 
 @dataclass
 class Content:
-    """What a cluster has."""
+    """The data read from a cluster."""
 
     rows: list[Row] = field(default_factory=list)
     left_out: list[LeftOut] = field(default_factory=list)
@@ -54,7 +54,7 @@ class Content:
     """Names of the nodes on which agents run."""
 
     def take(self, kind: str, rows: Iterable[Mapping[str, Any]], read: Callable[[Mapping[str, Any]], Row]) -> None:
-        """Add the rows of one kind; one that cannot be carried over is left out with the reason."""
+        """Add the rows of one kind, recording the reason for each one that is skipped."""
         self.kinds.add(kind)
         for row in rows:
             try:
@@ -67,11 +67,11 @@ class Content:
 
 
 class NotCarried(Exception):
-    """A row has something that Lictor has no place for; the text says what, and what to do instead."""
+    """A row uses a feature that Lictor does not support; the message names it and the alternative."""
 
 
 def name_of(row: Mapping[str, Any]) -> str:
-    """Return what a row of the API's is called, for a report."""
+    """Return the name of an API object for the report."""
     if "SourceName" in row:
         return f"{row['SourceName']} => {row.get('DestinationName')}"
     names = (row.get(key) for key in ("Name", "Node", "Key", "Description", "AccessorID", "ID"))
@@ -79,12 +79,12 @@ def name_of(row: Mapping[str, Any]) -> str:
 
 
 def bare(value: Any) -> Any:
-    """Return a value of the API's without what is empty, and without what the cluster adds to it."""
+    """Return an API value without empty fields and fields that the server adds."""
     return _without_values(value, _EMPTY)
 
 
 def _without_defaults(value: Any) -> Any:
-    """Return a value without what has its default: some versions show it, others leave it out."""
+    """Remove fields with default values, which some versions return and others omit."""
     return _without_values(value, (*_EMPTY, False, 0, "0s"))
 
 
@@ -129,9 +129,9 @@ def entry_row(row: Mapping[str, Any]) -> Row:
 def token_row(row: Mapping[str, Any]) -> Row:
     """Return a token with its secret."""
     if row.get("Legacy") or not row.get("AccessorID"):
-        raise NotCarried("it is of Consul's old access control: make a new one")
+        raise NotCarried("it is a legacy ACL token: create a new one")
     if row.get("AuthMethod"):
-        raise NotCarried("it was made by logging in: its program logs in again")
+        raise NotCarried("it was created by a login: its client must log in again")
     secret = row.get("SecretID", "")
     if row["AccessorID"] != ANONYMOUS_ID and secret in ("", HIDDEN):
         raise NotCarried("its secret is not readable: the token that reads the old cluster needs acl:write")
@@ -156,13 +156,13 @@ def _names(links: Sequence[Mapping[str, Any]] | None) -> list[str]:
 def method_row(row: Mapping[str, Any]) -> Row:
     """Return an auth method."""
     if row.get("Type") not in ("jwt", "oidc"):
-        raise NotCarried(f"its type is {row.get('Type')}: programs log in with jwt or oidc here")
+        raise NotCarried(f"its type is {row.get('Type')}: only jwt and oidc are supported")
     fields = {key: value for key, value in row.items() if key not in ("Name", "Namespace", "Partition")}
     return Row(METHOD, row["Name"], _without_defaults(fields), index=row.get("ModifyIndex", 0))
 
 
 def rule_row(row: Mapping[str, Any]) -> Row:
-    """Return a binding rule. It has no name: what it says stands for it."""
+    """Return a binding rule. Rules have no name, so their content identifies them."""
     name = " ".join(str(row.get(key) or "-") for key in ("AuthMethod", "BindType", "BindName", "Selector"))
     fields = {key: value for key, value in row.items() if key not in ("ID", "Namespace", "Partition")}
     return Row(RULE, name, bare(fields), row["ID"], row.get("ModifyIndex", 0))
@@ -171,9 +171,9 @@ def rule_row(row: Mapping[str, Any]) -> Row:
 def query_row(row: Mapping[str, Any]) -> Row:
     """Return a prepared query."""
     if not row.get("Name"):
-        raise NotCarried("it has no name: it is called by its id, and gets another one here. Give it a name")
+        raise NotCarried("it has no name, and its id would change on import. Give it a name")
     if row.get("Session"):
-        raise NotCarried("it ends with a session, and sessions are not carried over")
+        raise NotCarried("it is tied to a session, and sessions are not imported")
     if row.get("Token") == HIDDEN:
         raise NotCarried("its token is not readable: the token that reads the old cluster needs acl:write")
     fields = {key: value for key, value in row.items() if key not in ("ID", "Name")}
@@ -196,7 +196,7 @@ def node_row(node: Mapping[str, Any], services: Iterable[Mapping[str, Any]], che
 
 
 def with_results(row: Row, here: Row) -> Row:
-    """Return a node with the results of this cluster for those checks that its own agents make."""
+    """Return a node with this cluster's results for the checks that this cluster's agents run."""
     if not is_set(row.fields.get("Meta", {}), EXTERNAL_NODE):
         return row
     found = here.fields.get("Checks", {})
@@ -219,7 +219,7 @@ def agent_nodes(checks: Iterable[Mapping[str, Any]]) -> set[str]:
 
 
 def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the endpoints and bodies that make a node as it is to be."""
+    """Yield the endpoints and request bodies that bring a node to the desired state."""
     fields = after.fields
     checks = [{"Node": after.name, **check} for check in fields.get("Checks", {}).values()]
     node = {"Node": after.name, "Address": fields["Address"]}

@@ -1,4 +1,4 @@
-"""Writing the changes of an import: in transactions where the API has them, else one after another."""
+"""Writes the changes of an import: in transactions if the API supports them, otherwise one by one."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from cli.from_consul.rows import METHOD, NODE, QUERY, RULE, TOKEN, LeftOut, node
 from raftstate.model.acl import ANONYMOUS_ID
 
 _PATHS = {TOKEN: "/v1/acl/token", QUERY: "/v1/query", METHOD: "/v1/acl/auth-method", RULE: "/v1/acl/binding-rule"}
-"""Of kinds whose rows are written one by one, as nodes are."""
+"""The endpoints of the kinds that, like nodes, are written one by one."""
 _CHANGED, _TOO_LARGE = 409, 413
 
 
 def write_changes(api: Api, changes: Sequence[Change]) -> list[LeftOut]:
-    """Make the changes. Returns those that the cluster refused, with its words."""
+    """Write the changes. Returns those that the cluster rejected, with its error messages."""
     refused: list[LeftOut] = []
     single = (NODE, *_PATHS)
     others = [one for one in changes if one.row.kind not in (*single, KEY)]
@@ -36,7 +36,7 @@ def write_changes(api: Api, changes: Sequence[Change]) -> list[LeftOut]:
 
 
 def _write_batch(api: Api, batch: list[Change]) -> list[LeftOut]:
-    """Write rows together, or, if the cluster refuses that, each alone, so that only the wrong ones are left out."""
+    """Write rows as a batch. If that is rejected, write them one by one, so that only invalid ones are skipped."""
     try:
         api.put("/v1/batch", body(batch))
     except Refused as error:
@@ -63,7 +63,7 @@ def _write_single(api: Api, change: Change) -> None:
             api.put(path, sent)
         return
     path = _PATHS[row.kind]
-    if before is not None or row.id == ANONYMOUS_ID:  # which is there without being written
+    if before is not None or row.id == ANONYMOUS_ID:  # the anonymous token always exists
         path += f"/{quote(row.id if before is None else before.id or before.name)}"
     if after is None:
         api.write("DELETE", path)

@@ -1,1 +1,1 @@
-"""``lictor connect``: runs a sidecar, or an Envoy in its place, beside an app."""
+"""``lictor connect``: runs the built-in sidecar, or Envoy, next to an app."""

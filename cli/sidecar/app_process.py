@@ -1,4 +1,4 @@
-"""Processes of an app that its sidecar did not start, to detect their end."""
+"""Detects the exit of an app that its sidecar did not start."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import psutil
 
 POLL_S = 0.1
 GOES_ON_S = 1.0
-"""An app that still listens after this long, and has no calls, was not told to end."""
+"""If an app is still listening after this long and has no calls in flight, it is not shutting down."""
 
 
 def processes_listening(port: int) -> list[psutil.Process]:
@@ -27,8 +27,9 @@ def processes_listening(port: int) -> list[psutil.Process]:
 
 
 async def until_no_more_calls(port: int, live_calls: Callable[[], int]) -> bool:
-    """Wait until the app that listens on ``port`` makes no more calls: it has ended, or goes on without its sidecar.
-    Return False where its processes are not visible."""
+    """Wait until the app on ``port`` stops making calls: it has exited, or keeps running without its sidecar. Return
+    False if its processes are not visible.
+    """
     found = await asyncio.to_thread(processes_listening, port)
     if not found:
         return False
@@ -45,7 +46,7 @@ async def until_no_more_calls(port: int, live_calls: Callable[[], int]) -> bool:
 
 
 async def until_ended(processes: Collection[psutil.Process]) -> None:
-    """Wait until none of the processes runs any more."""
+    """Wait until all of the processes have exited."""
     while any(_runs(process) for process in processes):  # noqa: ASYNC110 - they are not our children
         await asyncio.sleep(POLL_S)
 

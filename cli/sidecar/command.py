@@ -21,20 +21,20 @@ from proxy.logs.serving_output import serving_output
 from raftstate.model.address import LOOPBACK, host_port, is_ip
 
 APP_CHECK = "App listening"
-"""Name of the check of an instance that ``-register`` has registered."""
+"""The name of the check that ``-register`` adds to an instance."""
 APP_CHECK_INTERVAL = "5s"
 
 _DETAILS = """
--upstreams takes NAME[=SERVICE][:PORT], several separated by commas. NAME is the service of that name; if there is
-none, PORT finds the one service registered on that port which this one may call. The app reaches it at
-127.0.0.1:21000 (the first free port from there) and learns that from NAME_ADDR and NAME_PORT. When PORT is the
+-upstreams is a comma-separated list of NAME[=SERVICE][:PORT]. NAME resolves to the service of that name or, if
+there is none, to the only service registered on PORT that this one may call. The app reaches the upstream at
+127.0.0.1:21000 (or the next free port), and gets the address from NAME_ADDR and NAME_PORT. If PORT is the
 service's own port and no service is called NAME, the upstream is the app itself.
 
-A sidecar that is registered already (Connect.SidecarService) keeps its port, settings and, without -upstreams, its
-upstreams, and stays registered when it exits.
+A sidecar that is already registered (Connect.SidecarService) keeps its port, its settings and, without -upstreams,
+its upstreams. It stays registered when it exits.
 
-With -- CMD ARGS the app is started once the sidecar is ready, with those variables set; signals go to it, and its
-exit status is ours. Without it:  eval "$(lictor connect env -service-id ID)"
+With -- CMD ARGS, the app starts once the sidecar is ready, with those variables set. Signals are forwarded to it,
+and the command exits with its status. Otherwise, run:  eval "$(lictor connect env -service-id ID)"
 """
 
 commands = Commands()
@@ -45,8 +45,8 @@ def _names(args: Args) -> tuple[str, str, ProxyService | None]:
     instance = args.text("service-id") or args.text("id")
     if args.given("id") and args.given("service-id") and args.text("id") != args.text("service-id"):
         raise UsageError(
-            f"lictor connect: -id {args.text('id')} and -service-id {args.text('service-id')} contradict each other:"
-            " a sidecar stands for one instance"
+            f"lictor connect: -id {args.text('id')} and -service-id {args.text('service-id')} conflict: a sidecar "
+            "serves one instance"
         )
     name = args.text("name")
     entry = None
@@ -54,12 +54,14 @@ def _names(args: Args) -> tuple[str, str, ProxyService | None]:
         path = args.text("proxy")
         entry = choose(read_proxy_file(path), name, instance if args.given("name") else "", path)
         if instance and entry.id and entry.id != instance:
-            raise UsageError(f"{path} contradicts the flags: its id is {entry.id}, the command says {instance}")
+            raise UsageError(
+                f"{path} conflicts with the flags: its id is {entry.id}, but the flags specify {instance}"
+            )
         name, instance = entry.name, instance or entry.id
     instance = instance or name
     if not instance:
         raise UsageError(
-            "lictor connect: which instance? Give -service-id ID, or -proxy FILE. See: lictor connect -help"
+            "lictor connect: no instance specified. Use -service-id ID or -proxy FILE. See: lictor connect -help"
         )
     return name, instance, entry
 
@@ -72,11 +74,11 @@ def _service(api: Api, args: Args, name: str, instance: str, entry: ProxyService
         if there.get("Kind"):
             raise CliError(f"{where}, and it is a {there['Kind']}; -service-id must name the app's own instance")
         if name and there["Service"] != name:
-            raise CliError(f"{where}, but the command says its name is {name}. Deregister it, or correct the name")
+            raise CliError(f"{where}, but the command specifies the name {name}. Deregister it, or correct the name")
         if entry is not None and there["Port"] != entry.port:
             raise CliError(
-                f"{where}, but {args.text('proxy')} says port {entry.port}. Correct one of them, or: lictor services"
-                f" deregister -id {instance}"
+                f"{where}, but {args.text('proxy')} specifies port {entry.port}. Correct one of them, or: lictor "
+                f"services deregister -id {instance}"
             )
         left_behind = args.on("register") and _has_check(api, instance, APP_CHECK, SIDECAR_CHECK)
         return str(there["Service"]), int(there["Port"]), left_behind
@@ -86,7 +88,7 @@ def _service(api: Api, args: Args, name: str, instance: str, entry: ProxyService
             f" -id {instance}), or add -register"
         )
     if not name:
-        raise UsageError("lictor connect: -register needs -name NAME or a -proxy file that says it")
+        raise UsageError("lictor connect: -register needs -name NAME or a -proxy file with the name")
     app_port = entry.port if entry is not None else 0
     definition: dict[str, Any] = {"Name": name, "ID": instance, "Port": app_port}
     if entry is not None and app_port:
@@ -97,14 +99,15 @@ def _service(api: Api, args: Args, name: str, instance: str, entry: ProxyService
 
 
 def _has_check(api: Api, instance: str, *names: str) -> bool:
-    """Return whether the instance has a check that ``-register`` adds: an earlier run has left it behind."""
+    """Return whether the instance has a check that an earlier run with ``-register`` left behind."""
     checks = api.get("/v1/agent/checks").json().values()
     return any(one["ServiceID"] == instance and one["Name"] in names for one in checks)
 
 
 def _app_check(entry: ProxyService) -> dict[str, Any]:
-    """Return the check of an instance that was registered for its sidecar: nothing is passing that nobody serves. The
-    app may be started after its sidecar, so the first failure does not count."""
+    """Return the check for an instance added by ``-register``, so that it passes only while the app is listening. The
+    app may start after its sidecar, so the first failure does not count.
+    """
     return {
         "Name": APP_CHECK,
         "TCP": host_port(entry.app_address, entry.port),
@@ -126,7 +129,8 @@ def _registered_sidecar(args: Args, api: Api) -> dict[str, Any]:
     clash = [flag for flag in ("proxy", "register", "name", "id", "service-id", "upstreams") if args.given(flag)]
     if clash:
         raise UsageError(
-            f"lictor connect: -sidecar-for runs the sidecar as it is registered, and -{clash[0]} says it anew"
+            "lictor connect: -sidecar-for runs the sidecar as it is registered, so it cannot be used with "
+            f"-{clash[0]}"
         )
     row = registered(api, f"{instance}-sidecar-proxy")
     if row is None:
@@ -135,12 +139,14 @@ def _registered_sidecar(args: Args, api: Api) -> dict[str, Any]:
             f" Connect.SidecarService, or let this command do it: lictor connect -service-id {instance} -upstreams …"
         )
     if row.get("Kind") != "connect-proxy":
-        raise CliError(f"{row['ID']} is no sidecar: it is registered as {row['Service']}, without Kind connect-proxy")
+        raise CliError(
+            f"{row['ID']} is not a sidecar: it is registered as {row['Service']}, without Kind connect-proxy"
+        )
     return row
 
 
 def _report_dropped(row: dict[str, Any] | None, upstreams: tuple[UpstreamSpec, ...]) -> None:
-    """Say which upstreams of the sidecar's registration this run replaces."""
+    """Warn about registered upstreams that this run removes."""
     before = ((row or {}).get("Proxy") or {}).get("Upstreams") or ()
     names = {one.get("UpstreamName") or one.get("DestinationName") for one in before}
     if dropped := sorted(names - {spec.name for spec in upstreams}):
@@ -167,18 +173,20 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
 
 @commands.add(
     "connect",
-    Flag("sidecar", "run a sidecar (the only way; accepted as in the walkthrough)", switch=True),
+    Flag("sidecar", "run a sidecar (the default and only mode)", switch=True),
     Flag("proxy", "the file that describes the service, such as ./proxy.json", "FILE"),
-    Flag("register", "register the service if it is not", switch=True),
+    Flag("register", "register the service if it is not registered yet", switch=True),
     Flag("name", "the service's name", "NAME"),
     Flag("id", "the instance's id, for -register", "ID"),
     Flag("auto-register", "register the sidecar itself (always done)", switch=True),
-    Flag("service-id", "the instance the sidecar stands for", "ID"),
-    Flag("sidecar-for", "the same, with all else as it is registered (Connect.SidecarService)", "ID"),
-    Flag("upstreams", "what the app calls: NAME[=SERVICE][:PORT],…", "LIST"),
-    Flag("public-addr", "where other sidecars reach this one (default: where the instance is registered)", "ADDRESS"),
-    Flag("public-port", "its port (default: the first free one from 20000)", "PORT", parse=port),
-    Flag("metrics-addr", "serve /metrics there to other hosts, to anyone, such as 0.0.0.0:20200", "IP:PORT"),
+    Flag("service-id", "the service instance that the sidecar serves", "ID"),
+    Flag(
+        "sidecar-for", "like -service-id, but with all settings from the registration (Connect.SidecarService)", "ID"
+    ),
+    Flag("upstreams", "services that the app calls: NAME[=SERVICE][:PORT],…", "LIST"),
+    Flag("public-addr", "address of the mTLS listener (default: the instance's registered address)", "ADDRESS"),
+    Flag("public-port", "port of the mTLS listener (default: the first free port from 20000)", "PORT", parse=port),
+    Flag("metrics-addr", "serve /metrics without authentication on this address, such as 0.0.0.0:20200", "IP:PORT"),
     *SERVING_FLAGS,
     *API_FLAGS,
     rest=True,
@@ -249,12 +257,12 @@ def connect(args: Args) -> int:
 
 @commands.add(
     "connect env",
-    Flag("service-id", "the instance the sidecar stands for", "ID", required=True),
+    Flag("service-id", "the service instance that the sidecar serves", "ID", required=True),
     *API_FLAGS,
     example="-service-id web-1",
 )
 def env(args: Args) -> None:
-    """Print the variables that tell an app its upstreams."""
+    """Print the environment variables with an app's upstream addresses."""
     instance = args.text("service-id")
     there = registered(Api.of(args), f"{instance}-sidecar-proxy")
     if there is None:
@@ -274,18 +282,20 @@ def env(args: Args) -> None:
 
 @commands.add(
     "connect proxy",
-    Flag("service", "the service for which it stands; registered while it runs, if it is not", "NAME"),
-    Flag("service-addr", "where the app listens, which others call", "HOST:PORT"),
-    Flag("listen", "where other sidecars reach this one (default: the first free port from 20000)", "HOST:PORT"),
-    Flag("upstream", "open PORT at localhost, for calls to SERVICE; may be repeated", "SERVICE:PORT", many=True),
-    Flag("sidecar-for", "instead of these: the instance whose registered sidecar to run", "ID"),
+    Flag(
+        "service", "the service to represent; if it is not registered, it is registered while the proxy runs", "NAME"
+    ),
+    Flag("service-addr", "address of the local app, for inbound calls", "HOST:PORT"),
+    Flag("listen", "address of the mTLS listener (default: the first free port from 20000)", "HOST:PORT"),
+    Flag("upstream", "listen on localhost:PORT for calls to SERVICE; may be repeated", "SERVICE:PORT", many=True),
+    Flag("sidecar-for", "run this instance's registered sidecar, instead of using the flags above", "ID"),
     *API_FLAGS,
     example="-service web -upstream db:5432",
 )
 def proxy(args: Args) -> int:
-    """Run a sidecar by the flags of Consul's own proxy.
+    """Run a sidecar with the flags of Consul's built-in proxy.
 
-    lictor connect does the same and more.
+    lictor connect does the same and has more options.
     """
     return proxy_command.proxy(connect, args)
 

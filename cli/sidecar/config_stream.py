@@ -1,6 +1,6 @@
-"""The sidecar's configuration stream from the local agent, opened again whenever it breaks.
+"""The sidecar's configuration stream from the local agent, which reconnects automatically.
 
-Without an agent the sidecar keeps its configuration: nothing opens that was closed, nothing closes that was open.
+While the agent is unreachable the sidecar keeps its last configuration, so it allows and denies the same calls.
 """
 
 from __future__ import annotations
@@ -31,18 +31,18 @@ ANSWERS_HEADER = "X-Lictor-Answers"
 CHANGES_HEADER = "X-Lictor-Changes"
 ROUTES_HEADER = "X-Lictor-Routes"
 GATEWAYS_HEADER = "X-Lictor-Gateways"
-"""Says that the sidecar can call services outside of the mesh by their gateways."""
+"""Indicates that the sidecar can call external services through terminating gateways."""
 REPLACES_HEADER = "X-Lictor-Replaces"
 REPLACED_HEADER = "X-Lictor-Replaced"
 STARTING_HEADER = "X-Lictor-Starting"
-"""Says that the sidecar has no configuration yet, so that a cached one is better than none."""
+"""Indicates that the sidecar has no configuration yet, so that a cached one is better than none."""
 HELD_WAIT_S = 10.0
-"""How long the agent may reserve the stream for another process after that has ended."""
+"""How long the agent may keep the stream reserved for another process after that process has exited."""
 ANSWER_TIMEOUT_S = 5.0
 CALLS_AFTER_S = 0.2
-"""How long calls that somebody wants to see are gathered."""
+"""How long tapped calls are batched before they are sent."""
 LOOK_EVERY_S = 0.5
-"""While somebody looks at the traffic: time after which a sidecar looks whether calls begin to fail."""
+"""How often the sidecar checks for new failures while traffic is being watched."""
 SILENCE_S = 30.0
 """The agent sends a line every few seconds; after this long without one the connection counts as dead."""
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.1, 2.0
@@ -55,7 +55,7 @@ class Broken(Exception):
 
 
 class UpdateStream:
-    """Configuration stream of one sidecar: opens it, yields its updates, opens it again."""
+    """One sidecar's configuration stream: connects, yields updates and reconnects."""
 
     def __init__(
         self,
@@ -69,13 +69,14 @@ class UpdateStream:
         applied: Callable[[], None],
         replaces: str = "",
     ) -> None:
-        """``replaces``: the process whose stream this one gets, if there is one."""
+        """``replaces`` identifies the process whose stream this one takes over, if any."""
         self._replaces = replaces
         self.ours = asyncio.Event()
-        """Cleared while another process is about to get this stream: its loss is no news then."""
+        """Cleared while another process is about to take over the stream, so that losing it is not reported."""
         self.ours.set()
         self.replaced = False
-        """Whether another process has it. This one follows the configuration for the calls that it still has."""
+        """Whether another process has taken over. This one still follows the configuration for its remaining calls.
+        """
         self.token_error = ""
         """Why the ACL token was rejected; empty while it is valid."""
         self._configured = False
@@ -88,10 +89,10 @@ class UpdateStream:
         self._applied = applied
         """Called after each update that the sidecar has applied."""
         self._traffic, self._trials = traffic, trials
-        """Their reports and outcomes go to the agent with the answers to its lines."""
+        """Their reports and results are sent to the agent with the acknowledgements."""
         traffic.on_call, trials.on_outcome = self.answer_soon, self._answer_anew
         self._look: asyncio.TimerHandle | None = None
-        """Looks whether calls begin to fail, while somebody looks at the traffic."""
+        """The timer that checks for new failures while traffic is being watched."""
         self._former = FormerInstances()
         self._former_sent = True
         """Whether the agent knows the instances that calls went to before this stream."""
@@ -100,14 +101,15 @@ class UpdateStream:
         self._expander = Expander()
         self._draining = False
         self._version = 0
-        """Of the last line that is in force."""
+        """The version of the last applied update."""
         self._decoder = msgspec.json.Decoder(SidecarUpdate)
         self._session: aiohttp.ClientSession | None = None
         self._response: aiohttp.ClientResponse | None = None
 
     async def open(self, wait_s: float) -> None:
-        """Open the stream for the first time. Raises :class:`CliError` when the agent refuses it, or does not answer
-        in time."""
+        """Open the stream for the first time. Raises :class:`CliError` when the agent rejects it, or does not respond
+        in time.
+        """
         loop = asyncio.get_running_loop()
         began = loop.time()
         deadline = began + wait_s
@@ -125,7 +127,7 @@ class UpdateStream:
                     self._say(waiting_text(error))
             except Broken as error:
                 if loop.time() + pause_s > deadline:
-                    text = f"no agent answers at {self._api.address} ({error}). Start one: lictor cluster up"
+                    text = f"cannot reach an agent at {self._api.address} ({error}). Start one with lictor cluster up"
                     raise NoAgent(text) from None
             except NoLeader:
                 if loop.time() + pause_s > deadline:
@@ -134,10 +136,10 @@ class UpdateStream:
             pause_s = min(pause_s * 1.6, LONGEST_PAUSE_S)
 
     async def updates(self) -> AsyncGenerator[SidecarUpdate, None]:
-        """Yield updates; never ends by itself."""
+        """Yield updates forever."""
         pause_s = FIRST_PAUSE_S
         lost = ""
-        """The last message about the agent's absence; empty while it answers."""
+        """The last message logged about the lost connection; empty while connected."""
         while True:
             try:
                 self._traffic.begin()
@@ -148,7 +150,7 @@ class UpdateStream:
                 async with aclosing(self._lines(response)) as lines:
                     async for line in lines:
                         if lost:
-                            self._say("the agent is back; following it again")
+                            self._say("reconnected to the agent")
                         lost, pause_s = "", FIRST_PAUSE_S
                         update = self.read(line)
                         self._configured |= update.upstreams is not None
@@ -165,7 +167,7 @@ class UpdateStream:
                         self._answer()
                 news = "lost the agent: it closed the stream"
             except Refused as error:
-                news = f"the agent takes this sidecar no longer: {error}"
+                news = f"the agent no longer accepts this sidecar: {error}"
                 if self._rejects_token(error) and not self.token_error:
                     self.token_error = f"the agent rejects its ACL token: {error}"
                     yield SidecarUpdate(version=self._version, registered=False)
@@ -174,13 +176,13 @@ class UpdateStream:
             except (Broken, CliError) as error:
                 news = lost or f"lost the agent: {error}"
             except (msgspec.DecodeError, ValueError) as error:
-                news = f"the agent sent what can't be read: {error}"
+                news = f"cannot parse an update from the agent: {error}"
             if not self.ours.is_set():
                 await self.ours.wait()
                 continue
             if news != lost and not self._draining and not self.token_error:
                 lost = news
-                self._say(f"{news}; going on with what is known, and trying again")
+                self._say(f"{news}; keeping the last configuration and retrying")
             await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
             pause_s = min(pause_s * 1.6, LONGEST_PAUSE_S)
 
@@ -190,9 +192,9 @@ class UpdateStream:
         return error.status == 403 and error.reason != TOKEN_UNVERIFIED and bool(self._api.token)
 
     def read(self, line: bytes) -> SidecarUpdate:
-        """Return the update in a line; where that has only changes, with the whole sections.
+        """Decode an update, expanding a delta to whole sections.
 
-        Raises msgspec.DecodeError, and ValueError for changes that do not fit what was sent before.
+        Raises msgspec.DecodeError, or ValueError if a delta does not apply to the previous state.
         """
         update = self._expander.expand(self._decoder.decode(line))
         if update.upstreams is not None:
@@ -209,7 +211,7 @@ class UpdateStream:
                 self._answer_anew()
 
     def announce_drain(self) -> None:
-        """Report that the sidecar takes no new calls, so that others use other instances."""
+        """Report that the sidecar is draining, so that callers use other instances."""
         self._draining = True
         self._answer_anew()
 
@@ -230,7 +232,7 @@ class UpdateStream:
             await session.close()
 
     async def _dial(self) -> aiohttp.ClientResponse:
-        """Send the registration. Raises :class:`Broken`, or a :class:`CliError` when the agent refuses it."""
+        """Send the registration. Raises :class:`Broken`, or a :class:`CliError` when the agent rejects it."""
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S, sock_read=SILENCE_S)
             self._session = aiohttp.ClientSession(connector=_connector(self._api), timeout=timeout)
@@ -247,23 +249,24 @@ class UpdateStream:
             raise Broken(str(error) or type(error).__name__) from None
         if "no cluster leader" in text.lower() or response.status in (429, 503):
             raise NoLeader(text)
-        raise Refused(text or f"the agent answered with status {response.status}", response.status, reason)
+        raise Refused(text or f"the agent returned status {response.status}", response.status, reason)
 
     def _answer(self) -> None:
-        """Acknowledge the last line, by which the agent detects a stopped sidecar; one answer may cover several
-        lines."""
+        """Acknowledge the last update, so that the agent can detect a hung sidecar. One acknowledgement may cover
+        several.
+        """
         if self._answering is None or self._answering.done():
             self._answering = asyncio.get_running_loop().create_task(self._send_answer())
 
     def _answer_anew(self) -> None:
-        """Send an answer that is made now, after the one that is under way."""
+        """Send a fresh acknowledgement, after the one in flight."""
         if self._answering is None or self._answering.done():
             self._answer()
         else:
             self._answering.add_done_callback(lambda _: None if self._answering is None else self._answer())
 
     def answer_soon(self) -> None:
-        """Send what the agent is to know without delay, several things at once."""
+        """Schedule an acknowledgement shortly, batching what accumulates until then."""
         asyncio.get_running_loop().call_later(CALLS_AFTER_S, self._answer_anew)
 
     async def _send_answer(self) -> None:
@@ -291,7 +294,7 @@ class UpdateStream:
                     if taken and answer.traffic is not None:
                         self._traffic.taken(answer.traffic, now)
             except (aiohttp.ClientError, TimeoutError, OSError):
-                return  # whether the agent is there shows on the stream; the next line is answered anew
+                return  # the stream detects a lost agent, and the next update is acknowledged again
             if self._former_sent or not self._upstreams_known:
                 return
             if left == self._former.by_upstream():

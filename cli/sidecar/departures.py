@@ -1,7 +1,7 @@
-"""Instances that an upstream has led to and no longer does. Pure.
+"""Tracks the instances that an upstream no longer routes to. No I/O.
 
-When a plan changes, calls under way go on. The agent reports when their instances are deregistered; after a restart
-it must first be told about them.
+Calls in flight continue when routing changes. The agent reports when their instances are deregistered, so after it
+restarts it has to be sent these instances again.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ class FormerInstances:
         self._left: dict[str, Instances] = {}
 
     def follow(self, upstreams: Iterable[SidecarUpstream]) -> None:
-        """Take the current upstreams."""
+        """Record the current upstreams."""
         before, self._now = self._now, {each.name: each for each in upstreams}
         for name, now in self._now.items():
-            if self._service.get(name) != now.service:  # the sidecar has ended all calls of another service
+            if self._service.get(name) != now.service:  # the sidecar has closed all calls to the previous service
                 self._service[name] = now.service
                 self._left[name] = {}
             elif (last := before.get(name)) is not now:
                 left = self._left[name] | (by_key(_removed(last, now)) if last is not None else {})
                 ended = by_key(now.deregistered)
                 left = {key: one for key, one in left.items() if key not in ended}
-                if left:  # most often none are, and then the thousands that calls are led to need no look
+                if left:  # usually empty, which avoids scanning thousands of current endpoints
                     led_to = by_key(chain(now.endpoints, *now.targets.values()))
                     left = {key: one for key, one in left.items() if key not in led_to}
                 while len(left) > LEFT_MAX:

@@ -19,8 +19,9 @@ CONNECTIONS_MAX = 40_000
 ADMIN_CLUSTER, METRICS_CLUSTER = "self_admin", "prometheus_backend"
 HTTP_OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 RUNTIME = {"re2.max_program_size.error_level": 1 << 20}
-"""Settings of Envoy's runtime. Without this one it refuses expressions of more than 100 instructions, which some 50
-letters of a path make."""
+"""Envoy runtime settings. By default Envoy rejects regular expressions of more than 100 instructions, which a path of
+about 50 characters exceeds.
+"""
 TOKEN_SECRET = "lictor_token"  # noqa: S105 - the secret's name in Envoy's configuration
 
 
@@ -43,14 +44,14 @@ class Admin:
 
     host: str = LOOPBACK
     port: int = 0
-    """0: a port of the system's choice."""
+    """0 lets the operating system choose."""
     access_log: str = ""
     held: bool = False
-    """Whether this process keeps the port for Envoy, by a socket with SO_REUSEPORT: Envoy's needs the same."""
+    """Whether this process reserves the port with an SO_REUSEPORT socket. If so, Envoy must set that option too."""
 
 
 def needs_admin_port(config: Mapping[str, Any]) -> bool:
-    """Whether other listeners lead to the admin endpoint, so that its port must be known."""
+    """Whether other listeners forward to the admin endpoint, so that its port must be known."""
     return bool(config.get("envoy_prometheus_bind_addr") or config.get("envoy_stats_bind_addr"))
 
 
@@ -63,11 +64,11 @@ def bootstrap(
     metrics: MetricsEndpoint = MetricsEndpoint(),
     authority: str = "",
 ) -> dict[str, Any]:
-    """Return the bootstrap. Raises CliError naming a key of ``config`` that is invalid.
+    """Return the bootstrap configuration. Raises CliError naming an invalid key of ``config``.
 
-    ``agent``: host and port of its xDS, or the path of a Unix socket that leads there. ``config``: the proxy's, over
-    ``proxy-defaults``; of its keys those of Consul's bootstrap apply here. ``authority``: certificates (PEM) of those
-    who may sign the agent's, if its xDS is reached by TLS.
+    ``agent`` is the xDS host and port, or a Unix socket path. ``config`` is the proxy's configuration merged over
+    ``proxy-defaults``; only Consul's bootstrap keys apply here. ``authority`` holds the CA certificates (PEM) if xDS
+    uses TLS.
     """
     plain = not isinstance(agent, str) and not authority
     source = {"ads": {}, "resource_api_version": "V3"}
@@ -87,8 +88,8 @@ def bootstrap(
         "node": {
             "id": row["ID"],
             "cluster": row["Proxy"]["DestinationServiceName"],
-            # Sent again after a restart of the agent, which then needs nothing else to know this sidecar. And where
-            # Envoy can send health checks about the instances that it calls.
+            # Envoy resends this after an agent restart, and it is all that the agent needs to know the sidecar. It
+            # also has the address for Envoy's health checks of upstream instances.
             "metadata": {
                 "lictor.definition": json.dumps(row, sort_keys=True),
                 **({"lictor.agent": host_port(_resolved(agent[0]), int(agent[1]))} if plain else {}),
@@ -112,8 +113,8 @@ def _ads() -> dict[str, Any]:
             {
                 "envoy_grpc": {
                     "cluster_name": AGENT_CLUSTER,
-                    # Envoy's default back-off goes up to 30 s, in which it would miss a withdrawal. xDS looks for it
-                    # here, and not in the policy of the service around it.
+                    # Envoy's default backoff reaches 30 s, during which it would miss a revocation. xDS reads the
+                    # policy here, not from the enclosing service.
                     "retry_policy": {"retry_back_off": {"base_interval": "0.2s", "max_interval": "2s"}},
                 }
             }
@@ -133,7 +134,7 @@ def _agent_cluster(agent: tuple[str, int] | str, token: str, authority: str) -> 
     else:
         cluster = _static_cluster(AGENT_CLUSTER, *agent)
     if authority:
-        # The name is not checked, as by Consul's bootstrap: certificates of servers name server.dc1.consul.
+        # As in Consul's bootstrap, the name is not verified: server certificates are for server.dc1.consul.
         context = _typed(
             "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext",
             common_tls_context={
@@ -148,7 +149,7 @@ def _agent_cluster(agent: tuple[str, int] | str, token: str, authority: str) -> 
 def _static_cluster(name: str, host: str, port: int) -> dict[str, Any]:
     if is_ip(host):
         return _cluster_of_one(name, "STATIC", _address(host, port))
-    # Envoy finds ::1 for localhost even where nobody listens there: it has to try all addresses of the name.
+    # Envoy resolves localhost to ::1 even if nothing listens there, so it has to try every address.
     return _cluster_of_one(name, "LOGICAL_DNS", _address(host, port)) | {"dns_lookup_family": "ALL"}
 
 
@@ -165,7 +166,7 @@ def _cluster_of_one(name: str, kind: str, address: dict[str, Any]) -> dict[str, 
 
 
 def _connection_limit() -> dict[str, Any]:
-    """Return the limit of connections, the app's and its callers' together: Envoy has none by default."""
+    """Return the limit on inbound and outbound connections combined. Envoy has none by default."""
     name = "envoy.resource_monitors.global_downstream_max_connections"
     config = _typed(
         "envoy.extensions.resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
@@ -177,8 +178,8 @@ def _connection_limit() -> dict[str, Any]:
 def _token_filters() -> list[dict[str, Any]]:
     """Return the filters that send the token to the agent.
 
-    In the stream's metadata every user of the host could read it in the admin endpoint's ``config_dump``, which shows
-    only the name of a secret.
+    If the token were in the stream's metadata, any local user could read it in the admin endpoint's ``config_dump``.
+    For a secret, that shows only the name.
     """
     kind = _typed(
         "envoy.extensions.http.injected_credentials.generic.v3.Generic",
@@ -271,7 +272,7 @@ def _metrics_listeners(config: Mapping[str, Any], metrics: MetricsEndpoint) -> l
 def _page_listener(
     name: str, address: dict[str, Any], path: str, target: str, cluster: str, tls: dict[str, Any]
 ) -> dict[str, Any]:
-    """Return a listener that serves one page of a cluster, and nothing else of it."""
+    """Return a listener that exposes a single path of a cluster."""
     routes = [
         {"match": {"path": path}, "route": {"cluster": cluster, "prefix_rewrite": target}},
         {"match": {"prefix": "/"}, "direct_response": {"status": 404}},
@@ -315,7 +316,7 @@ def _server_tls(metrics: MetricsEndpoint) -> dict[str, Any]:
 
 
 def _json_list(config: Mapping[str, Any], key: str) -> list[dict[str, Any]]:
-    """Return objects that are separated by commas, without brackets around them, as Consul has them."""
+    """Parse comma-separated JSON objects without enclosing brackets, as Consul accepts them."""
     text = str(config.get(key) or "").strip()
     if not text:
         return []
@@ -352,7 +353,7 @@ def _resolved(host: str) -> str:
     try:
         return str(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][4][0])
     except OSError as error:
-        raise CliError(f"{host} has no address: {error.strerror}") from None
+        raise CliError(f"cannot resolve {host}: {error.strerror}") from None
 
 
 def _typed(name: str, **fields: Any) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""One Envoy in the foreground: bootstrap, signals, drain, deregistration."""
+"""Runs Envoy in the foreground: bootstrap, signals, draining and deregistration."""
 
 from __future__ import annotations
 
@@ -29,7 +29,8 @@ from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.address import LOOPBACK, host_port
 
 WITHDRAWAL_S = 1
-"""Envoy's drain time: how long connections of a replaced listener may go on, and so how long withdrawals take."""
+"""Envoy's drain time: how long the connections of a replaced listener stay open, and so how long a revocation takes.
+"""
 ADMIN_TIMEOUT_S = 2.0
 POLL_S = 0.05
 PR_SET_PDEATHSIG = 1
@@ -43,9 +44,9 @@ class EnvoyPlan:
     row: dict[str, Any]
     """The sidecar's registration."""
     listens: str
-    """Address of the public listener."""
+    """The address of the mTLS listener."""
     stays: bool
-    """Whether the sidecar stays registered at the end, because it was before."""
+    """Whether the sidecar was already registered, and so stays registered on exit."""
     bootstrap: dict[str, Any]
     drain_s: float
     arguments: tuple[str, ...] = ()
@@ -54,7 +55,7 @@ class EnvoyPlan:
 
 @contextmanager
 def _bootstrap_file(config: dict[str, Any]) -> Iterator[tuple[str, int]]:
-    """Write Envoy's bootstrap, which may contain a token, to a file without a name; yield (path, descriptor)."""
+    """Write Envoy's bootstrap, which may contain a token, to an unnamed file; yield (path, descriptor)."""
     with tempfile.TemporaryFile() as file:
         file.write(json.dumps(config).encode())
         file.flush()
@@ -63,14 +64,13 @@ def _bootstrap_file(config: dict[str, Any]) -> Iterator[tuple[str, int]]:
 
 
 def _end_with_parent() -> None:
-    """In the child process: request a signal when the parent is killed (Linux), because nobody would deregister the
-    sidecar."""
+    """In the child (Linux): request SIGTERM if the parent is killed, since nothing would deregister the sidecar."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
 async def _pass_on(source: asyncio.StreamReader | None, target: TextIO) -> None:
-    """Print what Envoy prints. An Envoy that did so itself would wait for a pipe that nobody reads."""
+    """Relay Envoy's output. If Envoy wrote it directly, it would block on a pipe that nobody reads."""
     decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
     while source is not None and (data := await source.read(65536)):
         target.write(decoder.decode(data))
@@ -91,7 +91,7 @@ class EnvoyRun:
         """File to which Envoy writes the address of its admin endpoint."""
 
     async def run(self) -> int:
-        """Run until a signal comes or Envoy ends. Returns the exit code; raises CliError."""
+        """Run until a signal arrives or Envoy exits. Returns the exit code; raises CliError."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             loop.add_signal_handler(number, self._on_signal)
@@ -103,13 +103,13 @@ class EnvoyRun:
                 "--drain-time-s", str(WITHDRAWAL_S), "--drain-strategy", "immediate", *self.plan.arguments,
             ]  # fmt: skip
             try:
-                # In a session of its own, because Ctrl-C at a terminal must not end Envoy before it is drained.
+                # Use a separate session, so that Ctrl-C in a terminal does not stop Envoy before it has drained.
                 process = await asyncio.create_subprocess_exec(
                     *command, pass_fds=(descriptor,), start_new_session=True, preexec_fn=_end_with_parent,
                     stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
                 )  # fmt: skip
             except OSError as error:
-                raise CliError(f"can't run {self.plan.binary}: {error.strerror}") from None
+                raise CliError(f"cannot run {self.plan.binary}: {error.strerror}") from None
             output = asyncio.gather(_pass_on(process.stdout, sys.stdout), _pass_on(process.stderr, sys.stderr))
             ended = asyncio.ensure_future(process.wait())
             stopped = asyncio.ensure_future(self._stopping.wait())
@@ -131,7 +131,7 @@ class EnvoyRun:
         if self._stopping.is_set():
             return 0
         if not self._ready:
-            raise CliError(f"Envoy ended with status {code} before it was ready; it said why above")
+            raise CliError(f"Envoy exited with status {code} before it was ready; see its output above")
         return code if code > 0 else 128 - code
 
     def _on_signal(self) -> None:
@@ -157,7 +157,7 @@ class EnvoyRun:
             say(f"Warning: {remark}: {envoy_install_command()}")
 
     async def _version(self, admin: aiohttp.ClientSession) -> tuple[int, ...]:
-        """Return Envoy's version; empty when it does not say."""
+        """Return Envoy's version; empty if it does not report one."""
         found = re.search(r'"version": "\w+/(\d+)\.(\d+)\.(\d+)', await self._ask(admin, "get", "server_info"))
         return tuple(map(int, found.groups())) if found else ()
 
@@ -179,7 +179,7 @@ class EnvoyRun:
             return ""
 
     async def _drain(self, admin: aiohttp.ClientSession, ended: asyncio.Future[int]) -> None:
-        """Report that the sidecar takes no new calls, and wait until live calls have ended."""
+        """Report that the sidecar is draining, and wait for the calls in flight to finish."""
         with suppress(CliError):
             await asyncio.to_thread(self._begin_maintenance)
         await self._ask(admin, "post", "drain_listeners?graceful&skip_exit")
@@ -198,7 +198,7 @@ class EnvoyRun:
         return replace(self.api, wait_s=DEREGISTER_WAIT_S)
 
     def _begin_maintenance(self) -> None:
-        """Keep new calls away; maintenance that an operator has begun stays theirs."""
+        """Enable maintenance mode to stop new calls, unless an operator already has."""
         sidecar_id, api = self.plan.row["ID"], self._short_api()
         if f"_service_maintenance:{sidecar_id}" not in api.get("/v1/agent/checks").json():
             api.put(f"/v1/agent/service/maintenance/{quote(sidecar_id)}", None, {"enable": "true"})
@@ -216,10 +216,10 @@ class EnvoyRun:
             self._short_api().put(f"/v1/agent/service/deregister/{quote(sidecar_id)}")
         except CliError as error:
             if not (isinstance(error, Refused) and error.status == 404):
-                say(f"the sidecar stays registered as {sidecar_id}, critical: {error}")
+                say(f"cannot deregister the sidecar {sidecar_id}, which stays registered as critical: {error}")
 
 
 @serving_output()
 def run_envoy(plan: EnvoyPlan, api: Api) -> int:
-    """Run one Envoy to its end. Returns the exit code; raises CliError."""
+    """Run Envoy until it exits. Returns the exit code; raises CliError."""
     return asyncio.run(EnvoyRun(plan, api).run())

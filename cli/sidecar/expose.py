@@ -1,4 +1,4 @@
-"""``lictor connect expose``: have a gateway's listener lead to a service, by one command."""
+"""``lictor connect expose``: exposes a service through an ingress gateway listener."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ commands = Commands()
 
 @commands.add(
     "connect expose",
-    Flag("service", "the service", "NAME", required=True),
-    Flag("ingress-gateway", "the gateway, whose ingress-gateway entry is written", "NAME", required=True),
+    Flag("service", "the service to expose", "NAME", required=True),
+    Flag("ingress-gateway", "the gateway whose ingress-gateway entry is updated", "NAME", required=True),
     Flag("port", "the gateway's port", "PORT", required=True, parse=port),
-    Flag("protocol", "of the port: tcp (default), http, http2 or grpc", "NAME"),
-    Flag("host", "a host name of the service, for HTTP (default: NAME.ingress.*)", "HOST", many=True),
+    Flag("protocol", "listener protocol: tcp (default), http, http2 or grpc", "NAME"),
+    Flag("host", "hostname of the service, for HTTP (default: NAME.ingress.*)", "HOST", many=True),
     *API_FLAGS,
     example="-service web -ingress-gateway edge -port 8080 -protocol http -host shop.example",
 )
 def expose(args: Args) -> None:
-    """Lead a port of a gateway to a service, and allow the gateway to call it."""
+    """Route a gateway port to a service, and allow the gateway to call it."""
     api = Api.of(args)
     service, gateway, number = args.text("service"), args.text("ingress-gateway"), args.number("port")
     protocol = (args.text("protocol") or "tcp").lower()
@@ -36,11 +36,11 @@ def expose(args: Args) -> None:
         listener = {"Port": number, "Protocol": protocol, "Services": []}
         listeners.append(listener)
     elif (listener.get("Protocol") or "tcp").lower() != protocol:
-        raise CliError(f"the listener on port {number} speaks {listener.get('Protocol') or 'tcp'}, not {protocol}")
+        raise CliError(f"the listener on port {number} uses {listener.get('Protocol') or 'tcp'}, not {protocol}")
     exposed = {"Name": service, "Hosts": args.many("host")}
     listener["Services"] = [*(one for one in listener["Services"] if one["Name"] != service), exposed]
     if not api.put("/v1/config", entry, {"cas": str(entry.get("ModifyIndex", 0))}).json():
-        raise CliError(f"{INGRESS_GATEWAY.name} {gateway} was changed by somebody else just now: try again")
+        raise CliError(f"{INGRESS_GATEWAY.name} {gateway} was changed concurrently: try again")
     say(f'Successfully updated config entry for ingress service "{gateway}"')
     pair = {"source": gateway, "destination": service}
     there = api.get("/v1/connect/intentions/exact", pair, allow_404=True)

@@ -1,4 +1,4 @@
-"""``lictor gateway``: the way in from outside of the mesh, or out of it, as the entry of the gateway's name says."""
+"""``lictor gateway``: runs an ingress or egress gateway, configured by the entry with the gateway's name."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ commands = Commands()
 
 @commands.add(
     "gateway",
-    Flag("name", "the gateway's name, if it is not the first word", "NAME"),
-    Flag("kind", "api, ingress or terminating (default: by the entry of its name)", "KIND"),
+    Flag("name", "the gateway's name, instead of the NAME argument", "NAME"),
+    Flag("kind", "api, ingress or terminating (default: the kind of the configuration entry with its name)", "KIND"),
     Flag("id", "this instance's id (default: the name)", "ID"),
-    Flag("address", "where clients reach it (default: the agent's address)", "ADDRESS"),
-    Flag("port", "the port that the catalog shows, and at which callers reach a terminating one", "PORT", parse=port),
-    Flag("bind-address", "the IP address on which it listens (default: all)", "IP"),
+    Flag("address", "address advertised to clients (default: the agent's address)", "ADDRESS"),
+    Flag("port", "port to register in the catalog; a terminating gateway also listens on it", "PORT", parse=port),
+    Flag("bind-address", "IP address to listen on (default: all)", "IP"),
     *SERVING_FLAGS,
     *API_FLAGS,
     words="[NAME]",
@@ -41,20 +41,21 @@ commands = Commands()
 )
 @serving_output()
 def gateway(args: Args) -> int:
-    """Run a gateway: it takes calls from outside of the mesh, or leads calls out, as the entry of its name says."""
+    """Run an ingress or egress gateway, configured by the configuration entry with the same name."""
     name = args.words[0] if args.words else args.text("name")
     if not name:
-        raise UsageError("lictor gateway: name the gateway, as its entry is named")
+        raise UsageError("lictor gateway: NAME is required; use the name of the gateway's configuration entry")
     given = args.text("kind")
     if given and given not in _KINDS:
-        raise UsageError(f"lictor gateway: -kind {given}: it is {', '.join(_KINDS)}")
+        raise UsageError(f"lictor gateway: -kind {given}: must be one of {', '.join(_KINDS)}")
     address = Address(args.text("address"), args.number("port"), args.text("bind-address"))
     return run_gateway(args, name, args.text("id") or name, address, kind=_KINDS.get(given, ""))
 
 
 def _kind_of(api: Api, name: str, last: str) -> str:
-    """Return the kind of a gateway by the entry of its name; without any it is an API gateway. ``last``: the kind
-    that it last ran as, used while no server is reachable."""
+    """Return the kind of the configuration entry with this name; an API gateway if there is none. ``last`` is the
+    kind that it last ran as, used while no server is reachable.
+    """
     asked = briefly(api) if last else api
     try:
         for kind in _KINDS.values():
@@ -69,7 +70,7 @@ def _kind_of(api: Api, name: str, last: str) -> str:
 
 
 class Address(NamedTuple):
-    """Where a gateway is reached, as the catalog shows it, and where it listens; empty: on all addresses."""
+    """A gateway's registered address and port, and its bind address (empty for all)."""
 
     host: str
     port: int
@@ -86,8 +87,9 @@ def run_gateway(
     *,
     registers: bool = True,
 ) -> int:
-    """Register a gateway's instance, and serve. ``kind``: empty for that of its entry; ``registers``: else the
-    instance is registered already, and stays so at the end."""
+    """Register a gateway instance and run it. An empty ``kind`` means the kind of its configuration entry. Without
+    ``registers``, the instance must already be registered, and stays registered on exit.
+    """
     from cli.sidecar.plan import SidecarPlan
     from cli.sidecar.ports import PortChoice, ports_of
     from cli.sidecar.public_address import PublicAddress, public_address
@@ -97,7 +99,7 @@ def run_gateway(
     serving = serving_options(args, "lictor gateway")
     there = registered(api, instance)
     if there is not None and there.get("Kind") not in ALL_GATEWAYS:
-        raise CliError(f"{instance} is registered as a service of its own: give the gateway another -id")
+        raise CliError(f"{instance} is already registered as another service: give the gateway another -id")
     if not registers and there is not None:
         name = str(there["Service"])
     startup = startup_of(api, name, instance)
@@ -113,7 +115,7 @@ def run_gateway(
     register_check(api, instance, deregister_after)
     config = {"bind_address": address.bind_host} if address.bind_host else {}
     public = PublicAddress()
-    if kind == KIND_TERMINATING_GATEWAY:  # the sidecars of callers come to it
+    if kind == KIND_TERMINATING_GATEWAY:  # callers' sidecars connect to it
         row = api.get(f"/v1/agent/service/{quote(instance)}")
         host, number = str(row.json().get("Address") or ""), int(row.json().get("Port") or 0)
         public = public_address(config, host, number, row.headers.get("X-Lictor-Node-Address", ""))
@@ -147,25 +149,26 @@ _ENVOYS = (
     "prometheus-scrape-path", "prometheus-backend-port", "prometheus-ca-file", "prometheus-ca-path",
     "prometheus-cert-file", "prometheus-key-file",
 )  # fmt: skip
-"""What Envoy alone has."""
+"""Flags that apply only to Envoy."""
 
 
 def gateway_as_consul(args: Args, kind: str | None = None) -> int:
-    """Run a gateway as ``consul connect envoy -gateway`` is typed. Envoy's own flags have no use here. ``kind``: that
-    of a registered one."""
+    """Run a gateway from ``consul connect envoy -gateway`` flags, ignoring those for Envoy. ``kind`` is set for a
+    gateway that is already registered.
+    """
     given = args.text("gateway")
     kind = kind or _KINDS.get(given)
     if kind is None:
-        absent = "there are no mesh gateways, which lead to other datacenters"
-        reason = absent if given == "mesh" else "it is api, ingress or terminating"
+        absent = "mesh gateways are not supported"
+        reason = absent if given == "mesh" else "must be api, ingress or terminating"
         raise UsageError(f"lictor connect envoy: -gateway {given}: {reason}")
     if args.on("bootstrap"):
-        raise UsageError("lictor connect envoy: a gateway is no Envoy and has no bootstrap: leave out -bootstrap")
+        raise UsageError("lictor connect envoy: gateways do not use Envoy and have no bootstrap: omit -bootstrap")
     if other := next((name for name in _FOR_SIDECARS if args.given(name)), ""):
-        raise UsageError(f"lictor connect envoy: -{other} is for sidecars: a gateway stands for no service")
+        raise UsageError(f"lictor connect envoy: -{other} applies only to sidecars, not to gateways")
     unused = [f"-{name}" for name in _ENVOYS if args.given(name)]
     if unused or args.rest:
-        note(f"The gateway is Lictor's own, without Envoy: {', '.join((*unused, *args.rest))} has no use")
+        note(f"Lictor's gateway does not use Envoy; ignoring {', '.join((*unused, *args.rest))}")
     name, proxy_id = args.text("service") or kind, args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
     host, _, number = args.text("address").rpartition(":")
     if not args.on("register") and not proxy_id:

@@ -1,6 +1,6 @@
-"""A process that stays when its sidecar is replaced: it started the app, or a program such as a shell waits for it.
+"""Keeps the original process alive after a sidecar reload, if it started the app or a shell is waiting for it.
 
-To the sidecars that follow it is their service manager, by systemd's protocol (sd_notify(3)).
+It acts as the service manager of the replacement sidecars, using systemd's protocol (sd_notify(3)).
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ MESSAGE_MAX = 4096
 
 
 class Keeper:
-    """Follows the main process of a sidecar from one replacement to the next."""
+    """Tracks a sidecar's main process across replacements."""
 
     def __init__(self) -> None:
         self.pid = 0
-        """The sidecar's present process; 0 before the first replacement."""
+        """The sidecar's current process; 0 before the first replacement."""
         self._told_to_end = False
         self._directory = Path(tempfile.mkdtemp(prefix="lictor-sidecar-"))
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -51,7 +51,7 @@ class Keeper:
             name, _, value = line.partition("=")
             if name == "MAINPID" and value.isdigit():
                 self.pid = int(value)
-        if lines and lines[0].startswith("FDSTORE"):  # our own service manager keeps them
+        if lines and lines[0].startswith("FDSTORE"):  # pass them on to our own service manager
             notify(*lines, sock=sockets[0] if sockets else None)
         for sock in sockets:
             sock.close()
@@ -63,13 +63,13 @@ class Keeper:
             os.kill(self.pid, number)
 
     async def end(self) -> None:
-        """End the sidecar, and wait for that."""
-        if not self._told_to_end:  # a second signal would cut its calls
+        """Stop the sidecar and wait for it to exit."""
+        if not self._told_to_end:  # a second signal would abort its calls in flight
             self.send_signal(signal.SIGTERM)
         await self.until_ended()
 
     async def until_ended(self) -> None:
-        """Wait until the sidecar has ended and no other has taken its place."""
+        """Wait until the sidecar has exited without being replaced."""
         followed = 0
         while followed != self.pid:
             followed = self.pid

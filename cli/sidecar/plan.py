@@ -1,4 +1,4 @@
-"""How to run a sidecar, and the registration that follows from it."""
+"""A sidecar's resolved settings, and the registration that is derived from them."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ from proxy.roles.options import BoundPorts, SidecarOptions
 from raftstate.model.address import LOOPBACK
 
 FIRST_OWN_PORT = 22000
-"""First port for upstreams that may lead to the app itself. It leaves 21000 free for the sidecar of a client on the
-same host, where the walkthrough expects it."""
+"""First port for upstreams that may resolve to the app itself. It leaves 21000 free for the sidecar of a client on
+the same host, where the walkthrough expects it.
+"""
 
 
 @dataclass(frozen=True)
@@ -25,21 +26,21 @@ class SidecarPlan:
     service_id: str
     app_port: int
     protocol: str = ""
-    """Protocol of the app; empty: by ``service-defaults`` or ``proxy-defaults``, else TCP."""
+    """The app's protocol. If empty, it comes from ``service-defaults`` or ``proxy-defaults``, and defaults to TCP."""
     public: PublicAddress = field(default_factory=PublicAddress)
     app_address: str = LOOPBACK
     """Where the sidecar reaches the app."""
     upstreams: tuple[UpstreamSpec, ...] = ()
     ports: PortChoice = field(default_factory=PortChoice)
     serving: SidecarOptions = field(default_factory=SidecarOptions)
-    """The sidecar's options, but for the ports that :meth:`options` adds."""
+    """The sidecar's options, without the ports that :meth:`options` adds."""
     drain_s: float = 5.0
     workers: int = 1
     """Worker processes."""
     config: dict[str, Any] = field(default_factory=dict)
     """``Config`` of the registration, without the protocol."""
     registered: dict[str, Any] | None = None
-    """Kept fields of a registration that existed before. It stays registered when the sidecar ends."""
+    """The preserved fields of an existing registration, which stays registered when the sidecar exits."""
     wait_s: float = 10.0
     """How long to wait for the agent, and for a leader of its cluster."""
     command: tuple[str, ...] = ()
@@ -48,7 +49,7 @@ class SidecarPlan:
     gateway: str = ""
     """For a gateway: the kind of its configuration entry."""
     signs_of_life: bool = False
-    """Whether the instance has a check that passes as long as the sidecar reports it."""
+    """Whether the instance has a TTL check that the sidecar keeps passing."""
 
     @property
     def sidecar_id(self) -> str:

@@ -22,7 +22,7 @@ class PortChoice:
     """Which ports to try for a listener whose port is not specified."""
 
     reserved: frozenset[int] = frozenset()
-    """Registered for others."""
+    """Ports that are registered for other services."""
     previous: Mapping[tuple[str, str], int] = field(default_factory=dict)
     """By kind and name: the ports in the sidecar's own registration. Its app may still be using them."""
     ephemeral_public: bool = False
@@ -53,7 +53,7 @@ class ChosenSockets(KeptSockets):
     """Listening sockets whose automatic ports follow a :class:`PortChoice`."""
 
     def __init__(self, found: Mapping[str, socket.socket], choice: PortChoice) -> None:
-        """``found``: the sockets that the previous process has left."""
+        """``found`` holds the sockets inherited from the previous process."""
         super().__init__(found, keep_socket, forget_socket)
         self._choice = choice
 

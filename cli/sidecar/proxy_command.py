@@ -1,4 +1,4 @@
-"""``lictor connect proxy``: the sidecar under the flags of Consul's own proxy."""
+"""``lictor connect proxy``: runs the sidecar with the flags of Consul's built-in proxy."""
 
 from __future__ import annotations
 
@@ -49,12 +49,15 @@ def _upstream(text: str) -> dict[str, Any]:
 
 
 def proxy(connect: Callable[[Args], int], args: Args) -> int:
-    """Run the sidecar of a registered service, or of one that is registered as long as the sidecar runs."""
+    """Run the sidecar of a service. If the service is not registered, register it while the sidecar runs."""
     own = ("service", "service-addr", "listen", "upstream")
     shared = {flag.name: args.value(flag.name) for flag in API_FLAGS if args.given(flag.name)}
     if args.given("sidecar-for"):
         if clash := [flag for flag in own if args.given(flag)]:
-            raise UsageError(f"lictor connect proxy: -{clash[0]} stands in the registration that -sidecar-for names")
+            raise UsageError(
+                f"lictor connect proxy: -{clash[0]} cannot be used with -sidecar-for, which reads it from the "
+                "registration"
+            )
         return connect(Args({**shared, "sidecar-for": args.text("sidecar-for")}, [], []))
     if not args.given("service"):
         raise UsageError("lictor connect proxy: give -service NAME or -sidecar-for ID")

@@ -1,10 +1,10 @@
-"""``proxy.json``: what a sidecar stands in front of.
+"""``proxy.json``: the services that sidecars run for.
 
     {"services": [{"name": "web", "port": 8080, "id": "web-1", "protocol": "http", "public_port": 20000,
                    "upstreams": [{"name": "backend", "service": "api", "port": 8080, "bind_port": 21000,
                                   "config": {"locality": "zone"}}]}]}
 
-Only ``name`` and ``port`` are needed. All errors of a file are reported at once, each by its path in the file.
+Only ``name`` and ``port`` are required. All errors are reported at once, each with its path in the file.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class ProxyService:
 
     name: str
     port: int = 0
-    """The app's own port; 0 if it takes no calls."""
+    """The app's own port; 0 if it accepts no calls."""
     id: str = ""
     protocol: str = ""
     """Empty if the file has none."""
@@ -55,7 +55,7 @@ class ProxyService:
 
 
 class _Reader:
-    """Conversion of the file's JSON to values, which collects all errors."""
+    """Converts the file's JSON to values, collecting all errors."""
 
     def __init__(self) -> None:
         self.errors: list[str] = []
@@ -77,7 +77,7 @@ class _Reader:
         if value is None and not needed:
             return ""
         if not isinstance(value, str) or not value:
-            self.fail(path, "is missing" if value is None else "must be a text that is not empty")
+            self.fail(path, "is missing" if value is None else "must be a non-empty string")
             return ""
         return value
 
@@ -88,11 +88,11 @@ class _Reader:
         return value
 
     def port(self, path: str, entry: dict[str, Any], key: str) -> int:
-        """Read a port that may be left out: 0 then."""
+        """Read an optional port; 0 if it is absent."""
         return self.number(f"{path}.{key}", entry[key], "port", 1, 65535) if key in entry else 0
 
     def address(self, path: str, value: Any) -> str:
-        """Read an IP address; names are refused because they may change."""
+        """Read an IP address. Hostnames are rejected because their addresses can change."""
         text = self.text(path, value)
         if text:
             try:
@@ -187,16 +187,16 @@ def read_proxy_file(path: str) -> tuple[ProxyService, ...]:
         text = read_text(path)
     except FileNotFoundError:
         raise UsageError(
-            f"there is no {path}. Write it before the sidecar starts, such as: "
-            '{"services": [{"name": "web", "port": 8080}]}'
+            f"{path} does not exist. Create it before starting the sidecar, for example: "
+            f'{{"services": [{{"name": "web", "port": 8080}}]}}'
         ) from None
     except (OSError, NotText) as error:
-        raise UsageError(f"can't read {path}: {error}") from None
+        raise UsageError(f"cannot read {path}: {error}") from None
     return parse_proxy_file(text, path)
 
 
 def choose(services: tuple[ProxyService, ...], name: str, instance: str, path: str) -> ProxyService:
-    """Return the entry that the flags mean. Raises :class:`UsageError` when they contradict the file."""
+    """Return the entry that the flags select. Raises :class:`UsageError` if they conflict with the file."""
     matching = [
         one for one in services if (not name or one.name == name) and (not instance or one.id in ("", instance))
     ]
@@ -206,9 +206,9 @@ def choose(services: tuple[ProxyService, ...], name: str, instance: str, path: s
     wanted = " ".join([*([f"-name {name}"] if name else []), *([f"-service-id {instance}"] if instance else [])])
     if matching:
         raise UsageError(
-            f"{path} has several services that fit {wanted or 'the flags'}: {there}. Give -name or an id"
+            f"{path} has several services that match {wanted or 'the flags'}: {there}. Give -name or an id"
         )
     raise UsageError(
-        f"{path} contradicts the flags: it describes {there}, but the command says {wanted}. Name a"
-        " file of this service, or leave -proxy out"
+        f"{path} conflicts with the flags: it describes {there}, but the flags specify {wanted}. Use this service's "
+        "file, or omit -proxy"
     )

@@ -1,4 +1,4 @@
-"""Public address of a sidecar: where it listens, and where its registration says that others reach it."""
+"""The address of a sidecar's mTLS listener: where it binds, and what it advertises in its registration."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from raftstate.model.address import EVERY_ADDRESS, LOOPBACK, listen_address
 
 @dataclass(frozen=True)
 class PublicAddress:
-    """Address of the public listener, with the registered one where it differs."""
+    """The bind address of the mTLS listener, and the registered address if it differs."""
 
     host: str = LOOPBACK
     port: int = 0

@@ -1,7 +1,7 @@
-"""What is registered with the agent, and sidecars for ``connect -sidecar-for``.
+"""Reads registrations from the agent, including the sidecars for ``connect -sidecar-for``.
 
-Consul's clients register them beside their service (``Connect.SidecarService``), or as a service of kind
-``connect-proxy``, with port, upstreams and settings.
+Consul clients register a sidecar inside its service (``Connect.SidecarService``), or as a separate service of kind
+``connect-proxy``, with its port, upstreams and settings.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def _upstream(where: str, row: Mapping[str, Any]) -> UpstreamSpec:
     if host == "localhost":
         host = LOOPBACK
     if not is_loopback(host):
-        raise CliError(f"{where}: LocalBindAddress is {host}, but an upstream's port is opened on loopback only")
+        raise CliError(f"{where}: LocalBindAddress is {host}, but upstreams can listen only on loopback")
     name = str(row.get("UpstreamName") or row.get("DestinationName") or "")
     return UpstreamSpec(
         name,

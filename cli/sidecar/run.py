@@ -1,4 +1,4 @@
-"""One sidecar in the foreground: ports, registration, configuration, the app as a child process, signals."""
+"""Runs a sidecar in the foreground: ports, registration, configuration, the app as a child process, and signals."""
 
 from __future__ import annotations
 
@@ -47,17 +47,18 @@ if TYPE_CHECKING:
 
 DEREGISTER_WAIT_S = 3.0
 ANNOUNCE_S = 0.5
-"""How long an ending sidecar takes new calls, until others know that they are to use other instances."""
+"""How long a stopping sidecar still accepts new calls, while callers learn to use other instances."""
 REPLACED_DRAIN_S = 600.0
-"""How long the calls of a replaced process may take to end. It is Envoy's default at its hot restart."""
+"""How long a replaced process may drain. This is Envoy's default for a hot restart."""
 
 
 class Runner:
     """One run of ``lictor connect``."""
 
     def __init__(self, plan: SidecarPlan, api: Api, *, files: int = 0, before: Predecessor | None = None) -> None:
-        """``files``: limit of descriptors for the child process; 0: the same as for this one. ``before``: the process
-        that this one replaces."""
+        """``files`` is the child's open file limit (0 to inherit ours). ``before`` is the process that this one
+        replaces.
+        """
         self.plan = plan
         self.api = api
         options = plan.options()
@@ -80,24 +81,24 @@ class Runner:
         self._child: asyncio.subprocess.Process | None = None
         self._files = files
         self._ending: asyncio.Task[None] | None = None
-        """Ends the child after SIGTERM, once other instances are used."""
+        """Stops the child after SIGTERM, once callers have moved to other instances."""
         self._stream: UpdateStream | None = None
         self._announced = False
         self._signals: list[signal.Signals] = []
         """Signals received before there was a child process."""
         self._before = before
         self._takeover_error = ""
-        """Why this process cannot serve in place of that one."""
+        """Why this process cannot take over from the previous one."""
         self._beginning: asyncio.Task[None] | None = None
         self._signs: asyncio.Task[None] | None = None
         self._replacing: asyncio.Task[None] | None = None
         self._replaced = False
         """Whether another process is the sidecar now."""
         self._keeper: Keeper | None = None
-        """Follows that process, where this one has to stay."""
+        """Tracks the replacement process, if this one has to stay alive."""
 
     async def run(self) -> int:
-        """Run until a signal, or the child's end. Returns the exit code; raises :class:`CliError`."""
+        """Run until a signal arrives or the child exits. Returns the exit code; raises :class:`CliError`."""
         try:
             self.ports = await self.sidecar.bind()
         except ProxyError as error:
@@ -164,20 +165,20 @@ class Runner:
             self.stopping.set()
 
     async def _begin(self) -> None:
-        """Take the last process's place, and tell the service manager."""
+        """Take over from the previous process, and notify the service manager."""
         if self._before is not None and not await self._before.take_over():
             self.stopping.set()
             return
-        self._before = None  # the registration is this process's from here on
+        self._before = None  # this process owns the registration from here on
         self.sidecar.sockets.begin()
         notify_ready()
 
     async def _replace(self, stream: UpdateStream) -> None:
-        """Start this program anew, and leave the sockets and the configuration to that process."""
+        """Start a new process, and hand over the sockets and the configuration stream."""
         if not self.ready.is_set() or self.sidecar.draining:
-            say("This sidecar can't be replaced: it is not ready, or ends")
+            say("Cannot reload this sidecar: it is not ready, or is shutting down")
             return
-        from cli.sidecar.keeper import Keeper  # psutil takes a while to load
+        from cli.sidecar.keeper import Keeper  # psutil is slow to import
 
         stays = bool(self.plan.command) or not os.environ.get("NOTIFY_SOCKET")
         keeper = Keeper() if stays else None
@@ -185,7 +186,7 @@ class Runner:
         try:
             successor = await start_successor(self.sidecar.sockets.all(), keeper.environment if keeper else {})
         except CliError as error:
-            say(f"No other process takes over, and this one goes on: {error}")
+            say(f"Reload failed, and this process keeps serving: {error}")
             if keeper is not None:
                 keeper.close()
             return
@@ -200,16 +201,16 @@ class Runner:
         successor.go()
         if self._signs is not None:
             self._signs.cancel()
-        say(f"Process {successor.pid} is the sidecar now. The calls of process {os.getpid()} go on until they end")
+        say(f"Process {successor.pid} is the sidecar now. Process {os.getpid()} is draining its calls in flight")
         self.sidecar.start_drain(REPLACED_DRAIN_S, replaced=True)
 
     async def _follow(self, keeper: Keeper) -> None:
-        """Wait for the end of the process that has taken over; it is to end with its app."""
+        """Wait for the replacement process to exit, stopping it if its app has exited."""
         await (keeper.end() if self.plan.command else keeper.until_ended())
         keeper.close()
 
     async def _open(self, stream: UpdateStream) -> bool:
-        """Open the stream of configuration; return False when a signal came first."""
+        """Open the configuration stream; return False if a signal arrived first."""
         opening = asyncio.ensure_future(stream.open(self.plan.wait_s))
         stopped = asyncio.ensure_future(self.stopping.wait())
         try:
@@ -245,7 +246,7 @@ class Runner:
             ready.cancel()
 
     async def _drain(self, stream: UpdateStream) -> None:
-        """Take no new calls, and wait for the live ones to end."""
+        """Stop accepting calls, and wait for those in flight to finish."""
         if len(self._signals) > 1 or not self.plan.drain_s:
             await self.sidecar.drain(0.0)
             return
@@ -253,8 +254,8 @@ class Runner:
             await self.sidecar.drain(self.plan.drain_s)
             return
         await self._announce(stream)
-        # A service manager ends the app at the same time, and the app may have calls to make until then. At a
-        # terminal only the sidecar is ended.
+        # A service manager stops the app at the same time, and the app may still make calls until it exits. In a
+        # terminal, only the sidecar is stopped.
         app_runs = bool(self.ports.upstreams) and not self.plan.command and self._signals == [signal.SIGTERM]
         watching = asyncio.ensure_future(self._watch_app()) if app_runs else None
         await self.sidecar.drain(self.plan.drain_s, app_runs=app_runs)
@@ -262,15 +263,15 @@ class Runner:
             watching.cancel()
 
     async def _announce(self, stream: UpdateStream) -> None:
-        """Let others know that they are to use other instances, once."""
+        """Announce the drain, once, so that callers move to other instances."""
         if self.sidecar.report().mesh_connections and not self._announced:
             self._announced = True
             stream.announce_drain()
             await asyncio.sleep(ANNOUNCE_S)
 
     async def _watch_app(self) -> None:
-        """Note the app's end, or that only the sidecar is ended, where the app's processes are visible."""
-        from cli.sidecar.app_process import until_no_more_calls  # psutil takes a while to load
+        """Detect that the app has exited or is not shutting down, if its processes are visible."""
+        from cli.sidecar.app_process import until_no_more_calls  # psutil is slow to import
 
         if self.plan.app_port and await until_no_more_calls(self.plan.app_port, self.sidecar.live_calls):
             self.sidecar.app_ended()
@@ -283,8 +284,8 @@ class Runner:
                 *command, env=variables, preexec_fn=partial(lower_limit, self._files) if self._files else None
             )
         except OSError as error:
-            raise CliError(f"can't run {command[0]}: {error.strerror}") from None
-        for number in self._signals:  # they came while the child was being born
+            raise CliError(f"cannot run {command[0]}: {error.strerror}") from None
+        for number in self._signals:  # received while the child was starting
             with suppress(ProcessLookupError):
                 self._child.send_signal(number)
         code = await self._child.wait()
@@ -352,17 +353,23 @@ class Runner:
             say(_token_line(self.plan, token_error) if token_error else "The ACL token is accepted again")
         elif config.registered != self._registered:
             self._registered = config.registered
-            gone = f"{self.plan.service_id} was deregistered: the calls to it have ended, and none is taken"
-            say(gone if not config.registered else f"{self.plan.service_id} is registered again, and takes calls")
+            gone = (
+                f"{self.plan.service_id} was deregistered: its inbound calls were closed, and new ones are rejected"
+            )
+            say(gone if not config.registered else f"{self.plan.service_id} is registered again, and accepts calls")
         if config.outside is not None:
             for _, _, changed in difference(self._printed_outside, config.outside):
                 for service in changed:
                     self._say_of(service.name, _outside_line(service))
             self._printed_outside = config.outside
             if not config.outside:
-                self._say_of("", f"It leads nowhere: write a terminating-gateway entry named {self.plan.service}")
+                self._say_of(
+                    "",
+                    "The gateway has no external services: write a terminating-gateway entry named "
+                    f"{self.plan.service}",
+                )
         elif self.plan.gateway and config.upstreams_known and not config.upstreams:
-            missing = f"It has no listener: write an {self.plan.gateway} entry named {self.plan.service}"
+            missing = f"The gateway has no listener: write an {self.plan.gateway} entry named {self.plan.service}"
             self._say_of("", f"{missing} (docs/tasks/ingress.md)")
         printed, self._printed_upstreams = self._printed_upstreams, config.upstreams
         for spec in config.upstreams if config.upstreams is not printed else ():
@@ -374,11 +381,11 @@ class Runner:
                 line = f"upstream {spec.name} is this service's own port {spec.loopback_port}"
             else:
                 count = len(by_key(_instances(spec)))
-                line = f"upstream {spec.name} leads to {spec.service}, {count} instance{'' if count == 1 else 's'}"
+                line = f"upstream {spec.name} routes to {spec.service}, {count} instance{'' if count == 1 else 's'}"
             self._say_of(spec.name, line)
 
     def _say_of(self, upstream: str, line: str) -> None:
-        """Print a line about an upstream, once until it changes."""
+        """Print a line about an upstream, unless it is unchanged."""
         if self._upstream_lines.get(upstream) != line:
             self._upstream_lines[upstream] = line
             say(line)
@@ -396,7 +403,7 @@ class Runner:
         taken = (
             f"for the app at {host_port(plan.app_address, plan.app_port)}"
             if plan.app_port
-            else "takes no calls: the app has no port"
+            else "accepts no calls: the app has no port"
         )
         say(f"  public    {host_port(plan.public.host, self.ports.public_port)}  {taken}")
         for name, address in self._upstream_addresses().items():
@@ -408,7 +415,7 @@ class Runner:
             say(f"  admin     http://{LOOPBACK}:{self.ports.admin_port}/stats")
 
     def _deregister(self) -> None:
-        # The agent withdraws an instance's sidecar with it.
+        # Deregistering an instance also deregisters its sidecar.
         gone = self.plan.service_id if self.plan.deregister_app else self.plan.sidecar_id
         try:
             replace(self.api, wait_s=DEREGISTER_WAIT_S).put(
@@ -416,12 +423,12 @@ class Runner:
             )
         except CliError as error:
             if isinstance(error, Refused) and error.status in (404, 409):
-                return  # it is gone already, perhaps with its service, or another process has taken its place
-            say(f"{gone} stays registered, critical: {error}")
+                return  # already deregistered, perhaps with its service, or taken over by another process
+            say(f"cannot deregister {gone}, which stays registered as critical: {error}")
 
 
 def _token_line(plan: SidecarPlan, error: str) -> str:
-    """Return what is printed when the ACL token has been rejected."""
+    """Return the message for a rejected ACL token."""
     effect = "keeps serving its last routes" if plan.gateway in GATEWAYS else "rejects incoming calls"
     return (
         f"{plan.service_id} gets no more configuration and {effect}: {error}. Restart it with a valid token, or put"
@@ -430,7 +437,7 @@ def _token_line(plan: SidecarPlan, error: str) -> str:
 
 
 def _listener_line(listener: SidecarUpstream) -> str:
-    """Return what is printed of a gateway's listener."""
+    """Return the status line of a gateway listener."""
     count = len(by_key(_instances(listener)))
     tls = " with TLS" if listener.listener is not None and listener.listener.tls is not None else ""
     behind = f"{count} instance{'' if count == 1 else 's'} behind it"
@@ -438,11 +445,11 @@ def _listener_line(listener: SidecarUpstream) -> str:
 
 
 def _outside_line(service: OutsideService) -> str:
-    """Return what is printed of a service outside of the mesh."""
+    """Return the status line of an external service."""
     if not service.places:
-        return f"service {service.name}: neither an instance nor a Destination says where it is"
+        return f"service {service.name}: no address, because it has neither an instance nor a Destination"
     where = ", ".join(host_port(place.host, place.port) for place in service.places[:5])
-    how = "by TLS" if service.tls is not None else "as its callers speak"
+    how = "with TLS origination" if service.tls is not None else "without TLS origination"
     return f"service {service.name}: {service.protocol} to {where}, {how}"
 
 
@@ -454,13 +461,13 @@ def _instances(upstream: SidecarUpstream) -> Iterable[Endpoint]:
 
 
 def run_sidecar(plan: SidecarPlan, api: Api, *, verbose: bool = False) -> int:
-    """Run one sidecar to its end. Returns the exit code; raises :class:`CliError`."""
+    """Run a sidecar until it exits. Returns the exit code; raises :class:`CliError`."""
     level = logging.DEBUG if verbose else logging.INFO
     logging.basicConfig(level=level, format="%(asctime)s %(levelname)s %(message)s", handlers=[log_handler()])
     files = raise_limit()
     before = predecessor()
     if before is not None:
-        plan = replace(plan, command=())  # the app runs
+        plan = replace(plan, command=())  # the app is already running
 
     async def main() -> int:
         return await Runner(plan, api, files=files, before=before).run()

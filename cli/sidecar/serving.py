@@ -1,4 +1,4 @@
-"""Flags that sidecars and gateways share: their processes, their figures, and where they write down calls."""
+"""Flags that sidecars and gateways share: workers, metrics, access logs and tracing."""
 
 from __future__ import annotations
 
@@ -14,10 +14,15 @@ if TYPE_CHECKING:
     from proxy.roles.options import SidecarOptions
 
 SERVING_FLAGS = (
-    Flag("admin-port", "serve figures on this loopback port; 0: the first free one from 19000", "PORT", parse=port),
-    Flag("drain", "how long live calls may take to end (default 5s)", "TIME", parse=duration),
-    Flag("workers", "processes that serve, sharing the ports (default 1)", "N", parse=whole),
-    Flag("access-log", "a line of JSON for each call, appended to it (-: printed); SIGHUP opens it anew", "FILE"),
+    Flag(
+        "admin-port",
+        "serve the admin endpoint and metrics on this loopback port; 0 picks the first free port from 19000",
+        "PORT",
+        parse=port,
+    ),
+    Flag("drain", "how long calls in flight may take to finish at shutdown (default 5s)", "TIME", parse=duration),
+    Flag("workers", "number of worker processes, which share the ports (default 1)", "N", parse=whole),
+    Flag("access-log", "append a JSON line per call to this file (- for stdout); SIGHUP reopens it", "FILE"),
     Flag(
         "otlp-endpoint",
         "send spans of traced requests to this collector, such as http://127.0.0.1:4318"
@@ -26,31 +31,31 @@ SERVING_FLAGS = (
     ),
     Flag(
         "otlp-sample",
-        "trace this part, 0 to 1, of the requests that come without a traceparent (0)",
+        "fraction of requests without a traceparent to trace, 0 to 1 (default 0)",
         "RATIO",
         parse=ratio,
     ),
-    Flag("verbose", "log more", switch=True),
+    Flag("verbose", "enable debug logging", switch=True),
 )
 
 
 def serving_options(args: Args, command: str) -> SidecarOptions:
-    """Return what the flags and the environment say. ``command``: who asks, for errors.
+    """Return the options from the flags and the environment. ``command`` names the command in errors.
 
-    The headers for the collector come from the environment alone, because they are usually secret.
+    Headers for the collector come only from the environment, because they usually contain secrets.
     """
-    importlib.import_module("proxy.net.light_aiohttp")  # before what follows imports aiohttp
+    importlib.import_module("proxy.net.light_aiohttp")  # must precede the imports below, which load aiohttp
     from proxy.roles.options import OFF, SidecarOptions
     from proxy.telemetry.otlp_headers import endpoint_of, headers_of, resource_of, traces_url
 
     given, share = args.text("otlp-endpoint"), args.share("otlp-sample")
     endpoint = traces_url(given) if given else endpoint_of(os.environ)
     if share and not endpoint:
-        raise UsageError(f"{command}: -otlp-sample needs -otlp-endpoint, the collector that takes the spans")
+        raise UsageError(f"{command}: -otlp-sample needs -otlp-endpoint, the collector that receives the spans")
     if endpoint and not _is_address(endpoint):
         raise UsageError(
-            f"{command}: -otlp-endpoint must be http:// or https:// with a host, such as http://127.0.0.1:4318,"
-            " and neither user, query nor fragment"
+            f"{command}: -otlp-endpoint must be http:// or https:// with a host, such as http://127.0.0.1:4318, "
+            "without credentials, query or fragment"
         )
     try:
         headers, resource = (headers_of(os.environ), resource_of(os.environ)) if endpoint else ((), ())
@@ -67,10 +72,10 @@ def serving_options(args: Args, command: str) -> SidecarOptions:
 
 
 def _is_address(url: str) -> bool:
-    """Whether a URL says where to send something, and nothing else."""
+    """Whether a URL is a plain HTTP(S) endpoint, without credentials, query or fragment."""
     try:
         parts = urlsplit(url)
         known = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
-    except ValueError:  # the port is no number, brackets do not match
+    except ValueError:  # an invalid port or unbalanced brackets
         return False
     return known and not (parts.username or parts.password or parts.query or parts.fragment)

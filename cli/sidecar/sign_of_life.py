@@ -1,6 +1,6 @@
-"""The check of an instance whose app has no port: it passes while the sidecar of ``lictor connect -register`` runs.
+"""The TTL check of an instance whose app has no port. It passes while ``lictor connect -register`` runs.
 
-An app with a port has a check of that port. Without one nothing would tell that sidecar and app were killed.
+An app with a port has a TCP check. Without either check, nothing would detect that the sidecar and app were killed.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ INTERVAL_S = 10.0
 
 
 def register_check(api: Api, instance: str, deregister_after: str = "") -> None:
-    """Register the check with the agent. ``deregister_after``: how long after its failure the instance is removed.
+    """Register the check with the agent. The instance is deregistered once it has been critical for
+    ``deregister_after``.
 
     Raises :class:`CliError`.
     """
@@ -33,13 +34,13 @@ def register_check(api: Api, instance: str, deregister_after: str = "") -> None:
 
 
 async def keep_passing(api: Api, instance: str) -> None:
-    """Report again and again that the sidecar runs."""
+    """Refresh the TTL check periodically."""
     while True:
         await asyncio.sleep(INTERVAL_S)
         try:
             await asyncio.to_thread(api.put, f"/v1/agent/check/pass/{quote(_check_id(instance))}")
         except CliError:
-            continue  # the agent is away, or the instance was deregistered: its stream says so
+            continue  # the agent is down or the instance was deregistered; the configuration stream reports both
 
 
 def _check_id(instance: str) -> str:

@@ -1,4 +1,4 @@
-"""What a sidecar or gateway asks its agent before it serves. At boot, agent and servers may start later than it."""
+"""Requests that a sidecar or gateway makes before it serves. At boot, the agent and servers may start after it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ BRIEF_S = 1.0
 
 
 def is_temporary(error: CliError) -> bool:
-    """Whether an error ends when the agent or the servers have started."""
+    """Whether an error clears once the agent or the servers have started."""
     if isinstance(error, Refused):
         return error.reason == TOKEN_UNVERIFIED
     return isinstance(error, NoAgent | NoLeader | OutcomeUnknown)
@@ -37,7 +37,7 @@ class PatientApi(Api):
 
     @classmethod
     def waiting(cls, api: Api, args: Args) -> PatientApi:
-        """Return a client like ``api`` that waits as long as ``-wait`` says, by default indefinitely."""
+        """Return a client like ``api`` that waits for the ``-wait`` time, by default indefinitely."""
         patience_s = args.seconds("wait", math.inf)
         settings = {one.name: getattr(api, one.name) for one in fields(Api)}
         return cls(**settings | {"wait_s": min(patience_s, ATTEMPT_S)}, patience_s=patience_s)
@@ -60,17 +60,17 @@ class PatientApi(Api):
 def waiting_text(error: CliError) -> str:
     """Return what is printed when a temporary error delays the start."""
     if isinstance(error, Refused):
-        return "No server is reachable to verify the ACL token. Waiting for one (-wait TIME bounds that)"
-    return f"{error}. Waiting for it (-wait TIME bounds that)"
+        return "No server is reachable to verify the ACL token. Waiting for one (-wait TIME sets a timeout)"
+    return f"{error}. Waiting for it (-wait TIME sets a timeout)"
 
 
 class Startup(Wire, frozen=True):
-    """What the agent knows about a sidecar before it registers; the defaults stand for an agent before 0.4.0."""
+    """What the agent knows about a sidecar before it registers; the defaults apply to an agent before 0.4.0."""
 
     reserved_ports: frozenset[int] = frozenset()
     """Registered for other services and sidecars of the host, which may not have started yet."""
     declared: bool = False
-    """Whether somebody else than the sidecar's own process has registered it."""
+    """Whether it was registered by something other than the sidecar process itself."""
     gateway_kind: str = ""
     """The kind that a gateway last ran as."""
     proxy_defaults: dict[str, Any] | None = None
@@ -78,7 +78,7 @@ class Startup(Wire, frozen=True):
 
 
 def startup_of(api: Api, service: str, instance: str) -> Startup:
-    """Ask the agent. Raises :class:`CliError`."""
+    """Fetch the startup data from the agent. Raises :class:`CliError`."""
     answer = api.get(f"/v1/agent/connect/startup/{quote(service)}", {"instance": instance}, allow_404=True)
     return msgspec.convert(answer.json(), Startup) if answer.status == 200 else Startup()
 
@@ -90,5 +90,5 @@ def briefly(api: Api) -> Api:
 
 
 def note_cached(what: str) -> None:
-    """Say that the agent's cache is used."""
+    """Report that cached data is used."""
     note(f"No server is reachable: using {what} from the agent's cache")

@@ -1,9 +1,9 @@
-"""The replacement of a running sidecar: another process gets its listening sockets and its configuration stream, and
-the old one ends with its calls.
+"""Hot restart of a sidecar: a new process takes over the listening sockets and the configuration stream, and the old
+one drains.
 
-The old process starts the new one by its own command line, so that a new version runs after an upgrade. Both talk
-over a socketpair: the sockets by name, an empty line, the new process's id once it runs, ``ready`` once it serves,
-and ``go`` once it is the service's main process.
+The old process starts the new one with its own command line, so that an upgrade runs the new version. They
+communicate over a socketpair: the sockets by name, an empty line, the new process's id once it runs, ``ready`` once
+it serves, and ``go`` once it is the service's main process.
 """
 
 from __future__ import annotations
@@ -24,8 +24,9 @@ VARIABLE = "LICTOR_PREDECESSOR"
 READY_WITHIN_S = 300.0
 """How long the new process may take. It may wait for its agent; the old one serves meanwhile."""
 IN_BACKGROUND = ("/bin/sh", "-c", '"$@" &', "sh")
-"""Starts a command in the background of a shell that ends: the command outlives this process, and the service manager
-sees its end."""
+"""Starts a command in the background from a shell that then exits, so that the command outlives this process and the
+service manager sees it exit.
+"""
 
 
 class Predecessor:
@@ -46,8 +47,9 @@ class Predecessor:
         link.sendall(b"%d\n" % os.getpid())
 
     async def take_over(self) -> bool:
-        """Say that this process serves, and wait until it is the service's main process. Return False if the old one
-        goes on instead."""
+        """Report that this process is serving, and wait until it is the service's main process. Return False if the
+        old one keeps serving instead.
+        """
         loop = asyncio.get_running_loop()
         self._link.setblocking(False)
         answer = b""
@@ -55,11 +57,11 @@ class Predecessor:
             await loop.sock_sendall(self._link, b"ready\n")
             answer = await loop.sock_recv(self._link, 16)
         self._link.close()
-        return bool(answer) or not _runs(int(self.pid))  # if it has died, we are what is left
+        return bool(answer) or not _runs(int(self.pid))  # if the old process has died, this one must serve
 
 
 def predecessor() -> Predecessor | None:
-    """Return the process that has started this one in its place, if there is one."""
+    """Return the process that started this one as its replacement, if any."""
     pid, _, descriptor = os.environ.pop(VARIABLE, "").partition(" ")
     if not descriptor:
         return None
@@ -81,7 +83,7 @@ class Successor:
 
 
 async def start_successor(sockets: Mapping[str, socket.socket], environment: Mapping[str, str]) -> Successor:
-    """Start this program anew, and return once it serves at these sockets. Raises CliError."""
+    """Start a new process, and return once it serves on these sockets. Raises CliError."""
     ours, theirs = socket.socketpair()
     variables = {**os.environ, **environment, VARIABLE: f"{os.getpid()} {theirs.fileno()}"}
     command = (*IN_BACKGROUND, sys.executable, *sys.orig_argv[1:])
@@ -92,7 +94,7 @@ async def start_successor(sockets: Mapping[str, socket.socket], environment: Map
         await asyncio.to_thread(shell.wait)
     except OSError as error:
         ours.close()
-        raise CliError(f"can't start {command[0]}: {error.strerror}") from None
+        raise CliError(f"cannot start {command[0]}: {error.strerror}") from None
     finally:
         theirs.close()
     pid, serves = 0, False
@@ -104,7 +106,7 @@ async def start_successor(sockets: Mapping[str, socket.socket], environment: Map
             pid = int(await reader.readline() or 0)
             serves = await reader.readline() == b"ready\n"
     except TimeoutError:
-        raise CliError(f"the new one was not ready within {READY_WITHIN_S:g} s") from None
+        raise CliError(f"the new process was not ready within {READY_WITHIN_S:g} s") from None
     except (OSError, ValueError) as error:
         raise CliError(str(error)) from None
     finally:
@@ -114,7 +116,7 @@ async def start_successor(sockets: Mapping[str, socket.socket], environment: Map
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGTERM)
     if not serves or writer is None:
-        raise CliError("the new one has ended; its own output says why")
+        raise CliError("the new process exited; see its output")
     return Successor(pid, writer)
 
 

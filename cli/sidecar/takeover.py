@@ -1,7 +1,7 @@
-"""What a new process checks before it accepts connections in place of one that is serving.
+"""The checks that a new process makes before it takes over from one that is serving.
 
-The agent sends it nothing until its configuration is complete. The files that the configuration names are checked
-here: the old process keeps serving with what it loaded earlier, which the new one cannot.
+The agent sends it nothing until its configuration is complete. This module checks the files that the configuration
+refers to: the old process can keep using what it loaded earlier, but the new one has to load them again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A sidecar's reports to its agent about the calls that it took or refused: when one is due, and what has changed."""
+"""A sidecar's traffic reports to its agent: when the next one is due, and which counters have changed."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from proxy.workers.supervisor import WorkerGroup
 
 CALLS_MAX = 1000
-"""Calls that wait for the agent; then the oldest are dropped."""
+"""The maximum number of tapped calls queued for the agent; the oldest are dropped."""
 LOOKED_AT_S_MAX = 10.0
-"""An agent that asks for reports more often has somebody who looks at the traffic."""
+"""A report interval up to this long means that someone is watching the traffic."""
 
 
 class TrafficReports:
@@ -28,16 +28,16 @@ class TrafficReports:
         self._sidecar, self._since = sidecar, since
         self._watch: Watch | None = None
         self._taken: dict[tuple[str, str], CallerCounts] = {}
-        """By caller and destination: what the agent knows."""
+        """The counts that the agent already has, by caller and destination."""
         self._due_at = 0.0
         self._failed, self._fails = 0, False
-        """Failed and refused calls up to the last report, and whether there were new ones in it."""
+        """Failed and denied calls up to the last report, and whether there were new ones in it."""
         self._calls: deque[TappedCall] = deque(maxlen=CALLS_MAX)
         self.on_call: Callable[[], None] = lambda: None
-        """Called when a call waits that somebody wants to see."""
+        """Called when a tapped call is queued."""
 
     def begin(self) -> None:
-        """Begin anew: the next agent process knows nothing, and may be one that takes no reports."""
+        """Reset for a new agent process, which has no state and may not accept reports."""
         if self._watch is not None:
             self._tap(())
         self._watch = None
@@ -46,7 +46,7 @@ class TrafficReports:
         self._due_at = 0.0
 
     def watch(self, watch: Watch) -> None:
-        """Follow what the agent asks for."""
+        """Apply the agent's report interval and taps."""
         if watch.taps != (self._watch.taps if self._watch is not None else ()):
             self._tap(watch.taps)
         if self._watch is None or watch.every_s != self._watch.every_s:
@@ -63,16 +63,18 @@ class TrafficReports:
 
     @property
     def details(self) -> bool:
-        """Whether the agent takes what those of older releases refuse."""
+        """Whether the agent accepts the fields that older releases reject."""
         return self._watch is not None and self._watch.details
 
     @property
     def is_looked_at(self) -> bool:
-        """Whether somebody looks at the traffic."""
+        """Whether someone is watching the traffic."""
         return self._watch is not None and self._watch.every_s <= LOOKED_AT_S_MAX
 
     def begins_to_fail(self) -> bool:
-        """Whether calls fail or are refused that did not at the last report. The next one is due then."""
+        """Whether calls have started to fail or be denied since the last report. If so, the next report is due at
+        once.
+        """
         begins = not self._fails and _failed(self._sidecar.report().traffic) > self._failed
         if begins:
             self._due_at = 0.0
@@ -94,15 +96,17 @@ class TrafficReports:
         )
 
     def taken(self, report: SidecarTraffic, now: float) -> None:
-        """Note that the agent has taken a report."""
+        """Record that the agent has accepted a report."""
         if self._watch is not None:
-            self._due_at = now + self._watch.every_s * 0.9  # reports go with answers, which are not quite regular
+            self._due_at = (
+                now + self._watch.every_s * 0.9
+            )  # reports travel with acknowledgements, whose timing varies slightly
         self._taken.update({_key(counts): counts for counts in (*report.callers, *report.refused)})
         before, self._failed = self._failed, _failed(self._taken.values())
         self._fails = self._failed > before
 
     def answer(self, now: float, version: int) -> SidecarAnswer:
-        """Return what there is to tell the agent. ``now`` as for `due`; ``version``: that of the line in force."""
+        """Return the next acknowledgement. ``now`` is as for `due`; ``version`` is the last applied version."""
         sidecar = self._sidecar
         told = SidecarAnswer(traffic=self.due(now), calls=self.calls(), unknown_keys=sidecar.unknown_keys())
         if not self.details:
@@ -118,7 +122,7 @@ class TrafficReports:
         )
 
     def calls(self) -> tuple[TappedCall, ...]:
-        """Return the calls that wait, once."""
+        """Return and clear the queued calls."""
         found = tuple(self._calls)
         self._calls.clear()
         return found
@@ -129,12 +133,12 @@ def _failed(known: Iterable[CallerCounts]) -> int:
 
 
 def _plain(counts: CallerCounts) -> CallerCounts:
-    """Return the counts without the fields that agents of older releases refuse."""
+    """Return the counts without the fields that agents of older releases reject."""
     return msgspec.structs.replace(counts, last_error=_NOTHING.last_error, failed_by=_NOTHING.failed_by)
 
 
 _NOTHING = CallerCounts("")
-"""Has the very objects that are defaults: equal ones would be sent."""
+"""Holds the default objects themselves: fields are omitted by identity, so equal copies would be sent."""
 
 
 def _key(counts: CallerCounts) -> tuple[str, str]:

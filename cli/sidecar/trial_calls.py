@@ -1,4 +1,4 @@
-"""The trial calls that a sidecar makes when its agent is asked why calls fail."""
+"""The probes that a sidecar sends for ``lictor why``."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from raftstate.model.sidecar import Trial, TrialOutcome, Tried
 
 
 class TrialCalls:
-    """The trial calls of one sidecar, with the certificate and the trust bundle that its calls use."""
+    """Sends a sidecar's probes, with the same certificate and trust bundle as its real calls."""
 
     def __init__(self, config: Configuration) -> None:
         self._config = config
         self._outcomes: list[TrialOutcome] = []
-        self._tasks = Tasks("trial calls")
+        self._tasks = Tasks("probes")
         self.on_outcome: Callable[[], None] = lambda: None
-        """Called when an outcome waits for the agent."""
+        """Called when a result is ready for the agent."""
 
     def make(self, trials: Sequence[Trial]) -> None:
-        """Make trial calls in the background."""
+        """Send probes in the background."""
         for trial in trials:
             self._tasks.spawn(self._make(trial))
 
@@ -35,11 +35,11 @@ class TrialCalls:
         self.on_outcome()
 
     def outcomes(self) -> tuple[TrialOutcome, ...]:
-        """Return the outcomes that wait, once."""
+        """Return and clear the queued results."""
         found = tuple(self._outcomes)
         self._outcomes.clear()
         return found
 
     async def close(self) -> None:
-        """End the calls that are under way."""
+        """Cancel the probes in flight."""
         await self._tasks.close()

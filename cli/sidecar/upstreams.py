@@ -35,7 +35,7 @@ class UpstreamSpec:
         return re.sub(r"\W", "_", self.name.upper())
 
     def registration(self, port: int) -> dict[str, Any]:
-        """Return it as a sidecar's registration has it. ``port``: that of its listener."""
+        """Return this upstream in registration format. ``port`` is its listener's port."""
         return {
             "DestinationName": self.service or ("" if self.port else self.name),
             "DestinationPort": self.port,
@@ -61,7 +61,7 @@ def parse_upstream(text: str) -> UpstreamSpec:
         raise UsageError(f"upstream {text!r}: expected NAME, NAME:PORT, NAME=SERVICE or NAME=SERVICE:PORT")
     for part in (found["name"], found["service"]):
         if part is not None and not _NAME.fullmatch(part):
-            raise UsageError(f"upstream {text!r}: {part!r} is not a name (letters, digits, and - _ . inside)")
+            raise UsageError(f"upstream {text!r}: {part!r} is not a valid name (letters, digits, and - _ . inside)")
     port = found["port"]
     if port is not None and not (port.isascii() and port.isdigit() and 0 < int(port) <= 65535):
         raise UsageError(f"upstream {text!r}: {port!r} is not a port from 1 to 65535")
@@ -69,16 +69,14 @@ def parse_upstream(text: str) -> UpstreamSpec:
 
 
 def merge(*groups: tuple[UpstreamSpec, ...]) -> tuple[UpstreamSpec, ...]:
-    """Merge upstreams from several sources. Equal ones count once; two that contradict each other are an error."""
+    """Merge upstreams from several sources. Duplicates are merged, and conflicts are an error."""
     merged: dict[str, UpstreamSpec] = {}
     for spec in (one for group in groups for one in group):
         earlier = merged.get(spec.variable)
         if earlier is None:
             merged[spec.variable] = spec
         elif (earlier.name, earlier.service, earlier.port) != (spec.name, spec.service, spec.port):
-            raise UsageError(
-                f"upstreams {earlier} and {spec} contradict each other: both would set {spec.variable}_ADDR"
-            )
+            raise UsageError(f"upstreams {earlier} and {spec} conflict: both would set {spec.variable}_ADDR")
         elif spec.bind_port or spec.config or spec.bind_address != LOOPBACK:
             merged[spec.variable] = spec
     return tuple(merged.values())
@@ -95,16 +93,17 @@ def environment(upstreams: Mapping[str, str]) -> dict[str, str]:
 
 
 def address_for_app(bind_address: str, port: int) -> str:
-    """Return how an app on this host reaches a listener: by number, since MySQL's clients take the name ``localhost``
-    for a socket file."""
+    """Return a listener's address for a local app. It is numeric, because MySQL clients treat ``localhost`` as a Unix
+    socket.
+    """
     return host_port(LOOPBACK if bind_address in ("0.0.0.0", "::", "") else bind_address, port)
 
 
 def shell_exports(variables: dict[str, str]) -> Sequence[str]:
-    """Return the lines for a shell to evaluate. Names that it cannot have stand in comments."""
+    """Return ``export`` lines for a shell. Names that are not valid shell variables are commented out."""
     return [
         f"export {name}={value}"
         if _SHELLS_NAME.fullmatch(name)
-        else f"# {name}={value}: for a variable that a shell can have, name the upstream in ASCII, as NAME=SERVICE"
+        else f"# {name}={value}: not a valid shell variable; give the upstream an ASCII name with NAME=SERVICE"
         for name, value in variables.items()
     ]

@@ -1,4 +1,4 @@
-// echo-client asks the upstream called "backend" once and prints the answer.
+// echo-client calls the upstream named "backend" once and prints the response.
 //
 // BACKEND_ADDR is the address of its own sidecar's listener, such as localhost:21000.
 package main
@@ -14,7 +14,7 @@ import (
 func main() {
 	backend := os.Getenv("BACKEND_ADDR")
 	if backend == "" {
-		log.Fatal("BACKEND_ADDR is not set: start me by 'lictor connect ... -- echo-client', or export it")
+		log.Fatal("BACKEND_ADDR is not set: run it with 'lictor connect ... -- echo-client', or export it")
 	}
 	response, err := http.Get("http://" + backend)
 	if err != nil {
@@ -23,7 +23,7 @@ func main() {
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
 	if err != nil {
-		log.Fatalf("the answer from %s broke off: %v", backend, err)
+		log.Fatalf("cannot read the response from %s: %v", backend, err)
 	}
 	if response.StatusCode != http.StatusOK {
 		log.Fatalf("%s refused: %s: %s", backend, response.Status, body)

@@ -1,6 +1,6 @@
-// echo-server answers every HTTP request with one line that names its port.
+// echo-server responds to every HTTP request with one line that names its port.
 //
-// It knows nothing of Lictor: whoever reaches it through its sidecar was allowed to.
+// It is unaware of Lictor: its sidecar has already authorized every request.
 package main
 
 import (
@@ -20,6 +20,6 @@ func main() {
 		fmt.Fprint(w, hello)
 	})
 	log.Printf("echo-server listens on port %s", port)
-	// Loopback only: nobody but the sidecar should reach the app itself.
+	// Loopback only: only the sidecar should reach the app.
 	log.Fatal(http.ListenAndServe("127.0.0.1:"+port, handler))
 }

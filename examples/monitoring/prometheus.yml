@@ -1,5 +1,5 @@
-# Prometheus for a Lictor cluster: the nodes by their HTTP API, the sidecars by the catalog.
-# With access control on, give it a token with agent_prefix "" and node_prefix "", service_prefix "" { policy = "read" }.
+# Prometheus configuration for a Lictor cluster: nodes, services from the catalog, and sidecars.
+# With ACLs enabled, use a token with agent_prefix "" and node_prefix "", service_prefix "" { policy = "read" }.
 global:
   scrape_interval: 15s
 
@@ -15,7 +15,7 @@ scrape_configs:
     static_configs:
       - targets: ["127.0.0.1:8500", "127.0.0.1:8510", "127.0.0.1:8520", "127.0.0.1:8530", "127.0.0.1:8540"]
 
-  # Apps that serve /metrics, as the catalog has them; the tag says which.
+  # Apps that serve /metrics, discovered from the catalog by their tag.
   - job_name: services
     http_sd_configs:
       - url: http://127.0.0.1:8500/v1/discovery/prometheus?tag=metrics

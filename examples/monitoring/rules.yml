@@ -6,16 +6,16 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          action: "Look at its log (journalctl -u lictor-agent), start it again. A host that is gone: lictor force-leave NODE"
+          summary: "{{ $labels.instance }} is down"
+          action: "Check its log (journalctl -u lictor-agent) and restart it. If the host is gone for good: lictor force-leave NODE"
 
       - alert: LictorNoLeader
         expr: max(lictor_raft_leader) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "No server leads: writes and consistent reads fail"
-          action: "Start the servers that are down: a majority must run. Then see: lictor operator raft list-peers"
+          summary: "No Raft leader: writes and consistent reads fail"
+          action: "Start the servers that are down: a majority must be running. Then run: lictor operator raft list-peers"
 
       - alert: LictorNoFailureTolerance
         expr: max(lictor_autopilot_failure_tolerance) == 0
@@ -29,8 +29,8 @@ groups:
         expr: sum(increase(lictor_raft_role_changes_total{role="leader"}[15m])) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} changes of the raft leader in 15 minutes"
-          action: "Look for a slow disk (LictorSlowDisk), an overloaded server or lost packets between the servers"
+          summary: "{{ $value }} Raft leader changes in 15 minutes"
+          action: "Look for a slow disk (LictorSlowDisk), an overloaded server or packet loss between the servers"
 
       - alert: LictorSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(lictor_disk_sync_seconds_bucket[5m]))) > 0.1
@@ -38,15 +38,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} needs {{ $value | humanizeDuration }} to sync its journal"
-          action: "Give the data directory a disk of its own; each write waits for a majority of these syncs"
+          action: "Give the data directory a dedicated disk; each write waits for a majority of these syncs"
 
       - alert: LictorFollowerBehind
         expr: lictor_raft_follower_lag > 10000
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.follower }} lacks {{ $value }} log entries"
-          action: "See the log of that server, and its connection to the leader"
+          summary: "{{ $labels.follower }} is {{ $value }} log entries behind"
+          action: "Check that server's log and its connection to the leader"
 
   - name: lictor-agents
     rules:
@@ -56,7 +56,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} could not register {{ $value }} services or checks"
-          action: "See its log: it has no server, or its token lacks permissions"
+          action: "Check its log: it cannot reach a server, or its token lacks permissions"
 
       - alert: LictorChecksCritical
         expr: lictor_agent_checks_by_status{status="critical"} > 0
@@ -71,14 +71,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The node certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          action: "It should have been renewed by itself: see its log, and docs/tasks/node-certificates.md"
+          action: "It should have been renewed automatically: see its log, and docs/tasks/node-certificates.md"
 
       - alert: LictorApiErrors
         expr: sum by (instance, path) (rate(lictor_api_requests_total{status=~"5.."}[5m])) > 0.1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} fails {{ $value }} requests a second to {{ $labels.path }}"
+          summary: "{{ $labels.instance }} fails {{ $value }} requests per second on {{ $labels.path }}"
           action: "See its log"
 
       - alert: LictorCertificateNotIssued
@@ -86,8 +86,8 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The certificate {{ $labels.certificate }} of gateways is not issued: {{ $value }} orders have failed"
-          action: "lictor status says why. What is shown now goes on until it ends"
+          summary: "The certificate {{ $labels.certificate }} was not issued through ACME: {{ $value }} orders have failed"
+          action: "lictor status shows why. Gateways serve the current certificate until it expires"
 
   - name: lictor-sidecars
     rules:
@@ -96,20 +96,20 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The sidecar at {{ $labels.instance }} takes no calls"
-          action: "See its log: it waits for its agent or for a certificate"
+          summary: "The sidecar at {{ $labels.instance }} is not ready"
+          action: "Check its log: it is waiting for its agent or for a certificate"
 
       - alert: LictorSidecarCertificateExpires
         expr: lictor_certificate_expiry_seconds - time() < 6 * 3600
         labels: {severity: critical}
         annotations:
           summary: "The certificate of the sidecar at {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          action: "It is renewed at two thirds of its life by its agent: see whether that agent has a leader"
+          action: "Its agent renews it at two thirds of its lifetime: check that the agent can reach a leader"
 
-      # Lower the bound for certificates that live only days.
+      # Lower the threshold for certificates that are valid for only a few days.
       - alert: LictorGatewayCertificateExpires
         expr: lictor_public_certificate_expiry_seconds - time() < 7 * 86400
         labels: {severity: critical}
         annotations:
           summary: "The certificate of {{ $labels.host }} at the gateway {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          action: "Renew it: replace its files, or write its inline-certificate again. One by ACME: see lictor status"
+          action: "Renew it: replace its files, or update its inline-certificate entry. For ACME certificates, see lictor status"

@@ -21,15 +21,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: "No server leads: writes and consistent reads fail"
-              action: "Start the servers that are down: a majority must run. Then see: lictor operator raft list-peers"
+              summary: "No Raft leader: writes and consistent reads fail"
+              action: "Start the servers that are down: a majority must be running. Then run: lictor operator raft list-peers"
       - eval_time: 10m
         alertname: LictorFollowerBehind
         exp_alerts:
           - exp_labels: {severity: warning, instance: s1, follower: s3}
             exp_annotations:
-              summary: "s3 lacks 20000 log entries"
-              action: "See the log of that server, and its connection to the leader"
+              summary: "s3 is 20000 log entries behind"
+              action: "Check that server's log and its connection to the leader"
 
   - name: a gateway's certificate ends in six days, another in thirty
     interval: 15s
@@ -45,7 +45,7 @@ tests:
           - exp_labels: {severity: critical, instance: edge, listener: web, host: old.example}
             exp_annotations:
               summary: "The certificate of old.example at the gateway edge expires in 6d 0h 0m 0s"
-              action: "Renew it: replace its files, or write its inline-certificate again. One by ACME: see lictor status"
+              action: "Renew it: replace its files, or update its inline-certificate entry. For ACME certificates, see lictor status"
 
   - name: a certificate by ACME that can't be renewed
     interval: 1m
@@ -58,8 +58,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: s1, certificate: shop}
             exp_annotations:
-              summary: "The certificate shop of gateways is not issued: 3 orders have failed"
-              action: "lictor status says why. What is shown now goes on until it ends"
+              summary: "The certificate shop was not issued through ACME: 3 orders have failed"
+              action: "lictor status shows why. Gateways serve the current certificate until it expires"
 
   - name: a slow disk
     interval: 15s

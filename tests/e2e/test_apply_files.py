@@ -64,7 +64,7 @@ async def test_files_are_applied_once_and_an_export_is_the_same_elsewhere(
         assert (code, "7 to add, 0 to change, 0 to delete." in text) == (2, True), text
         code, text = await shell.type("apply", "-f", str(mesh))
         assert (code, text.splitlines()[-1]) == (0, "Applied."), text
-        assert await shell.type("apply", "-f", str(mesh)) == (0, "Nothing to do: the cluster is as the files say.\n")
+        assert await shell.type("apply", "-f", str(mesh)) == (0, "Nothing to do: the cluster matches the files.\n")
 
         code, text = await shell.type("export", "-o", str(copy))
         assert code == 0, text

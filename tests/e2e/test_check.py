@@ -45,8 +45,8 @@ def test_a_host_before_the_installation(
     assert main(typed) == 3
     found = _lines(capsys.readouterr().out)
     assert found["configuration"] == "ok: cluster.toml is valid: 3 servers, 0 other nodes"
-    assert found["no agent"].startswith(f"skipped: no agent answers at 127.0.0.1:{ports[1]}")
-    assert found["servers"].startswith("ok: this host reaches server-2")
+    assert found["no agent"].startswith(f"skipped: cannot reach an agent at 127.0.0.1:{ports[1]}")
+    assert found["servers"].startswith("ok: this host can reach server-2")
     assert found["ports"].startswith("ok: the ports of server-1 are free")
     assert found["certificate"].startswith("warning: server-1 has no certificate yet")
     assert main(["check", "-config", str(path), "-node", "server-9"]) == 1
@@ -81,7 +81,7 @@ async def test_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> 
                     break
                 await asyncio.sleep(0.1)  # the agents report every few seconds
         assert found["sidecar ports"]["Text"] == "client-2 can reach the sidecars of this host"
-        assert found["raft"]["Text"] == "server-1 leads 1 server; none may fail"
+        assert found["raft"]["Text"] == "server-1 leads 1 server; failure tolerance 0"
         assert "dns" not in found
         assert (code, [one for one in found.values() if one["Status"] == "failed"]) == (0, [])
 

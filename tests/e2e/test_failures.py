@@ -216,7 +216,7 @@ def test_snapshots_are_saved_checked_and_restored(lictor: Mesh, tmp_path: Path) 
     file = tmp_path / "backup.snap"
     lictor.lictor("kv", "put", "kept", "yes", host=0)
     assert "Saved and verified" in lictor.lictor("snapshot", "save", str(file), host=0).stdout
-    assert "verified, whole" in lictor.lictor("snapshot", "inspect", str(file)).stdout
+    assert "verified, complete" in lictor.lictor("snapshot", "inspect", str(file)).stdout
     lictor.lictor("kv", "put", "kept", "no", host=0)
     lictor.lictor("snapshot", "restore", str(file), host=1)
     assert lictor.lictor("kv", "get", "kept", host=0).stdout == "yes\n"

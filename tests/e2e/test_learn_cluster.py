@@ -112,7 +112,7 @@ def test_what_was_seen_is_allowed_and_nothing_else(lictor: Mesh) -> None:
         }
         assert "Applied." in lictor.lictor("apply", "-f", str(file), host=0, quiet=True).stdout
         assert "Nothing to do" in typed("learn", "-apply").stdout
-        assert "No call" in typed("simulate", str(file)).stdout
+        assert "No observed call" in typed("simulate", str(file)).stdout
 
         api.write("DELETE", "/v1/config/proxy-defaults/global")
         assert wait_until(lambda: modes() == {"enforce"}, PATIENCE_S)

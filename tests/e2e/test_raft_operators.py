@@ -76,7 +76,7 @@ def test_servers_are_added_removed_moved_and_cleaned_up_while_it_runs(tmp_path: 
             supervisor.start(["server-4"])
             said, _ = adding.communicate(timeout=60)
         assert adding.returncode == 0
-        assert "it votes" in said
+        assert "it is a voter" in said
         assert voters(supervisor, third)["server-4"] is True
 
         # What is no address, or another server's, would be in the log for good: refused, and nothing stops.
@@ -158,4 +158,4 @@ def test_servers_that_leave_are_no_members_until_they_are_started_again(tmp_path
         assert wait_until(lambda: voters(supervisor, last) == {leader: True, last: True}, PATIENCE_S)
         assert wait_until(lambda: nodes() == {leader, last}, PATIENCE_S)
         supervisor.kill(leader)
-        assert "still counted" in leave(last), "without a quorum it ends all the same"
+        assert "remains a Raft peer" in leave(last), "without a quorum it ends all the same"

@@ -79,7 +79,7 @@ def test_what_is_not_registered_or_cannot_be_had_is_said(lictor: Mesh) -> None:
         return done.stderr
 
     assert "no sidecar of nobody is registered" in told("-sidecar-for", "nobody")
-    assert "-upstreams says it anew" in told("-sidecar-for", "nobody", "-upstreams", "a")
+    assert "cannot be used with -upstreams" in told("-sidecar-for", "nobody", "-upstreams", "a")
     upstream = {"DestinationName": "x", "LocalBindPort": 21999, "LocalBindAddress": "0.0.0.0"}
     row = {"Name": "odd", "ID": "odd-1", "Connect": {"SidecarService": {"Proxy": {"Upstreams": [upstream]}}}}
     lictor.api(0).put("/v1/agent/service/register", row)

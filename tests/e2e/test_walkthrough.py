@@ -211,12 +211,12 @@ def test_a_second_sidecar_is_refused_and_names_the_first(shell: Shell) -> None:
 @pytest.mark.parametrize(
     ("line", "status", "text"),
     [
-        ("lictor connect -proxy missing.json -service-id x", 2, "there is no missing.json"),
+        ("lictor connect -proxy missing.json -service-id x", 2, "missing.json does not exist"),
         ("lictor connect -service-id nobody", 1, "Register it first"),
-        ("lictor connect -proxy p.json -register -name other -service-id x", 2, "contradicts the flags"),
+        ("lictor connect -proxy p.json -register -name other -service-id x", 2, "conflicts with the flags"),
         ("lictor connect -proxy bad.json -register", 2, "services[0].prt: unknown key. Did you mean 'port'?"),
-        ("lictor connect -proxy p.json -register -service-id echo-server-1", 1, "says port 7"),
-        ("lictor connect -proxy p.json -register -service-id wrong-name", 1, "name is echo-server"),
+        ("lictor connect -proxy p.json -register -service-id echo-server-1", 1, "specifies port 7"),
+        ("lictor connect -proxy p.json -register -service-id wrong-name", 1, "specifies the name echo-server"),
         ("lictor connect -proxy p.json -register -upstreams a:b", 2, "'b' is not a port"),
         ("lictor connect -registre", 2, "Did you mean '-register'?"),
     ],

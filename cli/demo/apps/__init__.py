@@ -1,1 +1,1 @@
-"""The demo's two apps, twins of ``examples/echo-server`` and ``examples/echo-client``; they know nothing of us."""
+"""The demo's apps: Python versions of ``examples/echo-server`` and ``examples/echo-client``, unaware of the mesh."""

@@ -1,11 +1,11 @@
-"""Asks the upstream called "backend" (``BACKEND_ADDR``) and prints the answer.
+"""Calls the upstream named "backend" (``BACKEND_ADDR``) and prints the response.
 
     echo_client.py            one call, as the Go program does
-    echo_client.py hold       one call that goes on: prints ``holding``, then ``ended`` when the connection ends
-    echo_client.py load       a call every 20 ms, each on a connection of its own, until stdin closes; one line a call
-    echo_client.py steady     a call every 200 ms until it is ended; prints nothing
+    echo_client.py hold       one long-lived call: prints ``holding``, then ``ended`` when the connection ends
+    echo_client.py load       a call every 20 ms, each on a new connection, until stdin closes; one line per call
+    echo_client.py steady     a call every 200 ms until stopped; prints nothing
 
-Each line of ``load`` is ``<monotonic seconds> <milliseconds> <answer or !error>``.
+Each line of ``load`` is ``<monotonic seconds> <milliseconds> <response or !error>``.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ STEADY_PAUSE_S = 0.2
 
 
 def call(address: str, path: str = "/") -> str:
-    """Return the answer. Raises OSError or http.client.HTTPException when there is none."""
+    """Return the response body. Raises OSError or http.client.HTTPException on failure."""
     connection = http.client.HTTPConnection(address, timeout=TIMEOUT_S)
     try:
         connection.request("GET", path)
@@ -54,7 +54,7 @@ def hold(address: str) -> int:
 
 
 def load(address: str) -> int:
-    """Call again and again until stdin closes."""
+    """Call repeatedly until stdin closes."""
     done = threading.Event()
 
     def watch() -> None:
@@ -74,7 +74,7 @@ def load(address: str) -> int:
 
 
 def steady(address: str) -> int:
-    """Call for as long as it runs, whether or not there is an answer."""
+    """Call periodically until stopped, ignoring errors."""
     while True:
         try:
             call(address)

@@ -1,6 +1,6 @@
-"""Answers every HTTP request with one line that names its port (``PORT``, default 8080); ``/ticks`` never ends.
+"""Responds to every HTTP request with one line that names its port (``PORT``, default 8080); ``/ticks`` never ends.
 
-Run it as ``python echo_server.py``. It knows nothing of Lictor.
+Run it as ``python echo_server.py``. It is unaware of Lictor.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Echo(BaseHTTPRequestHandler):
 
 
 class Server(ThreadingHTTPServer):
-    """One thread a connection; they do not keep the process from ending."""
+    """One daemon thread per connection."""
 
     daemon_threads = True
     request_queue_size = 128

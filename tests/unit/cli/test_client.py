@@ -37,7 +37,7 @@ def test_gives_up_after_the_bounded_time() -> None:
 def test_an_agent_that_goes_away_during_a_snapshot_is_no_bug() -> None:
     with agent(lambda n, _: None) as fake:
         api = Api(fake.address)
-        with pytest.raises(CliError, match="the answer broke off"):
+        with pytest.raises(CliError, match="the response was cut short"):
             list(api.read_stream("/v1/snapshot"))
         with pytest.raises(OutcomeUnknown, match="may or may not have been applied"):
             api.put_file("/v1/snapshot", io.BytesIO(b"state"))
@@ -92,9 +92,9 @@ def test_an_agent_that_lives_but_gets_no_answer_means_no_leader() -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("cli.client.GRACE_S", -0.3)
         with agent(script) as fake:
-            with pytest.raises(NoLeader, match="lives"):
+            with pytest.raises(NoLeader, match="is running"):
                 Api(fake.address, wait_s=0.2).get("/v1/kv/a")
-            with pytest.raises(OutcomeUnknown, match="lives, but no majority"):
+            with pytest.raises(OutcomeUnknown, match="is running, but a quorum"):
                 Api(fake.address, wait_s=0.2).put("/v1/kv/a", b"1")
 
 
@@ -253,4 +253,4 @@ def test_an_unknown_outcome_says_what_to_do_at_a_terminal() -> None:
         with pytest.raises(OutcomeUnknown) as caught:
             Api(fake.address, wait_s=0.2).put("/v1/kv/a", b"1")
     assert "request id" not in str(caught.value)
-    assert "Look whether it was done, then run the command again" in str(caught.value)
+    assert "Check whether it was applied, then run the command again" in str(caught.value)

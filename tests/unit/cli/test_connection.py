@@ -59,7 +59,7 @@ def test_addresses(text: str, https: bool, url: str) -> None:
     "text", ["", "ftp://a", "http://", "unix://", "a:b", "a:0", "http://me:secret@a:1", "a:1?x=1", "a:1#x", "a b:x"]
 )
 def test_what_is_no_address_is_refused(text: str) -> None:
-    with pytest.raises(UsageError, match="not an agent's address"):
+    with pytest.raises(UsageError, match="invalid agent address"):
         AgentAddress.parse(text)
 
 
@@ -80,7 +80,7 @@ def test_a_token_that_cannot_be_sent_is_refused_and_not_repeated(
 ) -> None:
     assert main(["members", "-token", token]) == 2
     printed = capsys.readouterr()
-    assert "is not a token" in printed.err
+    assert "is not valid: it contains" in printed.err
     assert not any(part in printed.err for part in ("abc", "def", "geheimnis"))
 
 

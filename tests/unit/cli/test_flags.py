@@ -50,7 +50,7 @@ def test_what_no_flag_looks_like_is_a_word(text: str) -> None:
 def test_a_word_that_looks_like_a_flag_stands_after_two_dashes() -> None:
     words = _command(words="A [B]")
     assert parse(words, "do", ["a", "--", "-Xmx1g"]).words == ["a", "-Xmx1g"]
-    with pytest.raises(UsageError, match=r"unknown flag -Xmx1g.* If -Xmx1g is no flag, put -- before it"):
+    with pytest.raises(UsageError, match=r"unknown flag -Xmx1g.* If -Xmx1g is not a flag, put -- before it"):
         parse(words, "do", ["a", "-Xmx1g"])
 
 
@@ -117,7 +117,7 @@ def test_what_follows_two_dashes_is_left_alone() -> None:
         (["-nmae", "x"], "unknown flag -nmae. Did you mean '-name'?"),
         (["-nam", "x"], "unknown flag -nam"),
         (["-name"], "flag -name needs a value (NAME)"),
-        (["-name", "-port", "80"], "-port is a flag. If it is meant as the value: -name=-port"),
+        (["-name", "-port", "80"], "-port is a flag. To use it as the value, write -name=-port"),
         (["-port", "http"], "flag -port must be a port number from 0 to 65535, not 'http'"),
         (["-port", "65536"], "not '65536'"),
         (["-register=maybe"], "must be true or false"),

@@ -46,5 +46,5 @@ def test_another_web_server_is_no_agent(status: int, capsys: pytest.CaptureFixtu
     with agent(lambda number, path: page) as fake:
         assert main(["members", "-http-addr", fake.address]) == 3
     said = capsys.readouterr()
-    assert "no Lictor agent" in said.err
+    assert "not a Lictor agent" in said.err
     assert "Welcome" not in said.out + said.err

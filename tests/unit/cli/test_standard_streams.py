@@ -55,4 +55,4 @@ def test_a_truncated_debug_archive_is_removed(tmp_path: Path) -> None:
             check=False,
         )
     assert (done.returncode, list(tmp_path.iterdir())) == (1, [])
-    assert "Error: can't write capture.tar.gz: File too large" in done.stderr
+    assert "Error: cannot write capture.tar.gz: File too large" in done.stderr

@@ -226,8 +226,8 @@ def test_an_entry_is_refused_for_one_reason(text: str, words: str, said: Any, tm
 @pytest.mark.parametrize(
     ("typed", "words"),
     [
-        (["services", "register", "-port", "99", "-tag", "new", "FILE"], "-port, -tag: write it into"),
-        (["intentions", "create", "-file", "-deny", "FILE"], "-deny: write it into the file"),
+        (["services", "register", "-port", "99", "-tag", "new", "FILE"], "-port, -tag: set this in"),
+        (["intentions", "create", "-file", "-deny", "FILE"], "-deny: set this in the file"),
         (["acl", "bootstrap", "@FILE"], "is empty"),
         (["kv", "import", "@FILE"], "is empty"),
     ],

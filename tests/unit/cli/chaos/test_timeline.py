@@ -45,6 +45,6 @@ def test_faults_hide_no_leader() -> None:
 
 def test_the_legend_names_what_came() -> None:
     svg = draw(_history([Fault("one-way", ("server-1",), 1.0, 2.0), Fault("flood", ("server-2",), 3.0, 4.0)]), NODES)
-    assert "deaf, but heard" in svg
+    assert "inbound blocked" in svg
     assert "other fault" in svg
     assert "disk full" not in svg

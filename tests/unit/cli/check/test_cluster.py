@@ -58,9 +58,13 @@ THREE = [_server("a", leader=True), _server("b"), _server("c")]
         (cluster.members([_member("a"), _member("b", lictor="0.9")]), WARNING, "0.9 on b; 1.0 on a"),
         (cluster.warnings([_warning("clock", CLOCK)]), FAILED, "b: the clock of b is 900 s behind"),
         (cluster.warnings([_warning("disk", "400 MiB left")]), WARNING, "b: 400 MiB left"),
-        (cluster.warnings([{"CheckID": "service:web-1", "Output": ""}]), OK, "of all agents are well"),
-        (cluster.raft({"Servers": THREE, "FailureTolerance": 1}), OK, "a leads 3 servers; 1 may fail"),
-        (cluster.raft({"Servers": THREE[:1], "FailureTolerance": 0}), WARNING, "a leads 1 server; none may fail"),
+        (cluster.warnings([{"CheckID": "service:web-1", "Output": ""}]), OK, "of all agents are healthy"),
+        (cluster.raft({"Servers": THREE, "FailureTolerance": 1}), OK, "a leads 3 servers; failure tolerance 1"),
+        (
+            cluster.raft({"Servers": THREE[:1], "FailureTolerance": 0}),
+            WARNING,
+            "a leads 1 server; failure tolerance 0",
+        ),
         (cluster.raft({"Servers": THREE[1:], "FailureTolerance": 0}), FAILED, "there is no leader"),
         (
             cluster.raft({"Servers": [*THREE[:2], _server("c", healthy=False)], "FailureTolerance": 0}),
@@ -71,7 +75,7 @@ THREE = [_server("a", leader=True), _server("b"), _server("c")]
         (_roots("2026-06-20T00:00:00Z"), WARNING, "valid until 2026-06-20"),
         (_roots("2026-05-20T00:00:00Z"), FAILED, "valid until 2026-05-20"),
         (_roots("2036-01-01T00:00:00Z", active=False), FAILED, "no active root"),
-        (cluster.sidecars({"Sidecars": []}, NOW), OK, "there is no sidecar yet"),
+        (cluster.sidecars({"Sidecars": []}, NOW), OK, "no sidecars yet"),
         (cluster.sidecars({"Sidecars": [_sidecar()]}, NOW), OK, "1 sidecar, all ready"),
         (
             cluster.sidecars({"Sidecars": [_sidecar(Ready=False, Trouble="it ended")]}, NOW),
@@ -94,7 +98,7 @@ THREE = [_server("a", leader=True), _server("b"), _server("c")]
         (
             [cluster.agent({"DebugConfig": {"NodeName": "a", "LictorVersion": "1"}}, "2")],
             WARNING,
-            "this command is of 2",
+            "this command is version 2",
         ),
     ],
 )

@@ -48,9 +48,9 @@ def test_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(shutil, "disk_usage", lambda _, free=free: Usage(free))
         found.append(host.disk(tmp_path / "not" / "there", is_server=True))
     assert [one.status for one in found] == [FAILED, WARNING, OK]
-    assert "a sync takes" in found[-1].text
+    assert "fsync takes" in found[-1].text
     monkeypatch.setattr(host, "SYNC_MS_GOOD", 0.0)
-    assert "each write of the cluster waits" in host.disk(tmp_path, is_server=True).text
+    assert "every Raft write waits" in host.disk(tmp_path, is_server=True).text
 
 
 def test_ports_that_a_node_needs(tmp_path: Path) -> None:
@@ -60,7 +60,7 @@ def test_ports_that_a_node_needs(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", node.http_port)):
         (taken,) = host.ports(node)
     assert taken.status == FAILED
-    assert f"127.0.0.1:{node.http_port} of server-1 is taken" in taken.text
+    assert f"127.0.0.1:{node.http_port} of server-1 is in use" in taken.text
 
 
 def test_the_way_to_servers() -> None:
@@ -69,9 +69,9 @@ def test_the_way_to_servers() -> None:
         servers = [("a", "127.0.0.1", listening.getsockname()[1]), ("b", "127.0.0.1", closed)]
         before = list(host.servers(servers, may_be_down=True))
         after = list(host.servers(servers, may_be_down=False))
-    assert before == [Finding("servers", OK, "this host reaches a, b (it does not run yet)")]
+    assert before == [Finding("servers", OK, "this host can reach a, b (not running yet)")]
     assert [one.status for one in after] == [FAILED, OK]
-    assert f"does not reach b at 127.0.0.1:{closed}: Connection refused" in after[0].text
+    assert f"cannot reach b at 127.0.0.1:{closed}: Connection refused" in after[0].text
 
 
 def test_a_nodes_certificate(tmp_path: Path) -> None:
@@ -89,7 +89,7 @@ def test_a_nodes_certificate(tmp_path: Path) -> None:
     files.ca.unlink()
     files.ca_key.unlink()
     pki.create_node_ca(config.tls_dir)
-    assert "does not fit" in host.certificates(config, node, now).text
+    assert "cannot be verified with" in host.certificates(config, node, now).text
     files.cert(node.name).write_text("nothing")
     assert host.certificates(config, node, now).status == FAILED
 

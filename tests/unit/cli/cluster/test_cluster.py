@@ -186,7 +186,7 @@ def test_a_taken_port_is_named_with_its_owner(tmp_path: Path) -> None:
         layout.config.write_text(text)
         with pytest.raises(CliError) as error:
             refuse_taken_ports(layout.load().nodes.values())
-    assert f"127.0.0.1:{port} of s is taken" in str(error.value)
+    assert f"127.0.0.1:{port} of s is in use" in str(error.value)
     assert "pid" in str(error.value)
 
 
@@ -197,7 +197,7 @@ def test_who_starts_a_cluster_on_taken_ports_is_told_which_are_free(
     with closing(socket.create_server((HOST, Plan(1, 0, offset).ports()["server-1"]["http_port"]))):
         typed = ["cluster", "up", "-servers", "1", "-clients", "0", "-dir", str(tmp_path / "c")]
         assert main([*typed, "-port-offset", str(offset)]) == 1
-    named = re.search(r"these are free: -port-offset (\d+)$", capsys.readouterr().err)
+    named = re.search(r"ports are free: -port-offset (\d+)$", capsys.readouterr().err)
     assert named is not None
     assert int(named[1]) != offset
     assert not (tmp_path / "c").exists(), "so that the next attempt takes the ports"
@@ -211,7 +211,7 @@ def test_nodes_are_found_by_unique_beginnings(tmp_path: Path) -> None:
     assert supervisor.find("server-2") == "server-2"
     with pytest.raises(UsageError, match="could be server-1, server-2, server-3"):
         supervisor.find("server")
-    with pytest.raises(UsageError, match="no node of this cluster"):
+    with pytest.raises(UsageError, match="not a node of this cluster"):
         supervisor.find("x")
     with pytest.raises(CliError, match="lictor cluster start server-1"):
         supervisor.kill("server-1")
@@ -244,7 +244,7 @@ def test_status_says_how_dead_and_paused_nodes_go_on(
     monkeypatch.setattr(Supervisor, "status", lambda self: rows)
     assert main(["cluster", "status", "-dir", str(tmp_path)]) == 1
     printed = capsys.readouterr().err
-    assert f"To start what is dead: lictor cluster up -dir {tmp_path}" in printed
+    assert f"To start the dead nodes: lictor cluster up -dir {tmp_path}" in printed
     assert f"lictor cluster resume server-2 -dir {tmp_path}" in printed
 
 
@@ -266,7 +266,7 @@ def test_a_partition_is_shown_until_it_is_healed_and_nobody_waits_behind_it(
         assert f"server-1. To undo it: lictor cluster heal -dir {tmp_path}" in capsys.readouterr().err
     assert main(["cluster", "heal", *where]) == 0
     main(["cluster", "start", "server-1", *where])
-    assert "Cut off" not in capsys.readouterr().err
+    assert "Partitioned" not in capsys.readouterr().err
     assert waits == [False, True], "a node that is cut off finds no leader"
 
 
@@ -281,7 +281,7 @@ def test_who_asks_the_wrong_address_is_led_to_the_cluster_here(
     assert "LICTOR_HTTP_ADDR=" not in capsys.readouterr().err, "no node runs"
     monkeypatch.setattr(Supervisor, "state", lambda self, name: RUNNING if name == "server-1" else DEAD)
     assert main(["members", "-http-addr", nobody]) == 3
-    assert "server-1 of the cluster in lictor-data runs: export LICTOR_HTTP_ADDR=127.0.0.1:28520" in (
+    assert "server-1 of the cluster in lictor-data is running: export LICTOR_HTTP_ADDR=127.0.0.1:28520" in (
         capsys.readouterr().err
     )
 

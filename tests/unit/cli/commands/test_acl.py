@@ -45,7 +45,7 @@ def test_what_was_typed_goes_before_the_environment(
 
 
 def test_a_token_and_a_file_contradict_each_other_and_a_missing_file_is_named(tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match="contradict"):
+    with pytest.raises(UsageError, match="mutually exclusive"):
         Api.of(args(token="a", token_file="b"))
     with pytest.raises(CliError, match="nowhere"):
         Api.of(args(token_file=str(tmp_path / "nowhere")))
@@ -122,13 +122,13 @@ def test_rules_come_as_text_or_from_a_file(tmp_path: Path) -> None:
     file.write_text('operator = "read"')
     assert text_of('acl = "read"') == 'acl = "read"'
     assert text_of(f"@{file}") == 'operator = "read"'
-    with pytest.raises(CliError, match=r"can't read"):
+    with pytest.raises(CliError, match=r"cannot read"):
         text_of(f"@{tmp_path}/nowhere")
 
 
 def test_the_beginning_of_an_id_must_fit_one_token_only() -> None:
     assert only_match(["abc"], "token", "a") == "abc"
-    with pytest.raises(CliError, match="2 ids begin with 'a': give more of it"):
+    with pytest.raises(CliError, match="2 ids begin with 'a': use a longer prefix"):
         only_match(["ab", "ac"], "token", "a")
     with pytest.raises(CliError, match="no token has an id"):
         only_match(["b"], "token", "a")

@@ -41,11 +41,11 @@ def test_directories_are_read_in_the_order_of_names(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("argv", "said"),
     [
-        (["-config", "cluster.toml", "-node", "a", "-server"], "-server has no meaning here"),
+        (["-config", "cluster.toml", "-node", "a", "-server"], "-server cannot be used here"),
         (["-config", "cluster.toml"], "-node is missing"),
         (["-join", "10.0.0.1", "-token-file", "x"], "HOST:PORT"),
-        (["-token-file", "x", "-join", "10.0.0.1:8300", "-encrypt", "x"], "-encrypt has no meaning here"),
-        (["-hcl", "x ="], "-hcl is no HCL"),
+        (["-token-file", "x", "-join", "10.0.0.1:8300", "-encrypt", "x"], "-encrypt cannot be used here"),
+        (["-hcl", "x ="], "-hcl is not valid HCL"),
         (["-dev", "-client", "nowhere"], "client_addr: 'nowhere' is no IP address"),
     ],
 )
@@ -64,13 +64,13 @@ def test_a_file_that_is_not_there_or_cannot_be_read_is_named(
     missing = [tmp_path / name for name in ("missing.d", "missing.hcl", "missing.conf")]
     for named, unread in ((secret.parent, secret), *((path, path) for path in missing)):
         assert main(["agent", "-dev", "-config-dir", str(named)]) == 2
-        assert f"can't read {unread}: No such file" in capsys.readouterr().err
+        assert f"cannot read {unread}: No such file" in capsys.readouterr().err
     assert main(["validate", str(secret.parent)]) == 1
     assert str(secret) in capsys.readouterr().err
     secret.unlink()
     loop.symlink_to(loop)
     assert main(["apply", str(loop.parent)]) == 2
-    assert f"can't read {loop}: Too many levels" in capsys.readouterr().err
+    assert f"cannot read {loop}: Too many levels" in capsys.readouterr().err
 
 
 def test_a_file_of_another_ending_is_told_by_its_content(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,4 +1,4 @@
-"""``lictor agent -join``: flags that contradict each other, and a host that has joined already."""
+"""``lictor agent -join``: flags that contradict each other, and a host that has already joined."""
 
 from __future__ import annotations
 
@@ -16,11 +16,14 @@ from node.errors import NodeError
 @pytest.mark.parametrize(
     ("given", "text"),
     [
-        ({"config": ["a.toml"], "join": ["b:1"], "node": "n"}, "-join has no meaning here: a.toml says everything"),
+        (
+            {"config": ["a.toml"], "join": ["b:1"], "node": "n"},
+            "-join cannot be used here: all settings come from a.toml",
+        ),
         ({"config": ["a.toml"]}, "-node is missing"),
-        ({"config": ["a.toml"], "node": "n", "http-port": 1}, "-http-port has no meaning here"),
-        ({"join": ["10.0.0.1"], "token-file": "t", "node": "n"}, "-join is one server's HOST:PORT"),
-        ({"join": ["a:1", "b:1"], "token-file": "t", "node": "n"}, "-join is one server's HOST:PORT"),
+        ({"config": ["a.toml"], "node": "n", "http-port": 1}, "-http-port cannot be used here"),
+        ({"join": ["10.0.0.1"], "token-file": "t", "node": "n"}, "-join must be one server's HOST:PORT"),
+        ({"join": ["a:1", "b:1"], "token-file": "t", "node": "n"}, "-join must be one server's HOST:PORT"),
     ],
 )
 def test_flags_that_do_not_fit_are_refused(tmp_path: Path, given: dict[str, Any], text: str) -> None:
@@ -43,5 +46,5 @@ def test_a_file_without_a_token_is_refused_before_anything_is_sent(tmp_path: Pat
 
 def test_ports_are_not_ignored_on_a_host_that_has_joined(tmp_path: Path) -> None:
     (tmp_path / "cluster.toml").write_text("")
-    with pytest.raises(UsageError, match=r"has joined already; change its http-port in .*cluster\.toml"):
+    with pytest.raises(UsageError, match=r"has already joined; change its http-port in .*cluster\.toml"):
         run(Args({"join": ["127.0.0.1:1"], "data-dir": str(tmp_path), "http-port": 1, "node": "n"}, [], []))

@@ -53,9 +53,9 @@ async def test_both_write_and_delete_by_index_only(tmp_path: Path, capsys: pytes
             code, said = await run(*write, "-cas")
             assert (code, f"{name} was not written: its ModifyIndex is not 0" in said) == (1, True), said
             code, said = await run(*write, "-modify-index", "7")
-            assert (code, "means nothing without -cas" in said) == (2, True), said
+            assert (code, "requires -cas" in said) == (2, True), said
             code, said = await run(*delete, "-modify-index", "7")
-            assert (code, "means nothing without -cas" in said) == (2, True), said
+            assert (code, "requires -cas" in said) == (2, True), said
             code, said = await run(*delete, "-cas", "-modify-index", "1")
             assert (code, f"{name} was not deleted: its ModifyIndex is not 1" in said) == (1, True), said
             index = await index_of(node, read)

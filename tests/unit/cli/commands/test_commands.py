@@ -73,7 +73,7 @@ def test_a_list_that_access_control_empties_is_an_error_and_no_empty_table(
 @pytest.mark.parametrize(
     ("typed", "path", "nothing", "said"),
     [
-        ("services list", "/v1/agent/services", {}, "Those of all agents: lictor catalog services"),
+        ("services list", "/v1/agent/services", {}, "the whole cluster's services: lictor catalog services"),
         ("health web", "/v1/health/service/web", [], "Nothing is registered as 'web'"),
         ("health web -passing", "/v1/health/service/web", [], "No instance of 'web' passes its checks"),
         ("catalog instances web", "/v1/catalog/service/web", [], "Nothing is registered as 'web'"),
@@ -171,7 +171,7 @@ def test_a_list_of_which_a_part_is_hidden_says_so(capsys: pytest.CaptureFixture[
         assert run(fake, "catalog", "nodes", "-token", "abc") == 0
     printed = capsys.readouterr()
     assert printed.out == "Node  ID        Address   DC\nn1    01234567  10.0.0.1  dc1\n"
-    assert "the token in use may not read a part of this" in printed.err
+    assert "the token is not allowed to read some of the results" in printed.err
 
 
 def test_check_output_cannot_steer_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
@@ -393,7 +393,7 @@ def test_debug_collects_without_secrets(tmp_path: Path, capsys: pytest.CaptureFi
     with agent(script) as fake:
         output = str(tmp_path / "found")
         assert run(fake, "debug", "-duration", "0s", "-output", output, "-token", secret) == 1
-        assert "Without raft: Permission denied" in capsys.readouterr().err
+        assert "Skipped raft: Permission denied" in capsys.readouterr().err
         assert run(fake, "debug", "-duration", "0s", "-output", output) == 2
     archive = Path(f"{output}.tar.gz")
     assert archive.stat().st_mode & 0o777 == 0o600
@@ -506,7 +506,7 @@ def test_the_status_says_what_is_wrong_worst_first(capsys: pytest.CaptureFixture
         assert capsys.readouterr().out.splitlines()[2:] == [
             "3 servers, 1 client agent, 2 services, 0 sidecars",
             "- 90 % of the calls to db end in errors",
-            "  To mend it: see its log",
+            "  To fix it: see its log",
         ]
     with agent(answers(paths | {"/v1/mesh/status": found | {"Troubles": []}})) as fake:
         assert run(fake, "status") == 0
@@ -531,7 +531,7 @@ def test_a_service_is_shown_with_its_calls_and_its_trouble(capsys: pytest.Captur
         assert lines[:3] == [
             "db: 1 instance, protocol http",
             "- 90 % of the calls to db end in errors",
-            "  To mend it: see its log",
+            "  To fix it: see its log",
         ]
         assert [line.split()[0] for line in lines if "%" in line[2:] or "measured" in line] == ["-", "web", "log"]
         assert next(line for line in lines if line.startswith("log")).split()[2:4] == ["not", "measured"]

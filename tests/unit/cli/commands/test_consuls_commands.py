@@ -31,7 +31,7 @@ def test_what_has_no_meaning_here_says_so_in_one_line(name: str, capsys: pytest.
     for more in ([], ["-help"], ["-list"]):
         assert main([*name.split(), *more]) == 1
         printed = capsys.readouterr()
-        assert printed.err == f"Error: lictor {name} is not there: {COMMANDS[name]}\n"
+        assert printed.err == f"Error: lictor {name} is not supported: {COMMANDS[name]}\n"
 
 
 def test_no_command_is_both_there_and_not() -> None:
@@ -41,9 +41,9 @@ def test_no_command_is_both_there_and_not() -> None:
 
 def test_flags_of_consul_say_why_they_are_not_there(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["members", "-segment", "alpha"]) == 2
-    assert "-segment has no meaning here: there are no network segments" in capsys.readouterr().err
+    assert "-segment is not supported: there are no network segments" in capsys.readouterr().err
     assert main(["acl", "auth-method", "create", "-type", "kubernetes", "-kubernetes-host", "h"]) == 2
-    assert "-kubernetes-host has no meaning here: give -type jwt" in capsys.readouterr().err
+    assert "-kubernetes-host is not supported: use -type jwt" in capsys.readouterr().err
 
 
 def test_members_have_consuls_columns_under_its_name(
@@ -88,7 +88,7 @@ def test_rtt_is_the_distance_of_stored_coordinates(capsys: pytest.CaptureFixture
         assert main(["rtt", "b", "-http-addr", fake.address]) == 0
         assert capsys.readouterr().out == "Estimated b <-> a rtt: 10.000 ms (using LAN coordinates)\n"
         assert main(["rtt", "a", "c", "-http-addr", fake.address]) == 1
-        assert "nobody has measured the coordinate of c" in capsys.readouterr().err
+        assert "the coordinate of c has never been measured" in capsys.readouterr().err
         assert main(["rtt", "a", "d", "-http-addr", fake.address]) == 1
 
 

@@ -35,7 +35,7 @@ async def test_a_semaphore_outlives_those_who_take_it_for_something_else(tmp_pat
         state = {"Limit": 2, "Holders": {session: True}}
         assert await node.put(f"/v1/kv/jobs/{session}?acquire={session}&flags={SEMAPHORE_FLAGS}") == "true"
         assert await node.put(f"/v1/kv/jobs/.lock?flags={SEMAPHORE_FLAGS}", state) == "true"
-        for flags, why in (((), "something else"), (("-n", "3"), "is for 2 holders")):
+        for flags, why in (((), "something else"), (("-n", "3"), "has a limit of 2 holders")):
             code, said = await locked(node, "jobs", *flags)
             assert (code, why in said) == (1, True), said
         assert await node.get("/v1/kv/jobs/?keys") == ["jobs/.lock", f"jobs/{session}"]

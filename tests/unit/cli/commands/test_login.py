@@ -115,5 +115,5 @@ async def test_a_login_by_browser(
         assert (await ask(node, "GET", "/v1/acl/policies", sink.read_text()))[0] == 200
         assert f"{idp.url}/authorize?" in capsys.readouterr().out
         monkeypatch.setattr(login.webbrowser, "open", opens(idp, refused=True))
-        with pytest.raises(CliError, match="the provider refused the login: access_denied"):
+        with pytest.raises(CliError, match="the provider rejected the login: access_denied"):
             await lictor(node, *words, "-token-sink-file", str(sink), token="")

@@ -45,9 +45,7 @@ def test_services_add_up_their_callers_and_the_busiest_stands_first() -> None:
 
 def test_what_audit_mode_lets_through_is_told_apart() -> None:
     audited = pair("web", "db", 1.0, Audited=1, LastAudited="2026-01-01T10:20:30.000Z", Refusals=3)
-    assert refusal(audited) == (
-        "10:20:30  No intention covers it. Let through, as the service is in audit mode, 1 time."
-    )
+    assert refusal(audited) == ("10:20:30  No intention covers it. Allowed only by audit mode 1 time.")
 
 
 def test_the_picture_fits_the_terminal_and_takes_no_markup_from_names() -> None:
@@ -56,6 +54,6 @@ def test_the_picture_fits_the_terminal_and_takes_no_markup_from_names() -> None:
     console.print(picture(view, 10))
     text = console.export_text()
     assert "3 services   12.0 calls/s" in text
-    assert "… and 2 more, 1 of them in trouble" in text
+    assert "… and 2 more, 1 of them with problems" in text
     console.print(picture(view, 40))
     assert "[red]web" in console.export_text()

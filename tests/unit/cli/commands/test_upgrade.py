@@ -99,9 +99,9 @@ def test_it_stops_at_a_node_that_fails_and_goes_on_there(
 ) -> None:
     command = 'echo "$NODE" >>done; test "$NODE" != server-3 || test -e mended'
     assert run(fake, "--", command) == 1
-    assert "server-3: the command ended with 1. No other node is touched" in capsys.readouterr().err
+    assert "server-3: the command exited with code 1. No further nodes were changed" in capsys.readouterr().err
     assert run(fake, "--", "another command") == 1
-    assert "is of an upgrade by another command" in capsys.readouterr().err
+    assert "belongs to an upgrade with another command" in capsys.readouterr().err
     (tmp_path / "mended").touch()
     assert run(fake, "--", command) == 0
     assert (tmp_path / "done").read_text().split() == ["server-2", "server-3", "server-3", "server-1", "web"]
@@ -112,7 +112,7 @@ def test_nothing_is_touched_while_a_node_is_silent(
 ) -> None:
     cluster.silent = {"web"}
     assert run(fake, "--", "touch done.$NODE") == 1
-    assert "server-2 is not touched while web does not answer" in capsys.readouterr().err
+    assert "cannot upgrade server-2 while web is not responding" in capsys.readouterr().err
     assert not list(tmp_path.glob("done.*"))
 
 

@@ -110,7 +110,7 @@ async def test_an_imported_cluster_answers_as_the_old_one(tmp_path: Path, capsys
         assert found == wanted
 
         code, text = await _import(capsys, old.url, new, *token)
-        assert text.splitlines()[-1] == "Nothing to do: all of it is here.", text
+        assert text.splitlines()[-1] == "Nothing to do: everything is already imported.", text
 
 
 async def test_prune_deletes_what_the_old_cluster_does_not_have_but_no_tokens(

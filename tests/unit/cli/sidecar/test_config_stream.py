@@ -108,7 +108,7 @@ async def test_a_lost_agent_is_dialled_again() -> None:
         updates = await _take(stream, 2)
     assert [update.version for update in updates] == [1, 3]
     assert len([text for text in said if "lost the agent" in text]) == 1
-    assert said[-1].startswith("the agent is back")
+    assert said[-1].startswith("reconnected to the agent")
 
 
 async def test_garbage_is_not_obeyed_and_not_fatal() -> None:

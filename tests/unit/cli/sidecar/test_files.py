@@ -167,7 +167,7 @@ def test_all_errors_at_once() -> None:
 
 
 def test_a_missing_file_says_what_to_write(tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match="Write it before the sidecar starts"):
+    with pytest.raises(UsageError, match="Create it before starting the sidecar"):
         read_proxy_file(str(tmp_path / "proxy.json"))
 
 
@@ -188,7 +188,7 @@ def test_choose_by_name_and_id() -> None:
     web, api = ProxyService("web", 80), ProxyService("api", 81, id="api-1")
     assert choose((web, api), "api", "", "p") is api
     assert choose((web,), "", "web-1", "p") is web
-    with pytest.raises(UsageError, match="contradicts the flags"):
+    with pytest.raises(UsageError, match="conflicts with the flags"):
         choose((web,), "echo-server", "", "p")
     with pytest.raises(UsageError, match="several services"):
         choose((web, ProxyService("web", 90)), "web", "", "p")

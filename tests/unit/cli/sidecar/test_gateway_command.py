@@ -12,10 +12,10 @@ GATEWAY = ["connect", "envoy", "-gateway"]
 @pytest.mark.parametrize(
     ("typed", "said"),
     [
-        (["api", "-register", "-sidecar-for", "web-1"], "-sidecar-for is for sidecars"),
-        (["api", "-register", "-bootstrap"], "leave out -bootstrap"),
-        (["mesh", "-register"], "there are no mesh gateways"),
-        (["api", "-prometheus-backend-port", "20100"], "-prometheus-backend-port has no use"),
+        (["api", "-register", "-sidecar-for", "web-1"], "-sidecar-for applies only to sidecars"),
+        (["api", "-register", "-bootstrap"], "omit -bootstrap"),
+        (["mesh", "-register"], "mesh gateways are not supported"),
+        (["api", "-prometheus-backend-port", "20100"], "ignoring -prometheus-backend-port"),
         (["api"], "needs -register"),
     ],
 )

@@ -286,7 +286,7 @@ async def test_a_second_sidecar_leaves_the_first_ones_registration_alone() -> No
 
 async def test_a_program_that_is_not_there_is_one_error_and_the_sidecar_leaves() -> None:
     async with scripted() as agent:
-        with pytest.raises(CliError, match="can't run /nowhere/app"):
+        with pytest.raises(CliError, match="cannot run /nowhere/app"):
             await Runner(_plan("/nowhere/app"), Api(agent.address)).run()
     assert agent.deregistered == ["web-1-sidecar-proxy"]
 

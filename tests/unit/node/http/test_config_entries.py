@@ -143,7 +143,7 @@ async def test_the_command_writes_reads_lists_and_deletes(tmp_path: Path, capsys
         assert json.loads(shown)["DefaultSubset"] == "v2"
         file.write_text('Kind = "service-resolver')
         code, _, err = await run("write", str(file))
-        assert (code, "no HCL that can be read" in err) == (2, True), err
+        assert (code, "not valid HCL" in err) == (2, True), err
         assert (await run("delete", "-kind", "service-resolver", "-name", "web"))[0] == 0
         assert (await run("read", "-kind", "service-resolver", "-name", "web"))[0] == 1
         assert (await run("delete", "-name", "web"))[0] == 2
@@ -174,15 +174,15 @@ async def test_the_command_shows_what_the_entries_make_together(
         assert capsys.readouterr().out.splitlines() == [
             "web (http)",
             "  path /admin…, method GET or PUT, header x not = 1",
-            "                                        -> subset v2 of web; as /; 2 retries on 503",
+            "                                        -> subset v2 of web; rewritten to /; 2 retries on 503",
             "  all else                              -> splitter of web",
             "splitter of web",
             "  75 %                                  -> subset v1 of web",
             "  25 %                                  -> subset v2 of web; request headers =x-new",
-            "subset v1 of web                        Service.Meta.version == v1; connect within 2s; "
-            "answer within 9s; maglev by header x-user; failing over to subset v2 of web",
-            "subset v2 of web                        Service.Meta.version == v2; connect within 2s; "
-            "answer within 9s; maglev by header x-user",
+            "subset v1 of web                        Service.Meta.version == v1; connect timeout 2s; "
+            "request timeout 9s; maglev by header x-user; failing over to subset v2 of web",
+            "subset v2 of web                        Service.Meta.version == v2; connect timeout 2s; "
+            "request timeout 9s; maglev by header x-user",
         ]
 
 

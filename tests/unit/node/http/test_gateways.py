@@ -86,7 +86,7 @@ async def test_it_is_known_who_outside_reaches_a_service_and_why_not(
 
         await node.put("/v1/agent/service/register", {"Name": "shop", "Port": 80, "Connect": {"SidecarService": {}}})
         code, text = await why("shop")
-        assert (code, "no gateway leads to it" in text) == (CAUSES["route"], True)
+        assert (code, "no gateway routes to it" in text) == (CAUSES["route"], True)
         gateway = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 8080}]}
         for entry in (gateway, {**route("web"), "Hostnames": ["shop.example"]}):
             await node.put("/v1/config", entry)
