@@ -32,7 +32,10 @@ def name_problem(node: str) -> str:
     """Return what is wrong with a node's name, empty if nothing is. A host's full name is one."""
     if _NODE_NAME.fullmatch(node) and node != _RESERVED:
         return ""
-    return f"must be letters, digits, underscores, inner dots and dashes, 200 at most, and not {_RESERVED!r}"
+    return (
+        "must consist of at most 200 letters, digits, underscores, inner dots and dashes, and must not be "
+        f"{_RESERVED!r}"
+    )
 
 
 def is_loopback(address: str) -> bool:
@@ -219,5 +222,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     def node(self, name: str) -> NodeConfig:
         """Return the named node. Raises ConfigErrors that lists the known names."""
         if name not in self.nodes:
-            raise ConfigErrors(str(self.path), [f"nodes.{name}: not in this file; it has {', '.join(self.nodes)}"])
+            raise ConfigErrors(
+                str(self.path), [f"nodes.{name}: not in this file; it defines {', '.join(self.nodes)}"]
+            )
         return self.nodes[name]

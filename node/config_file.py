@@ -80,14 +80,16 @@ def _raft(top: TableReader) -> RaftTimings:
     timings = (table := top.table("raft")).read(RaftTimings)
     if timings.heartbeat_s * 2 < timings.election_timeout_min_s < timings.election_timeout_max_s:
         return timings
-    table.fault("", "needs 2 x heartbeat < election_timeout_min < election_timeout_max")
+    table.fault("", "must satisfy 2 x heartbeat < election_timeout_min < election_timeout_max")
     return RaftTimings()
 
 
 def _liveness(top: TableReader) -> Liveness:
     liveness = (table := top.table("liveness")).read(Liveness)
     if liveness.node_ttl_s < 2 * liveness.heartbeat_s:
-        table.fault("node_ttl", "must be at least twice the heartbeat, or one lost message fails a healthy node")
+        table.fault(
+            "node_ttl", "must be at least twice the heartbeat, or one lost message marks a healthy node as failed"
+        )
     return liveness
 
 
@@ -149,16 +151,22 @@ def _check_node(node: NodeConfig, table: TableReader, *, guarded: bool) -> None:
     if node.role == CLIENT and "rpc_port" in table.values:
         table.fault("rpc_port", "a client does not listen for RPC: remove the key")
     if node.role == CLIENT and "join" in table.values:
-        table.fault("join", "is for servers: a client finds its servers in this file")
+        table.fault("join", "applies only to servers: remove the key; a client finds its servers in this file")
     if bool(node.https_cert_file) != bool(node.https_key_file):
-        table.fault("https_cert_file", "https_cert_file and https_key_file go together: give both")
+        table.fault("https_cert_file", "https_cert_file and https_key_file must be set together")
     if node.https_port and not node.https_cert_file:
         table.fault("https_port", "needs https_cert_file and https_key_file")
     if node.grpc_tls_port and not (node.grpc_tls_cert_file and node.grpc_tls_key_file):
-        table.fault("grpc_tls_port", "needs grpc_tls_cert_file and grpc_tls_key_file, or those of HTTPS")
+        table.fault(
+            "grpc_tls_port", "needs grpc_tls_cert_file and grpc_tls_key_file, or https_cert_file and https_key_file"
+        )
     if (node.grpc_port or node.grpc_tls_port) and not is_loopback(node.grpc_address):
         table.fault(
-            "grpc_address", f"xDS hands out private keys, on {node.grpc_address} to the network: keep 127.0.0.1"
+            "grpc_address",
+            (
+                f"xDS sends private keys unencrypted, and {node.grpc_address} would expose them to the network: "
+                "keep 127.0.0.1"
+            ),
         )
     if node.https_client_ca_file and not node.https_port:
         table.fault("https_client_ca_file", "needs an https_port")
@@ -172,14 +180,14 @@ def _check_node(node: NodeConfig, table: TableReader, *, guarded: bool) -> None:
             continue
         table.fault(
             key,
-            f"plain HTTP on {address} would let the network control the mesh: "
-            "keep 127.0.0.1, and set https_address and https_port for the network, or api_open_to_network",
+            f"plain HTTP on {address} would let the network control the mesh: keep 127.0.0.1 and set https_address "
+            "and https_port for remote clients, or set api_open_to_network",
         )
     network = [address for address in (node.http_address, node.https_address) if not is_loopback(address)]
     if network and not guarded:
         table.fault(
             "https_address" if is_loopback(node.http_address) else "http_address",
-            f"the API on {network[0]} needs tokens: set cluster.acl_enabled = true, and leave "
+            f"the API on {network[0]} must be protected by ACLs: set cluster.acl_enabled = true, and leave "
             'acl_default_policy at "deny"',
         )
 
@@ -191,9 +199,9 @@ def _check_container_address(node: NodeConfig, table: TableReader) -> None:
         table.fault("container_address", f"must be an IP address, not {node.container_address!r}")
         return
     if address.is_loopback or address.is_unspecified or not address.is_private:
-        table.fault("container_address", f"must be this host's address in the containers' network, not {address}")
+        table.fault("container_address", f"must be this host's address in the container network, not {address}")
     if not node.http_port:
-        table.fault("container_address", "needs an http_port, which it is served at")
+        table.fault("container_address", "needs an http_port, because containers use that port")
 
 
 def _check_whole(config: ClusterConfig, problems: list[str]) -> None:
@@ -202,12 +210,12 @@ def _check_whole(config: ClusterConfig, problems: list[str]) -> None:
             "cluster.acl_token_file: has no effect without acl_enabled = true: set it, or remove the file"
         )
     if not config.nodes:
-        problems.append("nodes: there is none; add a section like [nodes.server-1]")
+        problems.append("nodes: no node is defined; add a section like [nodes.server-1]")
         return
     if not config.servers():
         problems.append('nodes: none has role = "server"; a cluster needs 1, 3 or 5')
     elif all(node.join for node in config.servers()):
-        problems.append("nodes: every server has join = true; the founding ones must not")
+        problems.append("nodes: every server has join = true; remove it from the servers that bootstrap the cluster")
     if config.fault_injection:
         remote = [node.name for node in config.nodes.values() if not is_loopback(node.advertise_address)]
         if remote:
@@ -231,4 +239,6 @@ def _check_whole(config: ClusterConfig, problems: list[str]) -> None:
             where = f"nodes.{node.name}.{key}"
             # Only nodes of one host can clash; two hosts may well use the same ports.
             if port and (other := taken.setdefault((host, address, port), where)) != where:
-                problems.append(f"{where}: {host_port(address, port)} is taken by {other}: give each its own")
+                problems.append(
+                    f"{where}: {host_port(address, port)} is already used by {other}: choose another port"
+                )

@@ -79,7 +79,7 @@ class TableReader:
         for key in self.values:
             if key not in self._seen:
                 near = most_similar(key, self._seen)
-                hint = f"did you mean {near!r}?" if near else f"known here: {', '.join(sorted(self._seen))}"
+                hint = f"did you mean {near!r}?" if near else f"valid keys: {', '.join(sorted(self._seen))}"
                 self.fault(key, f"unknown key; {hint}")
 
 

@@ -105,7 +105,7 @@ class ConfiguredAgent:
                 await self._register_checks(its_checks)
             else:
                 names = ", ".join(check.check_id() for check in its_checks)
-                log.info("check %s of the configuration waits for its service %s to be registered", names, service_id)
+                log.info("configured check %s is waiting for its service %s to be registered", names, service_id)
 
     def _changed(self, item: Item) -> None:
         """Register the checks of a service that is registered now and was not before."""
@@ -147,7 +147,7 @@ class ConfiguredAgent:
         except Unknown:
             pass  # it was withdrawn by hand
         except (NodeError, BadDefinition, HttpError) as error:
-            log.error("%s of the configuration is refused: %s", what, error)  # noqa: TRY400 - the text says it all
+            log.error("%s in the configuration was rejected: %s", what, error)  # noqa: TRY400 - the text says it all
 
 
 def read_registered(data_dir: Path) -> Registered | None:

@@ -87,7 +87,8 @@ class ConsulStart:
         self._agent = agent
         if self.file.exists() and not self.file.read_text().startswith(HEADER):
             raise NodeError(
-                f"{self.file} is not of a Consul configuration: choose another data_dir, or start this node as before"
+                f"{self.file} was not generated from a Consul configuration: choose another data_dir, or start this "
+                "node as before"
             )
         shared = self._shared()
         if not agent.server and not shared:
@@ -128,7 +129,7 @@ class ConsulStart:
             issue_https_cert(self._tls.directory, agent.node, (config.node(agent.node).https_address,))
             return config
         log.warning(
-            "HTTPS is not served, as this host cannot make a certificate: name tls.https.cert_file and key_file"
+            "HTTPS is disabled because this host cannot issue a certificate: set tls.https.cert_file and key_file"
         )
         own = {key: value for key, value in agent.tables["node"].items() if not key.startswith("https_")}
         return self.write(replace(agent, tables={**agent.tables, "node": own}, own_https_certificate=False))
@@ -144,7 +145,7 @@ class ConsulStart:
         try:
             if joining.addresses or joining.founders:
                 log.info(
-                    "join: %s looks for its cluster at %s", self._agent.node, ", ".join(joining.addresses) or "…"
+                    "join: %s is looking for its cluster at %s", self._agent.node, ", ".join(joining.addresses) or "…"
                 )
                 found = await port.gather(joining.addresses, joining.attempts_max, joining.interval_s)
             else:
@@ -200,7 +201,7 @@ class ConsulStart:
                 try:
                     joined = await join((server.address, server.rpc_port), token, self._agent.node)
                 except NodeError as error:
-                    log.warning("join: %s does not take this agent yet: %s", server.node, error)
+                    log.warning("join: %s does not accept this agent yet: %s", server.node, error)
                     continue
                 install(self._tls, self._agent.node, joined.key, joined.reply.certificate, joined.reply.trusted)
                 if joined.reply.cluster_key:

@@ -52,7 +52,7 @@ class UnknownOutcome(NodeError):
     """The write may or may not have happened; repeating it with the same request id is safe."""
 
     code = "unknown-outcome"
-    text = "the outcome of this write is unknown: read the state back, or repeat it with the same request id"
+    text = "the outcome of this write is unknown: read the state back, or retry with the same request id"
 
 
 class Busy(NodeError):
@@ -68,7 +68,7 @@ class TimedOut(NodeError):
 
     code = "timeout"
     http_status = 504
-    text = "no answer within the deadline: try again with a longer one"
+    text = "no answer within the deadline: retry with a longer timeout"
 
 
 class BadRequest(NodeError):
@@ -83,7 +83,7 @@ class Stopped(NodeError):
 
     code = "stopped"
     http_status = 503
-    text = "this node is stopping: ask another one"
+    text = "this node is stopping: try another node"
 
 
 class Unreachable(NodeError):
@@ -91,7 +91,7 @@ class Unreachable(NodeError):
 
     code = "unreachable"
     http_status = 503
-    text = "no server can be reached: check that the servers run and that the certificates match"
+    text = "no server can be reached: check that the servers are running and that the certificates match"
 
 
 class Overloaded(Unreachable):
@@ -151,7 +151,7 @@ def from_wire(code: str, text: str, reason: str, http_status: int) -> NodeError:
 def reason_of(error: BaseException) -> str:
     """Return why a connection failed, as the system says it."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"the certificate is not accepted: {error.verify_message}"
+        return f"certificate verification failed: {error.verify_message}"
     if isinstance(error, ssl.SSLError | socket.gaierror):
         return error.strerror or str(error)
     if isinstance(error, OSError) and error.errno:

@@ -202,7 +202,7 @@ class HostServices:
                 if port:
                     await listener.start(node.grpc_address, port, tls)
             except OSError as error:
-                log.warning("xDS for Envoys is not served: %s; set another %s for %s", error, key, node.name)
+                log.warning("xDS for Envoy is not served: %s; set another %s for %s", error, key, node.name)
 
     async def reload(self, node: NodeConfig, dns: DnsSettings) -> None:
         """Apply the node's changed settings, and those of DNS. Raises PkiError: then nothing has changed."""
@@ -245,4 +245,7 @@ def warning_of(node: str, directory: Path) -> str:
         return ""  # it is being made, or removed with its node
     if free >= FREE_BYTES_LEAST:
         return ""
-    return f"the disk of {node} has {free >> 20} MiB left for {directory}: a server stops when it is full; make room"
+    return (
+        f"the disk of {node} has {free >> 20} MiB left for {directory}: a server stops when its disk is full; free "
+        "some space"
+    )

@@ -126,8 +126,8 @@ def take_over(directory: Path, name: str, *, server: bool, others: Collection[st
     found = [folder for folder in unclaimed if holds_server(folder) == server]
     if len(found) > 1:
         raise WrongState(
-            f"{directory} holds the state of {', '.join(folder.name for folder in found)}, and none of {name}: start "
-            "the node under its old name, or move the folders of other nodes elsewhere"
+            f"{directory} holds the state of {', '.join(folder.name for folder in found)}, but not of {name}: start "
+            "the node under its old name, or move the other nodes' directories elsewhere"
         )
     if found:
         _move(found[0], own)
@@ -147,18 +147,18 @@ def _move(old: Path, own: Path) -> None:
         sync_directory(own.parent)
     except OSError as error:
         raise WrongState(
-            f"the state of {old.name} cannot be taken over by {own.name}: {error.strerror}: {error.filename}"
+            f"cannot move the state of {old.name} to {own.name}: {error.strerror}: {error.filename}"
         ) from None
     finally:
         lock.close()
-    log.warning("node %s: this host was %s before, and goes on with the state that it had", own.name, old.name)
+    log.warning("node %s: this host was previously named %s; keeping its state", own.name, old.name)
 
 
 def _refuse_consuls(directory: Path, name: str) -> None:
     if consuls := [part for part in _CONSULS if (directory / part).exists()]:
         raise WrongState(
-            f"{directory} holds data of Consul's ({', '.join(consuls)}), which {name} cannot read: choose another "
-            "data_dir, and carry the data over by `lictor import`"
+            f"{directory} holds Consul data ({', '.join(consuls)}), which {name} cannot read: choose another "
+            "data_dir, and migrate the data with `lictor import`"
         )
 
 
@@ -170,10 +170,10 @@ def refuse_foreign(directory: Path, name: str) -> None:
     """
     if states := states_in(directory):
         raise WrongState(
-            f"{directory} holds the state of {', '.join(folder.name for folder in states)}, which a cluster.toml "
-            "describes: start the node with that file (-config), or choose another data_dir"
+            f"{directory} holds the state of {', '.join(folder.name for folder in states)}, which was configured by "
+            "a cluster.toml: start the node with that file (-config), or choose another data_dir"
         )
     _refuse_consuls(directory, name)
     if strange := [one for one in _names(directory) if one not in _HARMLESS]:
         found = ", ".join(strange[:8])
-        log.warning("node %s: it begins anew in %s, which holds something else: %s", name, directory, found)
+        log.warning("node %s: starting with empty state in %s, which also contains: %s", name, directory, found)

@@ -40,7 +40,7 @@ def check_leader(needed: Needed, known: int | None) -> None:
 def too_new(what: str, older: Iterable[str]) -> Refused:
     """Return the refusal of a write; ``older`` describes the servers that keep it from being made."""
     return Refused(
-        f"{what} cannot be stored yet, since not all servers are known to understand it: {'; '.join(older)}. Upgrade "
+        f"{what} cannot be stored yet, because not all servers are known to support it: {'; '.join(older)}. Upgrade "
         "these servers, or remove those that are gone, then try again",
         reason="level",
         http_status=409,

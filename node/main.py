@@ -210,7 +210,7 @@ class NodeProcess:
         try:
             await self.reload()
         except NodeError as error:
-            log.error("the configuration is not reloaded: %s", error)  # noqa: TRY400 - the text says it all
+            log.error("cannot reload the configuration: %s", error)  # noqa: TRY400 - the text says it all
 
     async def leave(self) -> None:
         """Leave the cluster. Raises NodeError."""
@@ -226,9 +226,9 @@ class NodeProcess:
 
 
 _REMEDIES = {
-    errno.EADDRINUSE: "; `ss -ltnp` shows which program has the port: end it, or give this node another port",
-    errno.EACCES: "; a port below 1024 takes root or CAP_NET_BIND_SERVICE: give this node a higher one",
-    errno.EADDRNOTAVAIL: "; this host has no such address: `ip address` shows those it has",
+    errno.EADDRINUSE: "; `ss -ltnp` shows which program uses the port: stop it, or give this node another port",
+    errno.EACCES: "; a port below 1024 requires root or CAP_NET_BIND_SERVICE: use a higher port",
+    errno.EADDRNOTAVAIL: "; this host has no such address: `ip address` lists its addresses",
 }
 """What to do about an address on which a node cannot listen."""
 
@@ -277,7 +277,7 @@ async def _run(config: ClusterConfig, node: NodeConfig, silent_since: float, con
         try:
             await process.leave()
         except NodeError as error:
-            log.warning("this node ends without leaving the cluster: %s", error)
+            log.warning("stopping without leaving the cluster: %s", error)
     await process.stop()
     log.info("stopped: node=%s", node.name)
     return 1 if failed else 0

@@ -219,12 +219,12 @@ def command_name(raw: bytes | bytearray | memoryview | msgspec.Raw) -> str:
     """Return a command's tag from its MessagePack form, an array led by a short text. Raises BadRequest."""
     head = bytes(memoryview(raw)[:64])
     if not head or not 0x90 <= head[0] <= 0x9F:
-        raise BadRequest("malformed command: not an array led by its name")
+        raise BadRequest("malformed command: expected an array that starts with the command name")
     if len(head) > 1 and 0xA0 <= head[1] <= 0xBF:
         name = head[2 : 2 + (head[1] & 0x1F)]
         if len(name) == head[1] & 0x1F and name.isascii():
             return name.decode()
-    raise BadRequest("malformed command: its name is not a short text")
+    raise BadRequest("malformed command: its name is not a short string")
 
 
 _encoder = msgspec.msgpack.Encoder()

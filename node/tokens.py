@@ -80,7 +80,7 @@ def load_secret(path: str, *, chars_min: int = SECRET_CHARS_MIN) -> str:
             f"acl_token_file {path} cannot be read ({error}): uuidgen > {path}; chmod 600 {path}"
         ) from None
     if mode & 0o077:
-        raise PkiError(f"acl_token_file {path} can be read by others (mode {mode:04o}): chmod 600 it")
+        raise PkiError(f"acl_token_file {path} can be read by others (mode {mode:04o}): run chmod 600 on it")
     if len(secret) < chars_min:
         raise PkiError(f"acl_token_file {path} must hold at least {chars_min} characters: uuidgen > {path}")
     return secret
@@ -204,8 +204,8 @@ class Tokens:
             self._failed_at = time.monotonic()
             if (last := self._last_known(hashed)) is not None:
                 return last
-            log.warning("a token could not be looked up: %s", error or "the servers do not answer")
-            text = "Permission denied: the token cannot be checked now, as no server answers; try again"
+            log.warning("cannot look up an ACL token: %s", error or "the servers do not respond")
+            text = "Permission denied: the token cannot be checked now because no server responds; try again"
             raise Refused(text, reason=TOKEN_UNVERIFIED, http_status=403) from None
         return self._bearer(hashed, found)
 
@@ -244,7 +244,7 @@ class Tokens:
                 if found.raw is None and not 0 < index < found.index:
                     found = await self._backend.query("acl.resolve", params)  # this server may be behind
             except NodeError as error:
-                log.debug("a held token cannot be followed now: %s", error)
+                log.debug("cannot watch an ACL token for changes: %s", error)
                 await asyncio.sleep(RETRY_S)
                 continue
             index, wait_s = found.index, FOLLOW_WAIT_S
@@ -293,7 +293,9 @@ def bearer_of(grants: Grants, default: int) -> Bearer:
     try:
         authorizer = compile_rules((rule for text in texts for rule in parse_rules(text)), default)
     except BadRules as error:
-        log.warning("token %s has no rights: one of its policies cannot be parsed: %s", grants.accessor_id, error)
+        log.warning(
+            "token %s has no permissions: one of its policies cannot be parsed: %s", grants.accessor_id, error
+        )
         authorizer = compile_rules((), DENY)
     until = None
     if grants.expiration_time:
@@ -337,11 +339,11 @@ class AgentTokens:
             except OSError as error:
                 raise Unreadable(path, error) from None
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-                raise PkiError(f"{path} is damaged ({error}): remove it, and set the agent's tokens anew") from None
+                raise PkiError(f"{path} is damaged ({error}): remove it, and set the agent's tokens again") from None
         if missing := self.without_secret():
             log.warning(
-                "acl: set these tokens of the agent anew, so that it can send them to the servers "
-                "(lictor acl set-agent-token KIND SECRET): %s",
+                "acl: set these agent tokens again, so that the agent can send them to the servers (lictor acl "
+                "set-agent-token KIND SECRET): %s",
                 ", ".join(missing),
             )
 

@@ -68,7 +68,7 @@ class AgentCalls:
             return
         if isinstance(command, c.UpsertPreparedQuery) and command.query.token_hash:
             # By the hash alone one could use a token whose secret one does not know.
-            raise Refused("a prepared query with a token is written by acl.write", http_status=403)
+            raise Refused("a prepared query with a token must be written with acl.write", http_status=403)
         if not _is_own_registration(command, node):
             needs = await _needs(command, self._ask)
         else:
@@ -100,7 +100,9 @@ class AgentCalls:
     def follow(self, token: str | None, name: str) -> None:
         """Check a subscription, whose rows all callers of the agent share. Raises Refused (403)."""
         if self.checked(token) and name.startswith(TOKEN_QUERIES):
-            raise Refused(f"Permission denied: {name} depends on a token: query it", http_status=403)
+            raise Refused(
+                f"Permission denied: {name} depends on a token: use a query, not a subscription", http_status=403
+            )
 
     async def sign(self, node: str, token: str | None, service: str, instance: str) -> None:
         """Check a request for a service's certificate. A node gets those of the services registered on it."""

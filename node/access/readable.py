@@ -124,7 +124,7 @@ def _reference(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
     """What a reference means. One that means something hidden is as one that means nothing yet."""
     reference = str(params.get("reference", ""))
     if "Error" in value:  # it names services
-        return {"Error": f"{reference!r} is an instance of several services: say which as SERVICE:{reference}"}
+        return {"Error": f"{reference!r} is an instance of several services: specify one as SERVICE:{reference}"}
     if value["Service"] == "*" or token.allows("service", value["Service"], READ):
         return value
     service, colon, instance = reference.partition(":")

@@ -62,7 +62,10 @@ class Reader:
         """Whether the token may read every answer to a query. Raises Refused if it may not ask."""
         rule = rule_of(name)
         if rule is None:
-            raise Refused(f"Permission denied: no rule says who may read {name}: please report this", http_status=403)
+            raise Refused(
+                f"Permission denied: no ACL rule is defined for reading {name}: please report this bug",
+                http_status=403,
+            )
         if rule.needs is not None:
             self.require(rule.needs)
         return rule.passes(self.bearer.authorizer, params)

@@ -35,7 +35,7 @@ from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.ca")
 
-_SIGNED = counter("lictor_leaf_certificates_total", "Certificates of services that this server signed as leader.")
+_SIGNED = counter("lictor_leaf_certificates_total", "Service certificates that this server signed as leader.")
 
 RETIRE_MARGIN_S = 3600.0
 """An old root stays trusted this much longer than the longest leaf that it may have signed."""
@@ -99,8 +99,8 @@ class Authority:
             config = {**stored.config, "LeafCertTTL": format_duration(ttl_s)}
             command = SetCAConfig(config=config, state=stored.state, cas_index=stored.modify_index)
             if not (await self._apply(command)).unwrap():
-                raise Refused("the authority's configuration was changed by somebody else: try again")
-            log.info("ca: certificates of services live %s from now on", format_duration(ttl_s))
+                raise Refused("the CA configuration was changed concurrently: try again")
+            log.info("ca: new service certificates are valid for %s", format_duration(ttl_s))
 
     def _active_signer(self) -> Signer:
         active = next((root for root in self._roots().roots if root.active), None)
@@ -140,7 +140,7 @@ class Authority:
             if any(root.active for root in self._roots().roots):
                 return
             root = await self._add_root(None)
-            log.info("ca: made root %s of trust domain %s", root.id, self._roots().trust_domain)
+            log.info("ca: created root %s for trust domain %s", root.id, self._roots().trust_domain)
 
     async def rotate(self, *, request_id: str | None = None) -> CARoot:
         """Make a new root, cross-signed by the old one, and sign with it from now on; return the root.
@@ -150,7 +150,9 @@ class Authority:
         """
         async with self._changing:
             root = await self._add_root(self._active_signer(), request_id)
-            log.warning("ca: rotated to root %s; the old one stays trusted until its leaves have expired", root.id)
+            log.warning(
+                "ca: rotated to root %s; the old root stays trusted until its leaf certificates have expired", root.id
+            )
             return root
 
     async def _add_root(self, old: Signer | None, request_id: str | None = None) -> CARoot:

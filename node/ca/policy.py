@@ -93,7 +93,9 @@ def judge(
 
 def _check_name(what: str, name: str) -> None:
     if not name or len(name.encode()) > NAME_BYTES_MAX or not name.isprintable() or name == "*":
-        raise LeafRefused(f"{what} name {name[:80]!r} cannot stand in a certificate: use printable text, 255 bytes")
+        raise LeafRefused(
+            f"{what} name {name[:80]!r} is not valid in a certificate: use at most 255 bytes of printable text"
+        )
 
 
 def _check_revoked(service: str, instance: str, revocations: Iterable[Revocation]) -> None:
@@ -103,8 +105,8 @@ def _check_revoked(service: str, instance: str, revocations: Iterable[Revocation
         )
         if hit:
             raise LeafRefused(
-                f"{row.kind} {row.value!r} is revoked ({row.reason or 'no reason given'}): "
-                f"`lictor identity restore` takes it back",
+                f"{row.kind} {row.value!r} is revoked ({row.reason or 'no reason given'}): undo this with `lictor "
+                "identity restore`",
                 reason="revoked",
                 http_status=403,
             )
@@ -121,8 +123,8 @@ def _check_registered(request: LeafRequest, registered_service: str | None) -> N
         )
     if registered_service != request.service:
         raise LeafRefused(
-            f"instance {request.instance!r} on node {request.node!r} is of service {registered_service!r}, "
-            f"not of {request.service!r}",
+            f"instance {request.instance!r} on node {request.node!r} belongs to service {registered_service!r}, not "
+            f"{request.service!r}",
             reason="not-registered",
             http_status=403,
         )
@@ -134,11 +136,11 @@ def key_of(csr: x509.CertificateSigningRequest) -> ec.EllipticCurvePublicKey:
         key = csr.public_key()
         valid = csr.is_signature_valid
     except (ValueError, UnsupportedAlgorithm, InvalidSignature) as error:
-        raise LeafRefused(f"the CSR's key cannot be used ({error}): make a P-256 key") from None
+        raise LeafRefused(f"the CSR's key cannot be used ({error}): use a P-256 key") from None
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
         raise LeafRefused("the CSR's key must be ECDSA on curve P-256")
     if not valid:
-        raise LeafRefused("the CSR's signature does not fit its key: the requester does not hold that key")
+        raise LeafRefused("the CSR's signature does not match its key: the requester does not hold that key")
     return key
 
 
@@ -153,15 +155,15 @@ def _check_san(csr: x509.CertificateSigningRequest, wanted: SpiffeId) -> None:
     try:
         asked = SpiffeId.parse(uris[0])
     except (InvalidSpiffeId, ValueError) as error:
-        raise LeafRefused(f"the CSR's URI is no SPIFFE id of a service: {error}") from None
+        raise LeafRefused(f"the CSR's URI is not the SPIFFE ID of a service: {error}") from None
     if asked != wanted:
-        raise LeafRefused(f"the CSR asks for {asked.uri()}, the request for {wanted.uri()}")
+        raise LeafRefused(f"the CSR is for {asked.uri()}, but the request is for {wanted.uri()}")
 
 
 def _check_subject(csr: x509.CertificateSigningRequest, request: LeafRequest) -> None:
     uids = [str(attribute.value) for attribute in csr.subject.get_attributes_for_oid(NameOID.USER_ID)]
     if uids and uids != [request.instance]:
-        raise LeafRefused(f"the CSR's subject has UID {uids}, the request is for instance {request.instance!r}")
+        raise LeafRefused(f"the CSR's subject has UID {uids}, but the request is for instance {request.instance!r}")
 
 
 def bounded_ttl_s(ttl_s: float) -> float:

@@ -31,14 +31,14 @@ def seal(key_pem: bytes, cluster_key: bytes, root_id: str) -> bytes:
 def unseal(sealed: bytes, cluster_key: bytes, root_id: str) -> bytes:
     """Decrypt what `seal` returned. Raises SealError."""
     if sealed[:1] != VERSION:
-        raise SealError(f"the sealed key of root {root_id} has an unknown form: upgrade this server")
+        raise SealError(f"the encrypted key of root {root_id} has an unknown format: upgrade this server")
     nonce, text = sealed[1 : 1 + NONCE_BYTES], sealed[1 + NONCE_BYTES :]
     try:
         return AESGCM(cluster_key).decrypt(nonce, text, _bound(root_id))
     except (InvalidTag, ValueError):
         raise SealError(
-            f"the key of root {root_id} cannot be opened with this server's cluster key: "
-            "copy cluster.key from the server that made the root"
+            f"the key of root {root_id} cannot be decrypted with this server's cluster key: copy cluster.key from "
+            "the server that created the root"
         ) from None
 
 

@@ -51,7 +51,7 @@ class ClientCertificate:
         key, csr = await asyncio.to_thread(certificates.make_request, name)
         reply = await self._ask(csr, name)
         if not certificates.names_node(reply.certificate, name, CLIENT, self._datacenter):
-            raise PkiError("the servers do not know yet how to rename a node: upgrade them first")
+            raise PkiError("the servers do not support renaming a node: upgrade them first")
         await asyncio.to_thread(certificates.install, self._files, name, key, reply.certificate, reply.trusted)
 
     async def change(self) -> None:

@@ -48,7 +48,7 @@ class KnownServers:
         try:
             write_private(self._path, msgspec.json.encode(self.learned))
         except OSError as error:
-            log.warning("the addresses of the servers cannot be saved in %s: %s", self._path, error)
+            log.warning("cannot save the server addresses in %s: %s", self._path, error)
 
 
 def _load(path: Path) -> dict[str, str]:
@@ -57,5 +57,5 @@ def _load(path: Path) -> dict[str, str]:
     except FileNotFoundError:
         return {}
     except (OSError, msgspec.DecodeError) as error:
-        log.warning("%s cannot be read, and is written anew once a server answers: %s", path, error)
+        log.warning("cannot read %s; it will be rewritten when a server responds: %s", path, error)
         return {}

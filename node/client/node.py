@@ -66,7 +66,7 @@ class ClientNode:
     def _renamed(self) -> None:
         self.renewal.use(self.certificate.name)
         self._use_new()
-        self.link.reconnect("this node has another name")
+        self.link.reconnect("this node was renamed")
 
     async def _request(self, csr_pem: str, name: str = "") -> CertificateReply:
         connection = await self.link.connection(CERTIFICATE_TIMEOUT_S)

@@ -128,10 +128,10 @@ class QueryCache:
             query.failure = error
         except NodeError as error:
             query.failure = error
-            log.debug("rpc: query %s leaves the cache: %s", query.name, error)
+            log.debug("rpc: evicting query %s from the cache: %s", query.name, error)
         finally:
             self._queries.pop(key, None)
-            query.failure = query.failure or NodeError("the query has left the cache")
+            query.failure = query.failure or NodeError("the query was evicted from the cache")
             query.wake()
 
     async def close(self) -> None:

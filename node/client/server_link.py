@@ -175,13 +175,14 @@ class ServerLink:
                 failures += 1
                 if self._refused_by:
                     log.warning(
-                        "rpc: no server of the cluster %s answers, but %s has the state of another one: using that",
+                        "rpc: no server of cluster %s responds, but %s belongs to another cluster: switching to "
+                        "that cluster",
                         self._cluster_id,
                         self._refused_by,
                     )
                     self._set_cluster_id("")
                 if failures == 1:
-                    log.warning("rpc: no server answers, and this node keeps trying: %s", "; ".join(self._failures))
+                    log.warning("rpc: no server responds; will keep trying: %s", "; ".join(self._failures))
                 doubled = 2 ** min(failures, 8)
                 ceiling = min(BACKOFF_S_MAX, BACKOFF_S_MIN * doubled)
                 if self._overloaded:
@@ -210,7 +211,9 @@ class ServerLink:
             # With TLS 1.3 a server refuses a certificate only after the client's handshake has ended.
             refusals += 1
             if refusals == REFUSALS_LOGGED:
-                log.warning("rpc: the servers refuse this node's connections; their logs say why. Will keep trying")
+                log.warning(
+                    "rpc: the servers reject this node's connections; see their logs for the reason. Will keep trying"
+                )
             await asyncio.sleep(min(REFUSED_S_MAX, BACKOFF_S_MIN * 2.0**refusals) * random.uniform(0.5, 1.0))
 
     def _ended(self, connection: ClientConnection) -> None:
@@ -303,7 +306,7 @@ class ServerLink:
                 self._leader_known_at = self._heard_at
             leaderless = 0 if reply.known_leader else leaderless + 1
             if leaderless >= NO_LEADER_BEATS_MAX and await self._better_than(connection):
-                self.replace(connection, "it knows no leader, and another server does")
+                self.replace(connection, "it has no leader, but another server does")
                 return
             every_s = max(self._liveness.heartbeat_s, min(reply.beat_every_s, BEAT_S_MAX))
             await asyncio.sleep(every_s * random.uniform(0.8, 1.2))

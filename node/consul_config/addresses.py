@@ -27,7 +27,7 @@ def resolve(text: str, host: Interfaces) -> list[str]:
     """Return the addresses that a value names. Raises BadAddress."""
     named = filled_in(text, host).split()
     if not named:
-        raise BadAddress(f"{text!r} names no address of this host")
+        raise BadAddress(f"{text!r} matches no address of this host")
     return list(dict.fromkeys(map(_address, named)))
 
 
@@ -51,4 +51,4 @@ def _address(text: str) -> str:
     except ValueError:
         if text == "localhost":
             return "127.0.0.1"
-        raise BadAddress(f"{text!r} is no IP address") from None
+        raise BadAddress(f"{text!r} is not an IP address") from None

@@ -23,20 +23,20 @@ def joining_of(read: Reading, host: Interfaces, *, dev: bool, complete: bool) ->
         dict.fromkeys((*addresses_in(read, "retry_join", host), *addresses_in(read, "start_join", host)))
     )
     if any("provider=" in one for one in addresses):
-        read.fault("retry_join", "clouds are not asked: give the servers' addresses, or a DNS name")
+        read.fault("retry_join", "cloud auto-join is not supported: list the servers' addresses, or a DNS name")
     founders = 1 if server and (read.truth("bootstrap") or dev) else read.whole("bootstrap_expect")
     if founders and not server:
         read.fault("bootstrap_expect", "needs server = true")
     secret = read.text("encrypt")
     if secret and not _is_key(secret):
-        read.fault("encrypt", "must be a key of `lictor keygen`: 32 bytes in base64, the same on all hosts")
+        read.fault("encrypt", "must be a key from `lictor keygen`: 32 bytes in base64, the same on all hosts")
     if not secret and founders != 1 and (complete or addresses or founders):
         own = server and not (addresses or founders)
-        alone = ". For a cluster of its own: bootstrap_expect = 1" if own else ""
+        alone = ". For a single-server cluster, set bootstrap_expect = 1" if own else ""
         read.fault(
             "encrypt",
-            "is missing: hosts join by a shared secret. Make one with `lictor keygen`, the same for all of them, "
-            f"or bring this host in by a token: lictor agent -join SERVER:8300 -token-file FILE{alone}",
+            "is missing: hosts need a shared secret to join. Create one with `lictor keygen` and use it on all "
+            f"hosts, or join this host with a token: lictor agent -join SERVER:8300 -token-file FILE{alone}",
         )
     return Joining(
         addresses=addresses,

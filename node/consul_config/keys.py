@@ -22,13 +22,13 @@ from node.config import ClusterConfig, DnsSettings, Limits, Liveness, NodeConfig
 from node.config_reader import settings_of
 
 KINDS: dict[str, tuple[tuple[type, ...], str]] = {
-    "text": ((str,), "a text in quotes"),
+    "text": ((str,), "a string in quotes"),
     "truth": ((bool,), "true or false"),
     "whole": ((int,), "a whole number"),
     "number": ((int, float), "a number"),
     "time": ((str,), 'a duration in quotes, like "10s"'),
-    "texts": ((list,), "a list of texts"),
-    "map": ((dict,), "a table of texts"),
+    "texts": ((list,), "a list of strings"),
+    "map": ((dict,), "a table of strings"),
     "tables": ((list, dict), "a table or a list of tables"),
     "any": ((dict,), "a table"),
 }
@@ -64,10 +64,10 @@ NOT_NEEDED = {
         serf_lan:text serf_wan:text ports.serf_wan:whole reconnect_timeout_wan:time disable_keyring_file:truth
         encrypt_verify_incoming:truth encrypt_verify_outgoing:truth
     """,
-    "only hosts with the secret in `encrypt`, or with a join token, come in": """
+    "only hosts with the `encrypt` key or a join token can join": """
         serf_lan_allowed_cidrs:texts serf_wan_allowed_cidrs:texts
     """,
-    "nodes always speak mutual TLS, by certificates that they get when they join": """
+    "nodes always use mutual TLS, with certificates that they get when they join": """
         auto_encrypt.tls:truth auto_encrypt.allow_tls:truth auto_encrypt.dns_san:texts auto_encrypt.ip_san:texts
         tls.defaults.verify_outgoing:truth tls.defaults.verify_server_hostname:truth server_name:text
         tls.internal_rpc.ca_file:text tls.internal_rpc.ca_path:text tls.internal_rpc.cert_file:text
@@ -77,7 +77,7 @@ NOT_NEEDED = {
         tls.internal_rpc.use_auto_cert:truth tls.defaults.use_auto_cert:truth tls.https.use_auto_cert:truth
         tls.https.verify_server_hostname:truth tls_prefer_server_cipher_suites:truth
     """,
-    "Envoys of this host get their configuration over loopback, and show a token": """
+    "local Envoys get their configuration over loopback and authenticate with an ACL token": """
         addresses.grpc_tls:text tls.grpc.ca_file:text tls.grpc.ca_path:text tls.grpc.tls_min_version:text
         tls.grpc.tls_cipher_suites:text
         tls.grpc.verify_incoming:truth tls.grpc.verify_server_hostname:truth tls.grpc.verify_outgoing:truth
@@ -85,7 +85,7 @@ NOT_NEEDED = {
         xds.update_max_per_second:number
     """,
     "the service mesh is always on": "connect.enabled:truth",
-    "the certificate authority chooses its keys and periods itself": """
+    "the CA chooses its own key types and lifetimes": """
         connect.ca_config.rotation_period:time connect.ca_config.root_cert_ttl:time
         connect.ca_config.intermediate_cert_ttl:time connect.ca_config.private_key_type:text
         connect.ca_config.private_key_bits:whole connect.ca_config.csr_max_per_second:number
@@ -96,62 +96,62 @@ NOT_NEEDED = {
         advertise_addr_wan:text advertise_addr_wan_ipv4:text advertise_addr_wan_ipv6:text translate_wan_addrs:truth
         retry_interval_wan:time retry_max_wan:whole primary_gateways_interval:time acl.enable_token_replication:truth
     """,
-    "the web page is always on, at /ui, and has its own figures": """
+    "the web UI is always served at /ui and has built-in metrics": """
         ui_config.enabled:truth ui_config.dir:text ui_config.metrics_provider:text
         ui_config.metrics_provider_files:texts ui_config.metrics_provider_options_json:text
         ui_config.metrics_proxy.base_url:text ui_config.metrics_proxy.add_headers:tables
         ui_config.metrics_proxy.path_allowlist:texts ui_config.dashboard_url_templates:map
     """,
-    "raft's timings are those of `[raft]` in cluster.toml": """
+    "raft timings are set in the `[raft]` section of cluster.toml": """
         performance.raft_multiplier:whole protocol:whole raft_protocol:whole raft_snapshot_threshold:whole
         raft_snapshot_interval:time raft_trailing_logs:whole raft_boltdb.NoFreelistSync:truth
         raft_logstore.backend:text raft_logstore.disable_log_cache:truth raft_logstore.verification.enabled:truth
         raft_logstore.verification.interval:time raft_logstore.boltdb.no_freelist_sync:truth
         raft_logstore.wal.segment_size_mb:whole raft_prevote_disabled:truth server_rejoin_age_max:time
     """,
-    "calls are retried through elections for a time that suits the servers": """
+    "requests are retried during elections, with built-in timeouts": """
         performance.leave_drain_time:time performance.rpc_hold_timeout:time limits.rpc_client_timeout:time
         limits.https_handshake_timeout:time performance.grpc_keepalive_interval:time
         performance.grpc_keepalive_timeout:time
     """,
-    "what changes in access control counts within a second": """
+    "ACL changes take effect within a second": """
         acl.policy_ttl:time acl.role_ttl:time acl.token_ttl:time acl.down_policy:text
     """,
-    "an agent always keeps its tokens, in a file of mode 0600": "acl.enable_token_persistence:truth",
-    "metrics are at /v1/agent/metrics, for Prometheus as well": """
+    "an agent always saves its tokens, in a file with mode 0600": "acl.enable_token_persistence:truth",
+    "metrics are served at /v1/agent/metrics, also in Prometheus format": """
         telemetry.prometheus_retention_time:time telemetry.disable_hostname:truth telemetry.filter_default:truth
         telemetry.prefix_filter:texts telemetry.retry_failed_connection:truth telemetry.enable_host_metrics:truth
         telemetry.disable_per_tenancy_usage_metrics:truth
     """,
-    "DNS answers are always compressed, truncated where they are too long, and from this node's own state": """
+    "DNS responses are always compressed, truncated if too long, and served from this node's own state": """
         dns_config.allow_stale:truth dns_config.disable_compression:truth dns_config.enable_truncate:truth
         dns_config.use_cache:truth dns_config.cache_max_age:time dns_config.recursor_strategy:text
         dns_config.soa.refresh:whole dns_config.soa.retry:whole dns_config.soa.expire:whole
         dns_config.soa.min_ttl:whole
     """,
-    "a blocking query says itself how long it waits": "default_query_time:time max_query_time:time",
-    "an agent's state follows that of the servers by itself": """
+    "each blocking query sets its own wait time": "default_query_time:time max_query_time:time",
+    "an agent syncs with the servers automatically": """
         cache.entry_fetch_max_burst:whole cache.entry_fetch_rate:number use_streaming_backend:truth
         rpc.enable_streaming:truth http_config.use_cache:truth discovery_max_stale:time check_update_interval:time
         enable_central_service_config:truth ae_interval:time check_reap_interval:time
         check_deregister_interval_min:time
     """,
-    "an agent leaves the cluster by `lictor leave`, and comes back when it is started": """
+    "an agent leaves the cluster with `lictor leave`, and rejoins when it is started": """
         skip_leave_on_interrupt:truth rejoin_after_leave:truth
     """,
-    "a server gets its vote once it has caught up, and is well while the others hear it": """
+    "a server becomes a voter once it has caught up, and is healthy while the others can reach it": """
         autopilot.last_contact_threshold:time autopilot.server_stabilization_time:time
     """,
-    "clusters are not peered, and the API says so": """
+    "cluster peering is not supported, and the API reports that": """
         peering.enabled:truth peering.test_allow_peer_registrations:truth
     """,
-    "it is for Consul Enterprise, and changes nothing in Consul's community edition either": """
+    "it is for Consul Enterprise, and has no effect in Consul's community edition either": """
         read_replica:truth non_voting_server:truth segments:tables segment:text partition:text
         acl.tokens.managed_service_provider:tables acl.msp_disable_bootstrap:truth dns_config.prefer_namespace:truth
         audit.enabled:truth audit.sink:any license_path:text autopilot.disable_upgrade_migration:truth
         autopilot.redundancy_zone_tag:text autopilot.upgrade_version_tag:text
     """,
-    "there is no such thing": """
+    "Lictor has no such feature": """
         acl_enforce_version_8:truth
         disable_anonymous_signature:truth disable_update_check:truth disable_coordinates:truth
         disable_host_node_id:truth disable_http_unprintable_char_filter:truth
@@ -164,23 +164,23 @@ NOT_NEEDED = {
 }
 
 REFUSED = {
-    "the web page is at /ui: leave the key out": "ui_config.content_path:text",
-    "there is one datacenter: run a cluster for each, and let them call each other by address": """
+    "the web UI is always at /ui: remove the key": "ui_config.content_path:text",
+    "there is one datacenter: run a cluster in each, and let services call each other by address": """
         retry_join_wan:texts start_join_wan:texts primary_gateways:texts
         connect.enable_mesh_gateway_wan_federation:truth
     """,
-    "the certificate authority is Lictor's own: leave the key out": """
+    "only the built-in CA is supported: remove the key": """
         connect.ca_provider:text connect.ca_config.private_key:text connect.ca_config.root_cert:text
         connect.enable_serverless_plugin:truth
     """,
-    "hosts join by `encrypt`, or by a token of `lictor join-token create`": """
+    "hosts join with the `encrypt` key, or with a token from `lictor join-token create`": """
         auto_config.enabled:truth auto_config.intro_token:text auto_config.intro_token_file:text
         auto_config.server_addresses:texts auto_config.dns_sans:texts auto_config.ip_sans:texts
         auto_config.authorization:any cloud.resource_id:text cloud.client_id:text cloud.client_secret:text
         cloud.hostname:text cloud.auth_url:text cloud.scada_address:text cloud.node_id:text cloud.node_name:text
     """,
-    "run the backups beside the agent: lictor snapshot agent": "snapshot_agent:any",
-    "metrics are not pushed: have Prometheus or a statsd exporter read /v1/agent/metrics": """
+    "run backups as a separate process: lictor snapshot agent": "snapshot_agent:any",
+    "metrics are not pushed: have Prometheus or a statsd exporter scrape /v1/agent/metrics": """
         telemetry.statsd_address:text telemetry.statsite_address:text telemetry.dogstatsd_addr:text
         telemetry.dogstatsd_tags:texts telemetry.metrics_prefix:text telemetry.circonus_api_app:text
         telemetry.circonus_api_token:text telemetry.circonus_api_url:text telemetry.circonus_broker_id:text
@@ -190,36 +190,36 @@ REFUSED = {
         telemetry.circonus_check_tags:text telemetry.circonus_submission_interval:time
         telemetry.circonus_submission_url:text
     """,
-    "put a reverse proxy before the API that does it, or use access control: docs/tasks/acl.md": """
+    "do this in a reverse proxy in front of the API, or use ACLs: docs/tasks/acl.md": """
         http_config.block_endpoints:texts http_config.allow_write_http_from:texts http_config.response_headers:map
     """,
-    "the API keeps a bound of its own: leave the key out": """
+    "the API has a built-in limit: remove the key": """
         http_config.max_header_bytes:whole limits.rpc_rate:number limits.rpc_max_burst:whole
         limits.rpc_max_conns_per_client:whole
     """,
-    "servers bound how many requests are in progress, not how many come: leave the key out": """
+    "servers limit concurrent requests, not the request rate: remove the key": """
         limits.request_limits.mode:text limits.request_limits.read_rate:number limits.request_limits.write_rate:number
     """,
-    "bound the answers by dns_config.udp_answer_limit": "dns_config.a_record_limit:whole",
-    "TLS 1.2 and newer are served, with OpenSSL's ciphers: leave the key out": """
+    "limit the number of records with dns_config.udp_answer_limit": "dns_config.a_record_limit:whole",
+    "TLS 1.2 and newer are served, with OpenSSL's default ciphers: remove the key": """
         tls.defaults.tls_min_version:text tls.https.tls_min_version:text tls.defaults.tls_cipher_suites:text
         tls.https.tls_cipher_suites:text
     """,
-    "name one file, as ca_file": "tls.defaults.ca_path:text tls.https.ca_path:text",
-    "give each check its own OutputMaxSize": "check_output_max_size:whole",
-    "the output of checks is part of the catalog: have the checks print nothing": "discard_check_output:truth",
-    "give the checks tls_server_name or tls_skip_verify": "enable_agent_tls_for_checks:truth",
-    "a node shows its metadata in the catalog, not in DNS": "dns_config.enable_additional_node_meta_txt:truth",
+    "specify a single file with ca_file": "tls.defaults.ca_path:text tls.https.ca_path:text",
+    "set OutputMaxSize on each check": "check_output_max_size:whole",
+    "check output is stored in the catalog: make the checks print nothing": "discard_check_output:truth",
+    "set tls_server_name or tls_skip_verify on the checks": "enable_agent_tls_for_checks:truth",
+    "node metadata is available in the catalog, not in DNS": "dns_config.enable_additional_node_meta_txt:truth",
     "a node has one address in the catalog: advertise_addr": "tagged_addresses:map",
-    "an agent does not run commands that others send: use ssh": "disable_remote_exec:truth",
-    "reading a tree of keys takes the right to list it only in transactions": "acl.enable_key_list_policy:truth",
-    "the ports of Connect.SidecarService are 21000 to 21255: give it a port of its own": """
+    "an agent does not run remote commands: use ssh": "disable_remote_exec:truth",
+    "reading a tree of keys requires the list permission only in transactions": "acl.enable_key_list_policy:truth",
+    "Connect.SidecarService uses ports 21000 to 21255: set its port explicitly": """
         ports.sidecar_min_port:whole ports.sidecar_max_port:whole
     """,
     "the socket belongs to the agent's user and group, mode 0660": """
         unix_sockets.user:text unix_sockets.group:text unix_sockets.mode:text
     """,
-    "a node's failure is judged by reconnect_timeout": "advertise_reconnect_timeout:time",
+    "use reconnect_timeout, which applies to all nodes": "advertise_reconnect_timeout:time",
 }
 
 HARMLESS: dict[str, tuple[Any, ...]] = {

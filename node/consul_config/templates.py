@@ -83,7 +83,7 @@ def _steps(template: str) -> list[list[str]]:
 
 
 def _not_supported(words: list[str]) -> BadTemplate:
-    return BadTemplate(f"the template's part {' '.join(words)!r} is not supported: write the address")
+    return BadTemplate(f"{' '.join(words)!r} in the template is not supported: specify the address directly")
 
 
 # Sources
@@ -107,7 +107,7 @@ def _usable(every: _Found, *, private: bool) -> _Found:
 def _default(every: _Found) -> _Found:
     found = [one for one in every if one.interface.has_default_route]
     if not found:
-        raise BadTemplate("this host has no default route: write the address")
+        raise BadTemplate("this host has no default route: specify the address directly")
     return found
 
 
@@ -155,7 +155,7 @@ def _filtered(found: _Found, words: list[str]) -> _Found:
             case ["include" | "exclude" as way, by, pattern] if chosen := _SELECTORS.get(by.lower()):
                 return [one for one in found if chosen(one, pattern) == (way == "include")]
     except (ValueError, re.error, KeyError):
-        raise BadTemplate(f"the template's part {' '.join(words)!r} cannot be read") from None
+        raise BadTemplate(f"cannot parse {' '.join(words)!r} in the template") from None
     raise _not_supported(words)
 
 
@@ -163,7 +163,7 @@ def _has_flag(one: HostAddress, pattern: str) -> bool:
     """Whether the interface has all flags that are its own, or the address one of the others."""
     wanted = [flag.strip() for flag in pattern.lower().split("|")]
     if unknown := [flag for flag in wanted if flag not in (*_FLAGS_OF_INTERFACES, *_FLAGS_OF_ADDRESSES)]:
-        raise BadTemplate(f"the template's flag {unknown[0]!r} is not supported: write the address")
+        raise BadTemplate(f"the template flag {unknown[0]!r} is not supported: specify the address directly")
     own = {flag for flag in wanted if flag in _FLAGS_OF_INTERFACES}
     if own and own <= one.interface.flags:
         return True

@@ -102,12 +102,12 @@ class _Translation:
         self._access()
         self._sizes()
         if not read.given("data_dir") and not self._dev:
-            read.fault("data_dir", "is missing: where does this agent keep its data?")
+            read.fault("data_dir", "is missing: set it to the directory for this agent's data")
         if read.text("primary_datacenter", self._datacenter) != self._datacenter:
             read.fault("primary_datacenter", "there is one datacenter: run a cluster for each")
         joining = joining_of(read, self._host.interfaces, dev=self._dev, complete=self._complete)
         if not joining.secret and not joining.addresses and not joining.founders:
-            self._warnings.append("nothing says how this agent finds its cluster: give it encrypt and retry_join")
+            self._warnings.append("this agent has no way to find its cluster: set encrypt and retry_join")
         services, checks = tuple(services_of(read)), tuple(checks_of(read))
         self._warnings += replaced(services, checks)
         return ConsulAgent(
@@ -156,7 +156,7 @@ class _Translation:
     def _node(self) -> str:
         name = self._read.text("node_name", self._host.name)
         if problem := name_problem(name):
-            self._read.fault("node_name", f"{name!r} {problem}: name it by -node")
+            self._read.fault("node_name", f"{name!r} {problem}: set a name with -node")
         return name
 
     def _node_id(self) -> str:
@@ -191,7 +191,7 @@ class _Translation:
         self._http()
         self._set("node.grpc_port", "ports.grpc", self._port("grpc", 0))
         if read.given("addresses.grpc") and not is_loopback(self._address("addresses.grpc", "127.0.0.1")):
-            read.fault("addresses.grpc", "private keys are sent there in clear: keep 127.0.0.1")
+            read.fault("addresses.grpc", "private keys are sent unencrypted on this address: keep 127.0.0.1")
 
     def _http(self) -> None:
         sockets: list[str] = []
@@ -227,8 +227,8 @@ class _Translation:
         self._set("node.api_open_to_network", "client_addr", True)
         if not self._read.truth("acl.enabled"):
             self._warnings.append(
-                f"the API is served to the network without access control ({what}): whoever reaches it controls the "
-                "mesh. Set acl.enabled, or client_addr to 127.0.0.1"
+                f"the API is exposed to the network without ACLs ({what}): anyone who can reach it controls the "
+                "mesh. Set acl.enabled, or set client_addr to 127.0.0.1"
             )
 
     def _port(self, name: str, default: int) -> int:
@@ -250,7 +250,7 @@ class _Translation:
             self._read.fault(key, str(error))
             return "127.0.0.1"
         if len(found) > 1:
-            self._read.fault(key, f"names several addresses ({', '.join(found)}): give one, or 0.0.0.0 for all")
+            self._read.fault(key, f"matches several addresses ({', '.join(found)}): specify one, or 0.0.0.0 for all")
         return found[0]
 
     def _https(self) -> bool:
@@ -259,18 +259,18 @@ class _Translation:
         own_certificate = not self._tls("cert_file") and not self._tls("key_file")
         if port and own_certificate and not self._server:
             self._warnings.append(
-                f"HTTPS is not served at port {port}: name tls.https.cert_file and tls.https.key_file"
+                f"HTTPS is not served at port {port}: set tls.https.cert_file and tls.https.key_file"
             )
             port = 0
         if not port:
             unused = [key for key in self._read.values if key.startswith(("tls.defaults.", "tls.https."))]
             if unused and not self._port("grpc_tls", 0):
-                reason = "nodes always speak mutual TLS, by certificates that they get when they join"
+                reason = "nodes always use mutual TLS, with certificates that they get when they join"
                 self._read.notes.setdefault(reason, []).extend(unused)
             return False
         own = self._read.given("addresses.https")
         if not own and len(self._clients()) > 1:
-            self._read.fault("addresses.https", "is missing: HTTPS is served at one address")
+            self._read.fault("addresses.https", "is missing: HTTPS needs a single address")
             return False
         address = self._address("addresses.https" if own else "client_addr", "127.0.0.1")
         self._set("node.https_port", "ports.https", port)
@@ -285,7 +285,7 @@ class _Translation:
             if authority := self._tls("ca_file"):
                 self._set("node.https_client_ca_file", authority, self._path(authority))
             else:
-                self._read.fault(verify, "needs tls.https.ca_file: who signs the clients' certificates?")
+                self._read.fault(verify, "needs tls.https.ca_file, the CA that signs client certificates")
         if own_certificate:
             self._set("node.https_cert_file", "tls.https.cert_file", f"tls/{self._node()}-https.pem")
             self._set("node.https_key_file", "tls.https.key_file", f"tls/{self._node()}-https-key.pem")
@@ -303,7 +303,7 @@ class _Translation:
             return
         keys = ("ports.grpc_tls", "tls.grpc.cert_file", "tls.grpc.key_file")
         if unused := [key for key in keys if key in self._read.values]:
-            reason = "without a port and a certificate gRPC is served in plain, on loopback"
+            reason = "without a port and a certificate, gRPC is served in plaintext on loopback"
             self._read.notes.setdefault(reason, []).extend(unused)
 
     def _tls(self, name: str, what: str = "https") -> str:
@@ -330,13 +330,14 @@ class _Translation:
         if token and not self._read.truth("acl.enabled"):
             return ""  # `ignored_settings` warns of it
         if token and not self._server:
-            self._read.notes.setdefault("the servers make the first token", []).append(key)
+            self._read.notes.setdefault("the servers create the first token", []).append(key)
             return ""
         local = all(map(is_loopback, (self._address("bind_addr", "0.0.0.0"), *self._clients())))
         if token and len(token) < TOKEN_CHARS_MIN and not local:
             self._read.fault(
                 key,
-                f"must have at least {TOKEN_CHARS_MIN} characters where others reach the host: take one from uuidgen",
+                f"must have at least {TOKEN_CHARS_MIN} characters if the host is reachable from the network: "
+                "generate one with uuidgen",
             )
         return token
 

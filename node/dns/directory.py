@@ -175,6 +175,6 @@ def _by_address(view: View) -> dict[str, list[Node]]:
 
 async def _known(view: View) -> View:
     if not await view.ready(KNOWN_WAIT_S):
-        raise NodeError(f"nothing is known yet of {view.name}")
+        raise NodeError(f"no data for {view.name} yet")
     note(view.unchanged())
     return view

@@ -44,12 +44,12 @@ def wire_name(name: str) -> bytes:
     for label in name.rstrip(".").split("."):
         data = label.encode()
         if not 0 < len(data) <= LABEL_BYTES_MAX:
-            raise ValueError(f"{name[:80]!r} is not a domain name: a label has 1 to {LABEL_BYTES_MAX} bytes")
+            raise ValueError(f"{name[:80]!r} is not a domain name: a label must have 1 to {LABEL_BYTES_MAX} bytes")
         wire.append(len(data))
         wire += data
     wire.append(0)
     if len(wire) > NAME_BYTES_MAX:
-        raise ValueError(f"{name[:80]!r} is longer than a domain name may be")
+        raise ValueError(f"{name[:80]!r} is too long for a domain name")
     return bytes(wire)
 
 

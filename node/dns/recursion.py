@@ -81,7 +81,7 @@ async def _by_tcp(host: str, port: int, data: bytes) -> bytes:
         writer.write(struct.pack("!H", len(data)) + data)
         (length,) = struct.unpack("!H", await reader.readexactly(2))
         if length < HEADER_BYTES:
-            raise ConnectionError("the reply is no DNS message")
+            raise ConnectionError("the reply is not a DNS message")
         return await reader.readexactly(length)
     finally:
         writer.close()

@@ -32,11 +32,11 @@ TCP_CONNECTIONS_MAX = 256
 TCP_IDLE_S = 10.0
 REQUEST_MAX = 4096
 
-_QUERIES = counter("lictor_dns_queries_total", "DNS queries that were answered.", "type", "status")
+_QUERIES = counter("lictor_dns_queries_total", "DNS queries answered.", "type", "status")
 
 _SECONDS = timing(
     "lictor_dns_query_seconds",
-    "Time to answer DNS queries: ptr are those for a name, domain all others.",
+    "Time to answer DNS queries: ptr for reverse lookups, domain for all others.",
     "kind",
     consul={"domain": "consul.dns.domain_query", "ptr": "consul.dns.ptr_query"},
 )
@@ -140,10 +140,10 @@ class DnsServer:
                 raise NodeError("this node has not heard from the servers for longer than max_stale")
             return await self._zone.answer(request, udp=udp, client=client)
         except NodeError as error:
-            log.info("no answer for %s: %s", request.q.qname, error)
+            log.info("cannot answer %s: %s", request.q.qname, error)
         except (DNSError, struct.error, ValueError) as error:
             # A name or address in the catalog that DNS cannot carry must not end the server.
-            log.warning("the answer for %s cannot be written: %s", request.q.qname, error)
+            log.warning("cannot encode the response for %s: %s", request.q.qname, error)
         failed = Reply(request, udp=True)
         failed.rcode = RCODE.SERVFAIL
         return failed.pack()

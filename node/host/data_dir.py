@@ -25,7 +25,7 @@ def node_id(data_dir: Path) -> str:
     except FileNotFoundError:
         pass
     except ValueError:
-        log.warning("%s holds no UUID: this node gets a new id", path)
+        log.warning("%s does not contain a UUID: generating a new node id", path)
     made = str(uuid.uuid4())
     write_private(path, made.encode())
     return made
@@ -65,7 +65,7 @@ class DataDir:
         except OSError as error:
             self.close()
             raise DataDirBusy(
-                f"data directory {self.path} cannot be written: {error.strerror}; make room, or choose another"
+                f"data directory {self.path} cannot be written: {error.strerror}; free some space, or choose another"
             ) from None
 
     @property

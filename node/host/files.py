@@ -26,8 +26,8 @@ class Unreadable(NodeError):
 
     def __init__(self, path: Path, error: OSError) -> None:
         super().__init__(
-            f"{path} cannot be read ({error.strerror}) and is left as it is: make it readable for this agent's user, "
-            "and start the agent again"
+            f"{path} cannot be read ({error.strerror}) and was left unchanged: make it readable for this agent's "
+            "user, and start the agent again"
         )
 
 
@@ -60,7 +60,7 @@ def read_kept(path: Path, kind: type[T]) -> T | None:
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        log.warning("%s is damaged and is set aside as .damaged: %s", path, error)
+        log.warning("%s is damaged and was renamed to .damaged: %s", path, error)
         path.rename(path.with_suffix(".damaged"))
         return None
 

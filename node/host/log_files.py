@@ -63,7 +63,7 @@ class RotatedFile(LineFile):
             try:
                 self._rotate()
             except OSError as error:
-                log.warning("%s cannot be rotated, and grows on: %s", self._path, error.strerror or error)
+                log.warning("%s cannot be rotated and will keep growing: %s", self._path, error.strerror or error)
         return super().write(lines)
 
     def _is_due(self) -> bool:
@@ -114,7 +114,7 @@ class SyslogSocket:
             else:
                 self._socket = connection
                 return connection
-        raise OSError(problem.errno, f"no syslog daemon takes connections at {self._path}")
+        raise OSError(problem.errno, f"no syslog daemon accepts connections at {self._path}")
 
     def close(self) -> None:
         """Disconnect. Idempotent."""
@@ -155,7 +155,9 @@ def add_log_files(settings: LogFile) -> None:
     if settings.syslog_facility:
         facility = SysLogHandler.facility_names.get(settings.syslog_facility.lower())
         if facility is None:
-            raise NodeError(f"syslog_facility: {settings.syslog_facility!r} is unknown: name one such as LOCAL0")
+            raise NodeError(
+                f"syslog_facility: {settings.syslog_facility!r} is unknown: use a facility such as LOCAL0"
+            )
         root.addHandler(SyslogHandler(facility))
     for handler in root.handlers:
         handler.setFormatter(JsonFormatter() if settings.json else KeyValueFormatter())

@@ -20,7 +20,8 @@ def decode_text(data: bytes) -> str:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise NotText(
-            f"line {line}: byte 0x{data[error.start]:02X} is not {error.encoding.upper()}: save the file as UTF-8"
+            f"line {line}: byte 0x{data[error.start]:02X} is not valid {error.encoding.upper()}: save the file as "
+            "UTF-8"
         ) from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
 

@@ -45,11 +45,11 @@ DURATION = "duration in seconds"
 Duration = Annotated[float, DURATION]
 """A field of seconds which JSON may give as a Go string or as a number: see `given_duration_s`."""
 
-_ONE_DATACENTER = "a Lictor mesh is one datacenter"
+_ONE_DATACENTER = "a Lictor mesh has a single datacenter"
 UNUSED_FIELDS: dict[str, str] = {
     "Namespace": "there is one namespace, 'default'",
     "Partition": "there is one partition, 'default'",
-    "Datacenter": f"{_ONE_DATACENTER}: leave it out",
+    "Datacenter": f"{_ONE_DATACENTER}: remove the field",
     "Peer": _ONE_DATACENTER,
     "PeerName": _ONE_DATACENTER,
     "PeerMeta": _ONE_DATACENTER,
@@ -63,34 +63,34 @@ UNUSED_FIELDS: dict[str, str] = {
     "SourceSamenessGroup": _ONE_DATACENTER,
     "Token": "send the token in the header X-Consul-Token",
     "DockerContainerID": "run the check's command on the host, or check over HTTP, TCP or gRPC",
-    "Shell": "it belongs to DockerContainerID; name the shell in Args",
-    "OSService": "check the service over HTTP, TCP or gRPC, or by a command in Args",
+    "Shell": "it applies only to DockerContainerID; specify the shell in Args",
+    "OSService": "check the service over HTTP, TCP or gRPC, or with a command in Args",
     "HTTP": "it belongs to a check",
     "TCP": "it belongs to a check",
     "GRPC": "it belongs to a check",
-    "SessionName": "no check follows a session; agents check external nodes without consul-esm",
+    "SessionName": "checks cannot be tied to a session; agents check external nodes without consul-esm",
     "ProxyHTTP": "set HTTP",
     "ProxyGRPC": "set GRPC",
-    "SocketPath": "give Address and Port",
+    "SocketPath": "set Address and Port",
     "Ports": "register one service for each port",
-    "LocalServiceSocketPath": "give LocalServiceAddress and LocalServicePort",
-    "LocalBindSocketPath": "give LocalBindAddress and LocalBindPort",
-    "LocalBindSocketMode": "give LocalBindAddress and LocalBindPort",
-    "MeshGateway": "its Mode is none, local or remote",
-    "TransparentProxy": "there is no transparent proxy: name the upstreams",
-    "Expose": "it goes with a registration at an agent, whose sidecar serves the paths",
+    "LocalServiceSocketPath": "set LocalServiceAddress and LocalServicePort",
+    "LocalBindSocketPath": "set LocalBindAddress and LocalBindPort",
+    "LocalBindSocketMode": "set LocalBindAddress and LocalBindPort",
+    "MeshGateway": "its Mode must be none, local or remote",
+    "TransparentProxy": "there is no transparent proxy: list the upstreams explicitly",
+    "Expose": "set it in an agent service registration, whose sidecar serves the paths",
     "DefaultAddr": "register the address with the service",
     "DefaultPort": "register the port with the service",
-    "Rules": "write the rules into a policy, and name it in Policies",
-    "VerboseOIDCLogging": "the log has no claims",
+    "Rules": "put the rules in a policy, and list it in Policies",
+    "VerboseOIDCLogging": "claims are never logged",
     "OIDCClientAssertion": "set OIDCClientSecret",
-    "ServiceAccountJWT": "set Type to jwt, and OIDCDiscoveryURL or JWTValidationPubKeys to Kubernetes' own",
+    "ServiceAccountJWT": "set Type to jwt, and OIDCDiscoveryURL or JWTValidationPubKeys to those of Kubernetes",
     "BoundIAMPrincipalARNs": "there is no auth method for AWS IAM: set Type to jwt or oidc",
     "NamespaceRules": "there is one namespace, 'default'",
-    "TokenNameFormat": "tokens have a Description, and no names",
+    "TokenNameFormat": "tokens have a Description instead of a name",
     "AuthMethodNamespace": "there is one namespace, 'default'",
-    "Session": "end sessions with PUT /v1/session/destroy/:id",
-    "CentrallyConfigured": "name the upstreams in the registration",
+    "Session": "destroy sessions with PUT /v1/session/destroy/:id",
+    "CentrallyConfigured": "list the upstreams in the registration",
 }
 """Fields of Consul's that nothing here acts on, each with what to do instead. A type that has the field uses it."""
 
@@ -233,7 +233,7 @@ def _conform(value: Any, hint: Any, depth: int, faults: list[str]) -> Any:
             if item is not None or _nullable(arguments[1])
         }
     if hint is str and isinstance(value, bool | int | float):
-        raise ValueError(f'expected a text: write "{json.dumps(value)}"')
+        raise ValueError(f'expected a string: write "{json.dumps(value)}"')
     if hint is int and isinstance(value, str):
         raise ValueError(f"expected a number: write {value[:80]} without quotes")
     return value

@@ -18,10 +18,10 @@ _INSTEAD = {
     "“": 'a typographic quote: write "',
     "”": 'a typographic quote: write "',
     "„": 'a typographic quote: write "',
-    "'": 'not the quote of JSON: write "',
-    "\xa0": "a no-break space: write a plain one",
-    "#": "not JSON, which has no comments: HCL has them",
-    "/": "not JSON, which has no comments: HCL has them",
+    "'": 'not a valid JSON quote: write "',
+    "\xa0": "a no-break space: use a plain space",
+    "#": "not valid in JSON, which has no comments: use HCL for comments",
+    "/": "not valid in JSON, which has no comments: use HCL for comments",
 }
 
 LAST_WINS = "the last value is used"
@@ -97,7 +97,7 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _refuse_constant(word: str) -> None:
-    raise BadText(f"{word} is no number")
+    raise BadText(f"{word} is not a number")
 
 
 def _number(text: str) -> int | float:
@@ -137,9 +137,9 @@ def _cause(text: str, error: json.JSONDecodeError) -> str:
     """Return what is wrong at an error's place."""
     found = text[error.pos : error.pos + 1]
     if found in ("}", "]") and text[: error.pos].rstrip().endswith(","):
-        return f"there is a comma before {found}: take it out"
+        return f"there is a comma before {found}: remove it"
     if found in _INSTEAD:
         return f"{found} is {_INSTEAD[found]}" if found.strip() else f"there is {_INSTEAD[found]}"
     if error.msg == "Extra data":
-        return "more follows after the end: one value stands in a text"
-    return error.msg if found else "the text ends too early"
+        return "unexpected data after the end of the JSON value"
+    return error.msg if found else "unexpected end of input"

@@ -73,9 +73,9 @@ def obstacle(own: Card, known: Mapping[str, Card]) -> str:
     """Return why this agent still waits, for its operator."""
     servers = {card.node: card for card in (*known.values(), own) if card.server}
     if not own.founders:
-        return "no server of a running cluster has answered"
+        return "no server of a running cluster has responded"
     other = [f"{card.node} expects {card.founders}" for card in servers.values()
              if card.founders not in (0, own.founders)]  # fmt: skip
     if other:
         return f"bootstrap_expect must be the same on all servers: {own.node} expects {own.founders}, {other[0]}"
-    return f"{len(servers)} of {own.founders} servers are there: {', '.join(sorted(servers))}"
+    return f"{len(servers)} of {own.founders} servers found: {', '.join(sorted(servers))}"

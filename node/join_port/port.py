@@ -76,7 +76,7 @@ class JoinPort:
                 raise NodeError(f"cannot join: {obstacle(self.own, self.known)}, at {', '.join(addresses)}")
             if now - said > SAY_EVERY_S:
                 said = now
-                log.warning("join: %s waits: %s", self.own.node, obstacle(self.own, self.known))
+                log.warning("join: %s is waiting: %s", self.own.node, obstacle(self.own, self.known))
             await asyncio.sleep(PAUSE_S)
 
     async def reaches(self, address: str) -> bool:
@@ -99,7 +99,7 @@ class JoinPort:
                     writer.write(nonces[NONCE_BYTES:] + self._sealed(b"ask", nonces, self._greeting()))
                     return self._learn(await self._read(reader, b"answer", nonces))
         except (OSError, TimeoutError, EOFError, NodeError) as error:
-            log.debug("join: %s does not answer: %s", host_port(host, port), error or type(error).__name__)
+            log.debug("join: %s does not respond: %s", host_port(host, port), error or type(error).__name__)
             return None
 
     async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -118,7 +118,7 @@ class JoinPort:
                 writer.write(self._sealed(b"answer", nonces, self._greeting()))
                 await writer.drain()
         except NodeError as error:
-            log.warning("join: %s is refused: %s", writer.get_extra_info("peername"), error)
+            log.warning("join: rejected %s: %s", writer.get_extra_info("peername"), error)
         except (OSError, TimeoutError, EOFError):
             pass  # it went away
         finally:
@@ -142,17 +142,17 @@ class JoinPort:
     async def _read(self, reader: asyncio.StreamReader, way: bytes, nonces: bytes) -> Greeting:
         (length,) = _length.unpack(await reader.readexactly(_length.size))
         if length > GREETING_BYTES_MAX:
-            raise NodeError("it speaks another protocol")
+            raise NodeError("it uses a different protocol")
         text, mac = await reader.readexactly(length), await reader.readexactly(MAC_BYTES)
         if not hmac.compare_digest(mac, self._mac(way, nonces, text)):
-            raise NodeError("it has another `encrypt` key")
+            raise NodeError("it has a different `encrypt` key")
         try:
             greeting = msgspec.json.decode(text, type=Greeting)
         except msgspec.MsgspecError as error:
             raise NodeError(f"its greeting cannot be read: {error}") from None
         if greeting.card.datacenter != self.own.datacenter:
             raise NodeError(
-                f"it is of datacenter {greeting.card.datacenter}, and this agent of {self.own.datacenter}"
+                f"it is in datacenter {greeting.card.datacenter}, but this agent is in {self.own.datacenter}"
             )
         return greeting
 

@@ -12,7 +12,7 @@ from node.join_port.port import JoinPort
 
 log = logging.getLogger("lictor.join")
 
-NO_CLUSTER = "No known Consul servers: this agent waits for `lictor join ADDRESS`"
+NO_CLUSTER = "No known Consul servers: this agent is waiting for `lictor join ADDRESS`"
 
 
 class WaitingApi:
@@ -35,7 +35,7 @@ class WaitingApi:
         own = (self._node.http_address, *self._node.http_more_addresses)
         for address in [one for one in own if is_loopback(one)] or ["127.0.0.1"]:
             await web.SockSite(self._runner, LISTENERS.tcp("http", address, self._node.http_port)).start()
-        log.warning("join: %s knows no server, and waits for: lictor join ADDRESS", self._node.name)
+        log.warning("join: %s knows no server and is waiting for: lictor join ADDRESS", self._node.name)
 
     async def stop(self) -> None:
         """Stop listening."""
@@ -44,7 +44,7 @@ class WaitingApi:
     async def _join(self, request: web.Request) -> web.Response:
         address = request.match_info["address"]
         if not await self._port.reaches(address):
-            return web.Response(status=500, text=f"no agent with this agent's `encrypt` key answers at {address}")
+            return web.Response(status=500, text=f"no agent with the same `encrypt` key responds at {address}")
         self.addresses.append(address)
         return web.Response()
 

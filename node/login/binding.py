@@ -101,7 +101,7 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
     if not rule.bind_name:
         raise BadRequest("Invalid Binding Rule: no BindName is set")
     if rule.bind_vars is not None and rule.bind_type != TEMPLATED_POLICY:
-        raise BadRequest(f"Invalid Binding Rule: BindVars is for BindType {TEMPLATED_POLICY}: leave it out")
+        raise BadRequest(f"Invalid Binding Rule: BindVars applies only to BindType {TEMPLATED_POLICY}: remove it")
     known_names = blank(method.config)
     try:
         if rule.selector:
@@ -128,7 +128,9 @@ def _filled(text: str, identity: Identity) -> str:
     def value_of(expression: str) -> str | None:
         value = names.get(expression)
         if value is not None and value != value.lower():
-            raise BadRequest(f"the claim {expression} is {value[:80]!r}, and names take lower-case claims alone")
+            raise BadRequest(
+                f"the claim {expression} is {value[:80]!r}, but only lower-case claims can be used in names"
+            )
         return value
 
     try:
@@ -143,7 +145,9 @@ def _name(rule: BindingRule, identity: Identity) -> str:
     name = _filled(rule.bind_name, identity)
     pattern, letters = _NAMES[rule.bind_type]
     if not pattern.fullmatch(name):
-        raise BadRequest(f"invalid bind name: {name[:80]!r} cannot name a {rule.bind_type}, which has {letters}")
+        raise BadRequest(
+            f"invalid bind name: {name[:80]!r} is not a valid {rule.bind_type} name, which may contain only {letters}"
+        )
     return name
 
 
@@ -154,5 +158,5 @@ def _templated(rule: BindingRule, identity: Identity) -> TemplatedPolicy:
     except BadTemplate as error:
         raise BadRequest(str(error)) from None
     if name and not _IDENTITY.fullmatch(name):
-        raise BadRequest(f"invalid bind variable: the name {name[:80]!r} has other than {_NAMES[SERVICE][1]}")
+        raise BadRequest(f"invalid bind variable: the name {name[:80]!r} may contain only {_NAMES[SERVICE][1]}")
     return TemplatedPolicy(rule.bind_name, TemplateVariables(name) if name else None)

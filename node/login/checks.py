@@ -81,7 +81,7 @@ def _check_values(config: MethodConfig) -> None:
             raise ValueError(f"JWTValidationPubKeys[{number}]: {error}") from None
     for algorithm in config.jwt_supported_algs:
         if algorithm not in SIGNED_BY:
-            raise ValueError(f"Invalid supported algorithm: {algorithm[:40]!r}: use some of {', '.join(SIGNED_BY)}")
+            raise ValueError(f"Invalid supported algorithm: {algorithm[:40]!r}: choose from {', '.join(SIGNED_BY)}")
     for leeway in (config.expiration_leeway, config.not_before_leeway, config.clock_skew_leeway):
         given_duration_s(leeway)
     for what, names in (

@@ -69,4 +69,4 @@ def _text(value: Any, claim: str) -> str:
         return "true" if value else "false"
     if isinstance(value, int | float):
         return str(int(value))
-    raise Refused(f"the claim {claim[:80]!r} is neither a text, a number nor a truth", http_status=403)
+    raise Refused(f"the claim {claim[:80]!r} is not a string, a number or a boolean", http_status=403)

@@ -37,7 +37,7 @@ class BadStatus(Refused):
     """An answer with another status than 200."""
 
     def __init__(self, where: str, status: int) -> None:
-        super().__init__(f"{where} answers with status {status}", http_status=502)
+        super().__init__(f"{where} responded with status {status}", http_status=502)
         self.status = status
 
 
@@ -48,9 +48,7 @@ def checked_url(text: str, what: str) -> URL:
     except ValueError:
         url = URL()
     if url.scheme not in ("http", "https") or not url.host or url.user is not None:
-        raise Refused(
-            f"{what} must be an address such as https://login.example.com, not {without_password(text)[:200]!r}"
-        )
+        raise Refused(f"{what} must be a URL such as https://login.example.com, not {without_password(text)[:200]!r}")
     return url
 
 
@@ -103,18 +101,18 @@ async def fetch_json(
             async for chunk in answer.content.iter_any():
                 data += chunk
                 if len(data) > bytes_max:
-                    raise Refused(f"{where} answers with more than {bytes_max} bytes", http_status=502)
+                    raise Refused(f"{where} responded with more than {bytes_max} bytes", http_status=502)
             status = answer.status
     except TimeoutError:
-        raise Refused(f"{where} does not answer within {timeout_s:g} s", http_status=502) from None
+        raise Refused(f"{where} did not respond within {timeout_s:g} s", http_status=502) from None
     except (aiohttp.ClientError, OSError, ValueError) as error:
-        raise Refused(f"{where} cannot be asked: {reason_of(error.__cause__ or error)}", http_status=502) from None
+        raise Refused(f"cannot fetch {where}: {reason_of(error.__cause__ or error)}", http_status=502) from None
     if status != 200:
         raise BadStatus(where, status)
     try:
         return msgspec.json.decode(bytes(data), type=dict[str, Any])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        raise Refused(f"{where} does not answer with a JSON object", http_status=502) from None
+        raise Refused(f"{where} did not respond with a JSON object", http_status=502) from None
 
 
 class Allowance:
@@ -167,7 +165,7 @@ class Document:
                 if self._held is None:
                     raise
                 self._expires_s = max(self._expires_s, self._clock() + RETRY_S)
-                log.warning("acl: an identity provider's document is kept as it was: %s", error)
+                log.warning("acl: cannot refresh an identity provider's document; using the cached copy: %s", error)
             return self._held
 
     def _is_due(self, held: dict[str, Any], instead_of: dict[str, Any] | None) -> bool:

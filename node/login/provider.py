@@ -89,8 +89,8 @@ class Provider:
         found = await self._discovery.get()
         if found.get("issuer") != self._config.oidc_discovery_url:
             raise Refused(
-                f"OIDCDiscoveryURL is {self._config.oidc_discovery_url}, and the provider there calls itself"
-                f" {str(found.get('issuer'))[:200]!r}: use that",
+                f"OIDCDiscoveryURL is {self._config.oidc_discovery_url}, but the provider reports its issuer as "
+                f"{str(found.get('issuer'))[:200]!r}: use that URL",
                 http_status=502,
             )
         return found
@@ -115,7 +115,7 @@ class Provider:
             raise Refused(f"auth method {self.method.name} is of type {self.method.type}: POST /v1/acl/login")
         if redirect_uri not in config.allowed_redirect_uris:
             raise Refused(
-                f"unauthorized redirect_uri: {redirect_uri[:200]}: it is none of the method's AllowedRedirectURIs"
+                f"unauthorized redirect_uri: {redirect_uri[:200]}: it is not in the method's AllowedRedirectURIs"
             )
         query = {
             "response_type": "code",
@@ -144,7 +144,7 @@ class Provider:
         answer = await self._exchanged(form, secret)
         claims = await self.claims(str(answer.get("id_token") or ""))
         if claims.get("nonce") != nonce:
-            raise BadToken("it was made for another login (nonce)")
+            raise BadToken("it was issued for another login (nonce mismatch)")
         return claims | await self._more(str(answer.get("access_token") or ""), claims)
 
     async def _exchanged(self, form: dict[str, str], secret: str) -> dict[str, Any]:

@@ -31,14 +31,14 @@ class BadToken(Refused):
     """The bearer's token does not hold; the text says why."""
 
     def __init__(self, reason: str) -> None:
-        super().__init__(f"Permission denied: the bearer token is refused: {reason}", http_status=403)
+        super().__init__(f"Permission denied: the bearer token was rejected: {reason}", http_status=403)
 
 
 class UnknownKey(BadToken):
     """None of the known keys has signed the token."""
 
     def __init__(self) -> None:
-        super().__init__("no known key has signed it")
+        super().__init__("it is not signed by a known key")
 
 
 def pem_key(text: str) -> Any:
@@ -67,7 +67,7 @@ def key_id(token: str) -> str:
     try:
         return str(jwt.get_unverified_header(token).get("kid") or "")
     except jwt.PyJWTError as error:
-        raise BadToken(f"it is no JSON Web Token: {error}") from None
+        raise BadToken(f"it is not a JSON Web Token: {error}") from None
 
 
 def verified(
@@ -115,20 +115,20 @@ def verified(
 def _check_audience(claims: dict[str, Any], client_id: str) -> None:
     audience = claims.get("aud")
     if client_id and client_id not in (audience if isinstance(audience, list) else [audience]):
-        raise BadToken("it is for another client")
+        raise BadToken("it was issued for another client")
 
 
 def _check_time(claims: dict[str, Any], config: MethodConfig, skew_s: float, now_s: float) -> None:
     """Bound a token that does not say when it begins or ends; PyJWT has checked the times that it says."""
     begin, end = claims.get("nbf") or claims.get("iat") or 0, claims.get("exp") or 0
     if not begin and not end:
-        raise BadToken("it has neither iat, nbf nor exp")
+        raise BadToken("it has no iat, nbf or exp claim")
     if not end:
         latest = max(float(claims.get("nbf") or 0), float(claims.get("iat") or 0))
         if now_s - skew_s > latest + _leeway_s(config.expiration_leeway, DEFAULT_LEEWAY_S):
-            raise BadToken("it has no exp, and began too long ago (ExpirationLeeway)")
+            raise BadToken("it has no exp claim, and was issued too long ago (ExpirationLeeway)")
     elif not begin and now_s + skew_s < float(end) - _leeway_s(config.not_before_leeway, DEFAULT_LEEWAY_S):
-        raise BadToken("it has neither iat nor nbf, and ends too late (NotBeforeLeeway)")
+        raise BadToken("it has no iat or nbf claim, and expires too far in the future (NotBeforeLeeway)")
 
 
 def _leeway_s(given: str | int, default_s: float) -> float:

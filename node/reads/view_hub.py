@@ -275,7 +275,7 @@ class ViewHub:
                 while view.index < index:
                     await view.changed()
         except TimeoutError:
-            raise Unreachable("this server is behind the index that you hold: ask another server") from None
+            raise Unreachable("this server is behind the index that the client holds: try another server") from None
 
     # -- processing of changes -------------------------------------------------------------------------------------
 

@@ -68,11 +68,11 @@ class HandshakeQueue(Generic[T]):
         queue = self._queues[lane]
         if lane is Lane.PEER:
             if len(queue) >= PEERS_WAITING_MAX:
-                return f"{PEERS_WAITING_MAX} servers wait for a handshake"
+                return f"{PEERS_WAITING_MAX} servers are waiting for a handshake"
         elif len(queue) >= self._waiting_max:
-            return f"{self._waiting_max} connections wait for a handshake"
+            return f"{self._waiting_max} connections are waiting for a handshake"
         elif (waited_s := self.waited_s(now)) > WAIT_S_MAX:
-            return f"others have waited {waited_s:.1f} s for a handshake"
+            return f"other connections have waited {waited_s:.1f} s for a handshake"
         queue.append((item, now))
         return ""
 

@@ -96,7 +96,7 @@ class ClientConnection(FrameConnection):
             return await waiting
         except TimeoutError:
             self.send(Cancel(number))
-            raise TimedOut(f"{self.peer.node} did not answer {method} within {timeout_s:g} s") from None
+            raise TimedOut(f"{self.peer.node} did not respond to {method} within {timeout_s:g} s") from None
         except asyncio.CancelledError:
             self.send(Cancel(number))
             raise
@@ -117,7 +117,7 @@ class ClientConnection(FrameConnection):
 
     def _time_out(self, number: int, method: str, timeout_s: float) -> None:
         self.send(Cancel(number))
-        self._call_back(number, TimedOut(f"{self.peer.node} did not answer {method} within {timeout_s:g} s"))
+        self._call_back(number, TimedOut(f"{self.peer.node} did not respond to {method} within {timeout_s:g} s"))
 
     def _call_back(self, number: int, outcome: bytes | NodeError) -> None:
         on_answer, timer = self._callbacks.pop(number)
@@ -179,7 +179,7 @@ class ClientConnection(FrameConnection):
         if self.closed or self._leaving:
             raise Unreachable(f"the connection to {self.peer.node} is closed")
         if len(body) > REQUEST_BYTES_MAX - 1024:
-            raise BadRequest(f"the request ({method}) has {len(body)} bytes: split it")
+            raise BadRequest(f"the request ({method}) is too large at {len(body)} bytes: split it")
         self._next += 1
         return self._next
 
@@ -265,7 +265,7 @@ async def dial(
     where = f"{expect_node or 'server'} at {host_port(*address)}"
     if expect_node is not None and blocked(expect_node):
         await asyncio.sleep(timeout_s)
-        raise Unreachable(f"{where} did not answer within {timeout_s:g} s")
+        raise Unreachable(f"{where} did not respond within {timeout_s:g} s")
     early = EarlyData()
     try:
         async with asyncio.timeout(timeout_s):
@@ -280,12 +280,12 @@ async def dial(
                 ssl_shutdown_timeout=0.5,
             )
     except TimeoutError:
-        raise Unreachable(f"{where} did not answer within {timeout_s:g} s") from None
+        raise Unreachable(f"{where} did not respond within {timeout_s:g} s") from None
     except ssl.SSLError as error:
         if error.reason == BUSY_ALERT:
             raise Overloaded(f"{where} has too many connections") from None
         if error.reason == OTHER_CLUSTER_ALERT:
-            raise OtherCluster(f"{where} belongs to another cluster than this node") from None
+            raise OtherCluster(f"{where} belongs to another cluster") from None
         raise Unreachable(f"{where} cannot be reached: {_cause(error)}") from None
     except OSError as error:
         raise Unreachable(f"{where} cannot be reached: {_cause(error)}") from None
@@ -297,7 +297,7 @@ async def dial(
         if expect_node is not None and peer.node != expect_node:
             raise PkiError(f"it is {peer.node}")
         if ssl_object.selected_alpn_protocol() != ALPN_RPC:
-            raise PkiError(f"it does not speak {ALPN_RPC}")
+            raise PkiError(f"it does not support {ALPN_RPC}")
     except PkiError as error:
         transport.abort()
         raise Unreachable(f"{where} is not the expected server: {error}") from None
@@ -311,7 +311,7 @@ def _cause(error: OSError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         text = str(error.verify_message)
         wrong_time = "not yet valid" in text or "expired" in text
-        return f"{text}: compare the clocks of this host and that one" if wrong_time else text
+        return f"{text}: check the clocks of both hosts" if wrong_time else text
     if isinstance(error, ssl.SSLError) or (error.errno or 0) <= 0:
         return str(error)
     return os.strerror(error.errno or 0)

@@ -159,7 +159,7 @@ class FrameConnection(asyncio.Protocol):
             self._lossy = True
             return True
         if self._lossy:
-            self.abort(ConnectionResetError("the connection did not survive a partition"))
+            self.abort(ConnectionResetError("the connection was broken by a simulated partition"))
         return self._lossy
 
     def _pong(self, number: int) -> None:
@@ -178,7 +178,7 @@ class FrameConnection(asyncio.Protocol):
             return
         self._transport.write(data)
         if self._transport.get_write_buffer_size() > WRITE_BUFFER_MAX:
-            log.warning("rpc: closed the connection of %s: it reads nothing", self.peer.node)
+            log.warning("rpc: closed the connection of %s: the peer is not reading", self.peer.node)
             self.abort()
 
     def _end(self, error: BaseException | None) -> None:

@@ -59,13 +59,11 @@ async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
             loop = asyncio.get_running_loop()
             transport, _ = await loop.create_connection(lambda: early, *address, ssl=context, server_hostname="")
     except (OSError, TimeoutError) as error:
-        raise Unreachable(
-            f"no server takes new hosts at {where} ({error or 'timed out'}): check the address"
-        ) from None
+        raise Unreachable(f"no server accepts joins at {where} ({error or 'timed out'}): check the address") from None
     tls = transport.get_extra_info("ssl_object")
     if tls.selected_alpn_protocol() != ALPN_JOIN:
         transport.abort()
-        raise Unreachable(f"{where} is no server of Lictor that takes new hosts")
+        raise Unreachable(f"{where} is not a Lictor server that accepts joins")
     certificate = hashlib.sha256(tls.getpeercert(binary_form=True)).digest()
     connection = ClientConnection(Peer(where, "server", ""))
     early.hand_over(transport, connection)
@@ -73,7 +71,7 @@ async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
         nonce = os.urandom(NONCE_BYTES)
         proof = await connection.call(JOIN_HELLO, encode(JoinHello(token.public_part, nonce)), TIMEOUT_S)
         if not hmac.compare_digest(proof, token.server_proof(certificate, nonce)):
-            raise PkiError(f"the server at {where} does not know this join token: it is of another cluster")
+            raise PkiError(f"the server at {where} does not recognize this join token: it belongs to another cluster")
         key, csr = make_request(node)
         request = JoinRequest(token.public_part, node, csr, token.host_proof(certificate, node, csr))
         reply = decode(await connection.call(JOIN, encode(request), TIMEOUT_S), JoinReply)

@@ -70,16 +70,16 @@ def _cause(error: BaseException) -> str:
             return EXPIRED
         if "certificate verify failed" in reason:
             return (
-                f"its certificate is not of this cluster's CA ({error.verify_message})"
+                f"its certificate was not issued by this cluster's CA ({error.verify_message})"
                 if hasattr(error, "verify_message")
-                else "its certificate is not of this cluster's CA"
+                else "its certificate was not issued by this cluster's CA"
             )
         if "alert" in reason:
-            return f"it refused our certificate or protocol ({reason})"
+            return f"it rejected our certificate or protocol ({reason})"
         return f"TLS handshake failed ({reason})"
     if isinstance(error, ConnectionAbortedError | TimeoutError):
-        return "no TLS handshake in time"
-    return f"it went away during the TLS handshake ({text or type(error).__name__})"
+        return "TLS handshake timed out"
+    return f"it disconnected during the TLS handshake ({text or type(error).__name__})"
 
 
 @dataclass(eq=False, slots=True)
@@ -229,7 +229,7 @@ class Listener:
         if len(self._silent) >= SILENT_MAX:
             oldest = next(iter(self._silent))
             self._forget_silent(oldest)
-            self._refuse(oldest, f"{SILENT_MAX} newer connections have sent nothing either")
+            self._refuse(oldest, f"it has sent nothing, and {SILENT_MAX} newer connections are idle too")
         self._silent[pending] = loop.call_later(timeout_s, self._timed_out, pending)
         loop.add_reader(sock, self._readable, pending)
 
@@ -273,7 +273,7 @@ class Listener:
         theirs, ours = cluster_offered(protocols), self._cluster_id()
         if theirs and ours and theirs != ours:
             self._send_alert(pending, ALERT_OTHER_CLUSTER)
-            self._refuse(pending, f"it belongs to the cluster {theirs}, this server to {ours}")
+            self._refuse(pending, f"it belongs to cluster {theirs}, but this server belongs to {ours}")
             return
         pending.joins = self.joining is not None and ALPN_JOIN in protocols
         lane = Lane.AGENT if {ALPN_RAFT, ALPN_PEER}.isdisjoint(protocols) else Lane.PEER
@@ -301,7 +301,7 @@ class Listener:
         self._log_refusal(pending.address, cause)
 
     def _log_refusal(self, address: str, cause: str, *, lasting: bool = False) -> None:
-        text = f"rpc: refused a connection from {address}: {cause}"
+        text = f"rpc: rejected a connection from {address}: {cause}"
         if lasting or cause == EXPIRED:  # its node will try for as long as it runs
             self._lasting.warning(f"{address.rpartition(':')[0]} {cause}", text)
         else:
@@ -334,7 +334,7 @@ class Listener:
         early, loop, sock = EarlyData(), asyncio.get_running_loop(), pending.sock
         try:
             if pending.hung_up():
-                raise ConnectionResetError("it gave up while it waited for its handshake")
+                raise ConnectionResetError("it disconnected while waiting for its handshake")
             transport, _ = await loop.connect_accepted_socket(
                 lambda: early,
                 sock,
@@ -364,7 +364,7 @@ class Listener:
 
     def _serve_joining(self, address: str, transport: Any, early: EarlyData) -> None:
         if self.joining is None or len(self._joins) >= JOINING_MAX:
-            self._log_refusal(address, f"{JOINING_MAX} hosts are joining")
+            self._log_refusal(address, f"{JOINING_MAX} hosts are already joining")
             transport.abort()
             return
         connection = ServerConnection(
@@ -399,7 +399,7 @@ class Listener:
             early.hand_over(transport, connection)
         elif protocol in RAFT_PROTOCOLS and self._accept_raft is not None:
             if peer.role != SERVER:
-                raise PkiError(f"{peer.node} is a {peer.role}: only a server may speak raft")
+                raise PkiError(f"{peer.node} is a {peer.role}: only a server may use raft")
             early.hand_over(transport, self._accept_raft(peer, protocol))
         else:
-            raise PkiError(f"it offered none of this port's protocols ({ALPN_RAFT}, {ALPN_RPC}) but {protocol}")
+            raise PkiError(f"it offered {protocol}, but this port supports only {ALPN_RAFT} and {ALPN_RPC}")

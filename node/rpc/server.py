@@ -40,7 +40,7 @@ _REQUESTS = counter(
 )
 _ERRORS = counter(
     "lictor_rpc_errors_total",
-    "RPC requests that this server answered with an error, by its code.",
+    "RPC requests to this server that failed, by error code.",
     "code",
     consul="consul.rpc.request_error",
 )
@@ -281,7 +281,7 @@ class ServerConnection(FrameConnection):
         """Return the error to answer with: an unexpected failure of one call must not affect the others."""
         if isinstance(error, NodeError):
             return error
-        log.error("rpc: a call of %s failed", self.peer.node, exc_info=error)
+        log.error("rpc: a call to %s failed", self.peer.node, exc_info=error)
         return NodeError(f"the server failed: {type(error).__name__}; see its log")
 
     def _feed(self, feeding: Feeding, call: Call, request: Request) -> bool:

@@ -52,7 +52,7 @@ def decode_write(asked: WriteAcl, secrets: TokenSecrets) -> AclCommand:
     try:
         command: AclCommand = _decoder.decode(asked.command)
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise BadRequest(f"acl.write: not a command of access control: {error}") from None
+        raise BadRequest(f"acl.write: not an ACL command: {error}") from None
     return _with_secret(command, asked.secret, secrets) if asked.secret else command
 
 
@@ -66,7 +66,7 @@ def _with_secret(command: AclCommand, secret: str, secrets: TokenSecrets) -> Acl
         case c.UpsertAuthMethod(method=method):
             sealed = secrets.seal(method_name(method.name), secret)
             return replace(command, method=replace(method, sealed_secret=sealed))
-    raise BadRequest("acl.write: the secret does not belong to what is written")
+    raise BadRequest("acl.write: the secret does not match the token being written")
 
 
 def outcome(applied: Applied) -> Outcome:
@@ -137,7 +137,9 @@ class AclWrites:
         except NotText as error:
             raise Refused(f"{self._reset_file}: {error}") from None
         if not (text.isascii() and text.isdigit()) or len(text) > 18:
-            log.warning("%s is ignored: it must hold the reset index that the refusal names", self._reset_file)
+            log.warning(
+                "ignoring %s: it must contain the reset index from the bootstrap error message", self._reset_file
+            )
             return 0
         return int(text)
 

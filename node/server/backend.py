@@ -150,7 +150,8 @@ class ServerBackend:
             await self.replica.reads.wait_applied(index, SEEN_WAIT_S)
         except RaftError as error:
             raise TimedOut(
-                f"this server has not caught up with what you have seen already ({error}): retry, or ask another"
+                f"this server has not caught up with the index that the client has already seen ({error}): retry, "
+                "or try another server"
             ) from None
 
     async def query_leader(self, request: QueryRequest, *, forwarded: bool) -> bytes:
@@ -199,7 +200,7 @@ class ServerBackend:
         async def here(left_s: float) -> bytes:
             await self.replica.reads.barrier("default", left_s)
             await self._await_registration(request)
-            assert self.authority is not None, "a server has an authority from its start"
+            assert self.authority is not None, "the CA is set when the server starts"
             chain = self.authority.sign(
                 request.csr_pem, service=request.service, instance=request.instance, node=request.node
             )
@@ -225,17 +226,17 @@ class ServerBackend:
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Backend.operator."""
-        assert self.verbs is not None, "a server has its verbs from its start"
+        assert self.verbs is not None, "the verbs are set when the server starts"
         body = await self.verbs.run(OperatorRequest(verb, dict(params or {})))
         return msgspec.msgpack.decode(body)
 
     async def snapshot_save(self) -> AsyncIterator[bytes]:
         """See Backend.snapshot_save."""
-        assert self.verbs is not None, "a server has its verbs from its start"
+        assert self.verbs is not None, "the verbs are set when the server starts"
         async for piece in self.verbs.snapshot_save(forwarded=False):
             yield piece
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
         """See Backend.snapshot_restore."""
-        assert self.verbs is not None, "a server has its verbs from its start"
+        assert self.verbs is not None, "the verbs are set when the server starts"
         await self.verbs.snapshot_restore(chunks, forwarded=False, foreign=foreign)

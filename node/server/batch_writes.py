@@ -46,7 +46,7 @@ class BatchWrites:
             if lacking := first_lacking(bearer, await needs_of(command, self._ask)):
                 raise Refused(lacks(bearer, lacking), http_status=403)
         elif any(isinstance(change.command, _ACL_CHANGES) for change in command.changes):
-            raise Refused("policies and roles need access control, which is off in this cluster", http_status=401)
+            raise Refused("policies and roles require ACLs, which are disabled in this cluster", http_status=401)
         return outcome(await self._apply(command, request_id=asked.request_id or None))
 
 

@@ -50,8 +50,8 @@ MONITOR = "consul-esm"
 """While a service of this name, or with this ``external-source``, is healthy, it makes the checks."""
 PAUSE_FACTOR, PAUSE_S_MAX = 200, 3.0
 """As for `node.server.monitored_nodes.Roster`."""
-NO_PING = "none may send ICMP: the sysctl net.ipv4.ping_group_range allows it"
-NOT_RUN = "it has no HTTP, TCP, UDP, GRPC or H2PING that an agent could check"
+NO_PING = "no agent may send ICMP: allow it with the sysctl net.ipv4.ping_group_range"
+NOT_RUN = "it defines no HTTP, TCP, UDP, GRPC or H2PING check that an agent could run"
 
 _PING = frozenset((PING,))
 
@@ -107,7 +107,7 @@ class ExternalChecks:
         if (check.status, check.output) == (asked.status, asked.output):
             return True
         if check.status != asked.status:
-            log.info("%s: check %s is now %s, says %s", asked.node, asked.check_id, asked.status, asked.by)
+            log.info("%s: check %s is now %s, reported by %s", asked.node, asked.check_id, asked.status, asked.by)
         row = replace(check, status=asked.status, output=asked.output)
         applied = await self._apply(Txn((TxnCheck("cas", row, check.modify_index),)))
         return not applied.unwrap()["Errors"]
@@ -118,7 +118,7 @@ class ExternalChecks:
         allowed = check.definition.get("DeregisterCriticalServiceAfter")
         if not (check.service_id and allowed and check.status == CRITICAL):
             return False
-        log.warning("%s: %s is deregistered: %s is critical for too long", asked.node, check.service_id, check.name)
+        log.warning("%s: deregistered %s: %s was critical for too long", asked.node, check.service_id, check.name)
         return bool((await self._apply(DeregisterService(asked.node, check.service_id))).unwrap())
 
     async def listed(self, asked: ListExternal) -> list[ExternalNode]:
@@ -134,7 +134,7 @@ class ExternalChecks:
         self._refresh()
         made = self._nodes[node].checks.get(check_id) if node in self._nodes else None
         if made is None or not by or made.by != by:
-            raise Refused(f"check {check_id!r} of {node!r} is not made by {by!r}", http_status=403)
+            raise Refused(f"check {check_id!r} of {node!r} is not assigned to {by!r}", http_status=403)
         held: Check | None = self._store().checks.rows.get((node, check_id))
         return held or made.check
 
@@ -174,7 +174,7 @@ class ExternalChecks:
 def _shared(node: Node, held: dict[str, Check], sharing: Sharing, monitor: str) -> Iterator[_Assignment]:
     """Yield the checks of an external node, each with the agent that makes it."""
     usual = sharing.checker_of(node.node)
-    nobody = f"the service {monitor} makes it" if monitor else NO_AGENT
+    nobody = f"the service {monitor} runs it" if monitor else NO_AGENT
     if is_set(node.meta, EXTERNAL_PROBE) and node.address:
         ping = held.pop(NODE_HEALTH, None) or Check(node.node, NODE_HEALTH, "External Node Status", status="")
         inside = _PING | needs_of_host(node.address)

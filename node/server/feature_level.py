@@ -80,8 +80,8 @@ class FeatureLevel:
         if known >= self.reached:
             return ""
         return (
-            f"{server} runs an older release of Lictor, which cannot apply what this cluster stores: install the "
-            "release of the other servers there"
+            f"{server} runs an older release of Lictor, which cannot apply what this cluster stores: upgrade it to "
+            "the release that the other servers run"
         )
 
     async def admit(self, server: str, address: str) -> None:
@@ -105,7 +105,7 @@ class FeatureLevel:
         """
         if level_of(store) > LEVEL:
             raise Refused(
-                "this backup is of a cluster with a newer release of Lictor: upgrade the servers first",
+                "this backup is from a cluster with a newer release of Lictor: upgrade the servers first",
                 reason="level",
                 http_status=409,
             )
@@ -128,7 +128,7 @@ class FeatureLevel:
                 try:
                     await self._raise()
                 except (NodeError, RaftError) as error:
-                    log.debug("server: the feature level stays %d: %s", self.reached, error)
+                    log.debug("server: the feature level stays at %d: %s", self.reached, error)
             await asyncio.sleep(CHECK_S * random.uniform(0.5, 1.5))
 
     async def reach(self, asked: ReachLevel) -> int:
@@ -144,7 +144,7 @@ class FeatureLevel:
         if level > self.reached:
             row = self._store.kv.rows.get(KEY)
             await self._apply(KVCas(KEY, str(level).encode(), row.modify_index if row is not None else 0))
-            log.info("server: all servers know the feature level %d, and the cluster has it from now on", level)
+            log.info("server: raised the cluster to feature level %d, which all servers support", level)
         return answers
 
     # -- the question ----------------------------------------------------------------------------------------------

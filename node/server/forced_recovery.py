@@ -71,7 +71,7 @@ def parse_peers(text: str, config: ClusterConfig) -> Members:
     unknown = [peer.id for peer in peers if peer.id not in servers]
     if unknown or not peers:
         raise Refused(
-            f"{', '.join(unknown) or text!r} is neither a file nor a server of {config.path}, which has "
+            f"{', '.join(unknown) or text!r} is neither a file nor a server in {config.path}, which defines "
             f"{', '.join(servers)}"
         )
     return Members.of(
@@ -86,9 +86,9 @@ def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> 
     that come back with their old data are refused. Raises NodeError, and then nothing has changed.
     """
     if not node.is_server:
-        raise Refused(f"{node.name} is a client: it keeps no raft data")
+        raise Refused(f"{node.name} is a client and has no raft data")
     if node.name not in members.voters:
-        raise Refused(f"{node.name} must be among the voters: its state is the one that goes on")
+        raise Refused(f"{node.name} must be among the voters, because the cluster continues from its state")
     data_dir = open_data_dir(config, node)
     disk, directory = RealDisk(), node.data_dir / "raft"
     try:
@@ -118,7 +118,7 @@ def _by_ids(members: Members, stored: Members) -> Members:
 def stored_state_of(data_dir: Path) -> StoredState:
     """Read the state of a stopped server, whose data directory this is. Raises NodeError."""
     if not data_dir.is_dir():
-        raise NodeError(f"{data_dir} is not a directory: name the data directory of a server")
+        raise NodeError(f"{data_dir} is not a directory: specify the data directory of a server")
     lock = DataDir(data_dir)
     lock.open()
     try:

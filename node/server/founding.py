@@ -78,8 +78,8 @@ def decide(
         found = ", ".join(f"{server} to {cluster_id}" for cluster_id, server in sorted(cluster_ids.items()))
         return Step(
             "wait",
-            f"the servers belong to different clusters ({found}): stop those whose state is to be given up, and run "
-            "`lictor operator raft recover` for each of them",
+            f"the servers belong to different clusters ({found}): stop the ones whose state you want to discard, "
+            "and run `lictor operator raft recover` for each of them",
         )
     if own.stage == FOUNDED and states:
         return Step("start", by=next(iter(states)))
@@ -90,7 +90,7 @@ def decide(
         server = next(iter(states))
         return Step("join", f"{server} has the cluster's state, where {name} is new", server)
     if name not in founders:
-        return Step("wait", f"no server with a cluster's state answers ({_listed(failures) or 'all are empty'})")
+        return Step("wait", f"no server with cluster state responds ({_listed(failures) or 'all are empty'})")
     return _found(name, own, answers, failures, founders)
 
 
@@ -99,33 +99,34 @@ def _found(
 ) -> Step:
     """Return the next step while no server has a cluster's state."""
     others = sorted(founders - {name})
-    missing = {server: failures.get(server, "it was not asked") for server in others if server not in answers}
+    missing = {server: failures.get(server, "not contacted") for server in others if server not in answers}
     if missing:
         return Step(
             "wait",
-            "a cluster is founded when all its founders are there, as one of them may have the state; missing: "
-            f"{_listed(missing)}. One that will never come back must be taken out of every server's cluster file",
+            "bootstrapping needs all initial servers, because any of them may hold existing state; missing: "
+            f"{_listed(missing)}. If a server will never come back, remove it from every server's cluster file",
         )
     for server in others:
         answer = answers[server]
         if answer.stage == JOINING:
-            return Step("wait", f"{server} has lost its disk and waits for the others: see its log")
+            return Step("wait", f"{server} has lost its disk and is waiting for the other servers: see its log")
         if frozenset(answer.founders) != founders:
             return Step(
                 "wait",
-                f"the cluster file of {server} names other founders ({', '.join(sorted(answer.founders))}) than this "
-                f"server's ({', '.join(sorted(founders))}): make them the same",
+                f"the cluster file of {server} lists different initial servers "
+                f"({', '.join(sorted(answer.founders))}) than this server's ({', '.join(sorted(founders))}): make "
+                "them the same",
             )
     founded = [server for server in others if answers[server].stage == FOUNDED]
     if own.stage == FOUNDED:
         if len(founded) == len(others):
             return Step("start")
-        return Step("wait", f"{', '.join(sorted(set(others) - set(founded)))} must copy the first entries")
+        return Step("wait", f"{', '.join(sorted(set(others) - set(founded)))} must copy the initial log entries")
     if founded:
         return Step("adopt", by=founded[0])
     if name == min(founders):
         return Step("found")
-    return Step("wait", f"{min(founders)} founds the cluster")
+    return Step("wait", f"{min(founders)} must bootstrap the cluster")
 
 
 def _listed(failures: Mapping[str, str]) -> str:

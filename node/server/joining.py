@@ -56,9 +56,10 @@ async def leave_first(node: NodeConfig, others: Sequence[NodeConfig], peers: Pee
         if loop.time() > say_at:
             say_at = loop.time() + SAY_EVERY_S
             log.warning(
-                "server: %s has no raft data, and the others cannot take it back, as they have no leader (%s). Start "
-                "the servers that still have theirs. If too few of them are left for a quorum, stop the one with the "
-                "newest state and run there: lictor operator raft recover -config FILE -node NAME -peers NAME",
+                "server: %s has no raft data and cannot rejoin, because the other servers have no leader (%s). "
+                "Start the servers that still have their data. If too few are left for a quorum, stop the one with "
+                "the newest state and run this on it: lictor operator raft recover -config FILE -node NAME -peers "
+                "NAME",
                 node.name,
                 "; ".join(failures),
             )
@@ -110,12 +111,12 @@ async def join_if_unknown(
                 if (known := addresses.get(node.name)) == node.rpc_endpoint:
                     break  # the leader will connect to this server
                 why = f"has moved from {known} to {node.rpc_endpoint}" if known else "is not a member of the cluster"
-                log.warning("server: %s %s: asking %s to be added", node.name, why, other.name)
+                log.warning("server: %s %s: asking %s to add it", node.name, why, other.name)
                 request = OperatorRequest("raft.add_peer", {"id": node.name, "address": node.rpc_endpoint})
                 await connection.call(OPERATOR, encode(request), ADD_TIMEOUT_S)
                 return
             except NodeError as error:
-                log.info("server: %s does not know whether this server is a member: %s", other.name, error)
+                log.info("server: cannot ask %s whether this server is a member: %s", other.name, error)
         await asyncio.sleep(PAUSE_S * random.uniform(0.5, 1.5))
 
 

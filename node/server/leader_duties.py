@@ -38,7 +38,7 @@ log = logging.getLogger("lictor.leader")
 
 _SESSIONS_EXPIRED = counter(
     "lictor_sessions_expired_total",
-    "Sessions that were not renewed in time, ended by this server as leader.",
+    "Sessions that this server, as leader, invalidated because they were not renewed in time.",
     consul="consul.session_ttl.invalidate",
 )
 
@@ -204,7 +204,7 @@ class LeaderDuties:
             since = self._dead_since.setdefault(node, now)
             if now - since >= self._liveness.deregister_after_s:
                 self._dead_since[node] = now
-                log.warning("liveness: %s has been gone for %g s: deregistered", node, now - since)
+                log.warning("liveness: deregistered %s, which has been down for %g s", node, now - since)
                 self._tasks.spawn(self._propose(DeregisterNode(node)))
 
     # -- servers -----------------------------------------------------------------------------------------------------
@@ -229,7 +229,7 @@ class LeaderDuties:
         after_s = self._liveness.remove_server_after_s
         gone = removable(self._replica.status(), dead_for_s, after_s=after_s, config=config)
         if gone is not None:
-            log.warning("leader: server %s has been dead for %g s and leaves the membership", gone, dead_for_s[gone])
+            log.warning("leader: removing server %s, which has been dead for %g s", gone, dead_for_s[gone])
             await self._replica.membership.remove(gone)
 
     # -- sessions ----------------------------------------------------------------------------------------------------
@@ -254,7 +254,7 @@ class LeaderDuties:
 
     async def _end_session(self, session: str) -> None:
         try:
-            log.info("sessions: %s was not renewed in time and ends", session)
+            log.info("sessions: invalidating %s, which was not renewed in time", session)
             _SESSIONS_EXPIRED.labels().add()
             await self._propose(SessionDestroy(session))
         finally:
@@ -265,7 +265,7 @@ class LeaderDuties:
         now = utc_now()
         rows = self._store.tokens.rows.values()
         for row in [one for one in rows if one.expiration_time and expired(one.expiration_time, now)]:
-            log.info("acl: token %s expired at %s and is deleted", row.accessor_id, row.expiration_time)
+            log.info("acl: deleting token %s, which expired at %s", row.accessor_id, row.expiration_time)
             await self._propose(DeleteToken(row.accessor_id))
 
     async def write(self, command: Command) -> ApplyReply:
@@ -278,7 +278,7 @@ class LeaderDuties:
         try:
             await self.write(command)
         except (NodeError, RaftError) as error:
-            log.warning("leader: %s was not written (%s); deciding again", type(command).__name__, error)
+            log.warning("leader: cannot write %s (%s); will retry", type(command).__name__, error)
 
 
 def _ttl_s(session: Session) -> float:

@@ -26,14 +26,14 @@ async def follow_leaf_ttl(authority: Authority, ttl_s: float, data_dir: Path) ->
     try:
         known = await asyncio.to_thread(_read, file)
     except OSError as error:
-        log.warning("ca: leaf_ttl is not taken over, since %s cannot be read: %s", file, error.strerror)
+        log.warning("ca: cannot apply leaf_ttl, because %s cannot be read: %s", file, error.strerror)
         return
     while known not in ("", wanted):
         try:
             await authority.set_leaf_ttl(ttl_s)
             break
         except (NodeError, RaftError) as error:
-            log.info("ca: leaf_ttl is not changed yet: %s", error)
+            log.info("ca: cannot change leaf_ttl yet: %s", error)
             await asyncio.sleep(RETRY_S)
     if known != wanted:
         await asyncio.to_thread(file.write_text, wanted)

@@ -86,7 +86,8 @@ class Logins:
         method = await self._method(request.method)
         if method.type == OIDC:
             raise Refused(
-                f"auth method {method.name} is of type {OIDC}: log in by browser, POST /v1/acl/oidc/auth-url"
+                f"auth method {method.name} is of type {OIDC}: log in with a browser, using POST "
+                "/v1/acl/oidc/auth-url"
             )
         claims = await self._provider(method).claims(request.bearer_token)
         return await self._token(method, claims, "token created via login", request.meta)
@@ -108,9 +109,13 @@ class Logins:
         """Finish a login by browser. Raises Refused (403)."""
         state = self._opened(request.state)
         if state is None or state.until < time.time() or state.method != request.method:
-            raise Refused("Provider login failed: Expired or missing OAuth state: begin anew", http_status=403)
+            raise Refused(
+                "Provider login failed: Expired or missing OAuth state: start the login again", http_status=403
+            )
         if not hmac.compare_digest(state.client_nonce.encode(), request.client_nonce.encode()):
-            raise Refused("Provider login failed: ClientNonce is not the one that began this login", http_status=403)
+            raise Refused(
+                "Provider login failed: ClientNonce does not match the one that started this login", http_status=403
+            )
         method = await self._method(request.method)
         name = method_name(method.name)
         secret = self._secrets.open({name: method.sealed_secret}).get(name, "")
@@ -157,7 +162,7 @@ class Logins:
     ) -> NewToken:
         bound = await self._bindings(method, claims)
         if not bound:
-            log.info("acl: a login by auth method %s was refused: no binding rule gives anything", method.name)
+            log.info("acl: rejected a login with auth method %s: no binding rule matches", method.name)
             raise Refused("Permission denied: no binding rule of the auth method matches", http_status=403)
         accessor_id, secret = str(uuid.uuid4()), str(uuid.uuid4())
         ends = ""

@@ -56,7 +56,7 @@ class Taps:
         if held is None:
             if len(self._held) >= TAPS_MAX:
                 expiry.cancel()
-                raise Busy(f"{TAPS_MAX} taps are in force already: end one of them")
+                raise Busy(f"{TAPS_MAX} taps are already active: stop one of them")
             self._held[tap.id] = _Held(tap, expiry)
             self._changed()
             return (), 0

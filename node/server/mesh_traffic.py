@@ -111,7 +111,7 @@ class MeshTraffic:
         """Take an agent's report; return when its next one is due."""
         node = str(params.get("node") or self._node)
         if node not in self._reports and len(self._reports) >= AGENTS_MAX:
-            raise BadRequest(f"this server keeps the reports of {AGENTS_MAX} agents already")
+            raise BadRequest(f"this server already holds the reports of {AGENTS_MAX} agents")
         self._reports[node] = _Held(self._now(), read_report(params.get("report")))
         news = self._waiting[node] = asyncio.Event()
         try:
@@ -242,7 +242,7 @@ class MeshTraffic:
             body = encode(OperatorRequest(verb, params, forwarded=True))
             return msgspec.msgpack.decode(await self._ask_server(node, address, body, wait_s), type=kind)
         except (NodeError, msgspec.MsgspecError) as error:
-            log.debug("server: %s does not answer %s: %s", node, verb, error)
+            log.debug("server: %s did not respond to %s: %s", node, verb, error)
             return None
 
     @staticmethod

@@ -224,7 +224,7 @@ class ServerNode:
         ):
             self._tasks.spawn(work)
         self._running = True
-        log.info("server: %s listens for its peers at %s", node.name, node.rpc_endpoint)
+        log.info("server: %s is listening for its peers at %s", node.name, node.rpc_endpoint)
 
     # -- parts -----------------------------------------------------------------------------------------------------
 

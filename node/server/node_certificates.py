@@ -36,8 +36,8 @@ log = logging.getLogger("lictor.certificates")
 KEY = INTERNAL_PREFIX + "node-ca"
 JOIN_TTL_S, JOIN_TTL_S_MAX = 3600.0, 7 * 24 * 3600.0
 NO_KEY = (
-    "the servers issue no node certificates, as none of them has the node CA's key: copy ca-key.pem into a server's "
-    "tls_dir and restart it, or make certificates with `lictor tls cert create`"
+    "the servers cannot issue node certificates, because none of them has the node CA's key: copy ca-key.pem into "
+    "a server's tls_dir and restart it, or create certificates with `lictor tls cert create`"
 )
 
 
@@ -102,7 +102,7 @@ class NodeCertificates:
         replaced = self._row
         ca = await asyncio.to_thread(NodeCa.from_files, self._files)
         if await self._write(ca, replaced):  # else another server was first
-            log.info("node CA: the servers issue and renew node certificates from now on")
+            log.info("node CA: the servers now issue and renew node certificates")
 
     async def _write(self, ca: NodeCa, replaced: KVEntry | None) -> bool:
         """Replace the state; return False if it is no longer the one in `replaced`."""
@@ -136,9 +136,9 @@ class NodeCertificates:
         name = request.node or call.peer.node
         if name != call.peer.node:
             if call.peer.role != CLIENT:
-                raise Refused("a server keeps the name in its certificate", http_status=409)
+                raise Refused("the name in a server's certificate cannot be changed", http_status=409)
             if name in self._store().nodes.rows or self._alive(name):
-                raise Refused(f"there is another node called {name}: remove it first, if it is gone", http_status=409)
+                raise Refused(f"there is another node called {name}: if it is gone, remove it first", http_status=409)
             await self.share_key()  # as for a token
         return encode(self.issue(request.csr_pem, name, call.peer.role))
 
@@ -150,7 +150,7 @@ class NodeCertificates:
         if role not in ROLES:
             raise BadRequest(f"the role must be one of {', '.join(ROLES)}")
         if not 1 <= ttl_s <= JOIN_TTL_S_MAX:
-            raise BadRequest("a join token is valid for 1s to 168h")
+            raise BadRequest("the lifetime of a join token must be between 1s and 168h")
         await self.share_key()  # a server that has just started may not have come to it
         if self.ca() is None:
             raise Refused(NO_KEY, http_status=409)
@@ -169,10 +169,11 @@ class NodeCertificates:
         request = decode(call.body, JoinRequest)
         token = self._token(request.token)
         if not token.proves_host(self.certificate_hash, request.node, request.csr_pem, request.proof):
-            raise Refused("the join token is wrong", http_status=403)
+            raise Refused("the join token is invalid", http_status=403)
         if self._alive(request.node):
             raise Refused(
-                f"a node called {request.node} is alive: give this host another name (-node), or stop that one first",
+                f"a node called {request.node} is alive: give this host another name (-node), or stop that node "
+                "first",
                 http_status=409,
             )
         await self.share_key()  # as for a token
@@ -199,8 +200,8 @@ class NodeCertificates:
         except PkiError as error:
             raise Refused(str(error), http_status=409) from None
         if not await self._write(begun, self._row):
-            raise Refused("the node CA was changed meanwhile: try again", http_status=409)
-        log.warning("node CA: rotation begins; a new CA is trusted beside the old one")
+            raise Refused("the node CA was changed concurrently: try again", http_status=409)
+        log.warning("node CA: rotation started; the new CA is trusted in addition to the old one")
         return {"Trusted": len(begun.trusted)}
 
     async def status(self, asked: AskNodeCa) -> RotationStatus:
@@ -234,4 +235,7 @@ class NodeCertificates:
         if until is not None and moment < until:
             return
         if await self._write(ca.proceed(moment), self._row):
-            log.warning("node CA: %s", "the new CA signs from now on" if ca.next_key else "the old CA is dropped")
+            log.warning(
+                "node CA: %s",
+                "the new CA now signs certificates" if ca.next_key else "the old CA is no longer trusted",
+            )

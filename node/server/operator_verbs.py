@@ -150,7 +150,7 @@ class OperatorVerbs:
             return  # the attempt before this one, whose answer got lost, took it out
         if not found:
             known = ", ".join(f"{member.id} ({member.address})" for member in members)
-            raise Refused(f"no such server in the raft configuration; it has {known}", http_status=404)
+            raise Refused(f"no such server in the raft configuration, which has {known}", http_status=404)
         await self._replica.membership.remove(found[0].id)
 
     async def _leave(self, asked: v.Leave) -> None:
@@ -162,7 +162,7 @@ class OperatorVerbs:
         to = self._id_of(asked.id) if asked.id else None
         known = [member.id for member in self._replica.members() if member.voter]
         if to is not None and to not in known:
-            raise Refused(f"{to!r} is no voter; these are: {', '.join(known)}", http_status=400)
+            raise Refused(f"{to!r} is not a voter; the voters are: {', '.join(known)}", http_status=400)
         # An attempt whose answer got lost, as the connection to the old leader ends with its leadership, may have
         # been the one that moved it: made again at the new leader it would move leadership back.
         moved = to is None and asked.asked not in ("", self._replica.id)
@@ -268,7 +268,7 @@ class OperatorVerbs:
                     self._authority.check_usable(restorer.store)
                 except SealError as error:
                     raise Refused(
-                        f"this cluster's authority could sign nothing after that: {error}",
+                        f"this cluster's CA could not sign certificates after the restore: {error}",
                         reason="ca-seal",
                         http_status=409,
                     ) from error
@@ -291,8 +291,8 @@ class OperatorVerbs:
         if ours and theirs and theirs != ours:
             raise Refused(
                 f"this is a snapshot of another cluster: its trust domain is {theirs}, this cluster's is {ours}. To "
-                "take over its identities, root certificates and intentions all the same: "
-                "lictor snapshot restore -foreign FILE, or ?foreign=true",
+                "restore its identities, root certificates and intentions anyway, run lictor snapshot restore "
+                "-foreign FILE, or ?foreign=true",
                 reason="foreign-snapshot",
                 http_status=409,
             )

@@ -17,7 +17,10 @@ from node.server.rejoin import RejoinMarker
 from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from raftstate.storage.disk import RealDisk
 
-_BACKUP = "restore a backup instead: empty all servers' data directories, start them, `lictor snapshot restore FILE`"
+_BACKUP = (
+    "restore a backup instead: empty all servers' data directories, start them, and run `lictor snapshot restore "
+    "FILE`"
+)
 
 
 def recover(config: ClusterConfig, node: NodeConfig) -> Path | None:
@@ -27,7 +30,7 @@ def recover(config: ClusterConfig, node: NodeConfig) -> Path | None:
     nothing has changed.
     """
     if not node.is_server:
-        raise Refused(f"{node.name} is a client: it keeps no raft data")
+        raise Refused(f"{node.name} is a client and has no raft data")
     data_dir = open_data_dir(config, node)
     try:
         member = msgspec.structs.replace(node, name=certified_name(node.data_dir) or node.name)
@@ -46,7 +49,7 @@ async def _refuse_if_hopeless(config: ClusterConfig, node: NodeConfig, *, own: s
     """
     others = [server for server in config.servers() if server.name != own]
     if not others:
-        raise Refused(f"{node.name} is the cluster's only server, so nobody has the state: {_BACKUP}")
+        raise Refused(f"{node.name} is the cluster's only server, so no other server has the state: {_BACKUP}")
     context = client_context(TlsFiles(config.tls_dir), node.name, ALPN_RPC)
     peers = PeerConnections(context, config.datacenter, by_address=True)
     try:
@@ -64,12 +67,12 @@ async def _refuse_if_hopeless(config: ClusterConfig, node: NodeConfig, *, own: s
             else ""
         )
         raise Refused(
-            f"no other server has a leader, so none can take {node.name} back; nothing was changed. Start the "
-            f"others, see that they have one (`lictor operator raft list-peers`), and try again.{few} "
-            f"Asked: {'; '.join(failures)}"
+            f"no other server has a leader, so {node.name} could not rejoin; nothing was changed. Start the other "
+            f"servers, check that they have a leader (`lictor operator raft list-peers`), and try again.{few} "
+            f"Tried: {'; '.join(failures)}"
         )
     if len(voters) < 2 and any(member["ID"] == node.name for member in members):
         raise Refused(
-            f"{node.name} can be taken out of the membership and rejoin only where at least two other servers vote; "
-            f"here {', '.join(voters) or 'none'} does. Nothing was changed: {_BACKUP}"
+            f"{node.name} can be removed and rejoin only if at least two other servers are voters; other voters: "
+            f"{', '.join(voters) or 'none'}. Nothing was changed: {_BACKUP}"
         )

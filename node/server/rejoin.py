@@ -33,7 +33,7 @@ class MarkerDamaged(NodeError):
 
     def __init__(self, path: str, why: str) -> None:
         super().__init__(
-            f"{path} is damaged ({why}); this server does not start, since it may not know how it voted: "
+            f"{path} is damaged ({why}); this server cannot start, because it may have lost its record of votes: "
             "run `lictor operator raft recover` for it again"
         )
 

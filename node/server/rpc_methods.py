@@ -205,13 +205,14 @@ class ServerRpc:
         request = decode(call.body, OperatorRequest)
         _for_agents_too(call, request.verb, VERBS_SERVERS_ONLY)
         if request.verb == Block.verb:
-            raise BadRequest("faults are set on each node by its own API, not over RPC")
+            raise BadRequest("faults must be set through each node's own API, not over RPC")
         access = self._access_of(call)
         checked = call.peer.role == SERVER or (access is not None and access.checked(request.token))
         if request.verb == MakeJoinToken.verb and request.params.get("role") == SERVER and not checked:
             # Else one agent's certificate could become a server's, and get the cluster key.
             raise Refused(
-                "without access control, join tokens for servers are made on a server: -http-addr", http_status=403
+                "without ACLs, a join token for a server must be created on a server: point -http-addr at one",
+                http_status=403,
             )
         if access is not None and request.verb == TAP:
             await access.tap(call.peer.node, request.token, request.params)
@@ -275,21 +276,21 @@ class ServerRpc:
     def heartbeats(self, call: Call) -> bytes:
         """Record heartbeats that another server has gathered."""
         if call.peer.role != SERVER:
-            raise BadRequest("only a server passes heartbeats on")
+            raise BadRequest("only a server may forward heartbeats")
         self._duties.beats(decode(call.body, list[str]))
         return encode(time.time())
 
     def crowded_server(self, call: Call) -> bytes:
         """Note that another server is overloaded."""
         if call.peer.role != SERVER:
-            raise BadRequest("only a server says that it is crowded")
+            raise BadRequest("only a server may report that it is overloaded")
         self._duties.excuse()
         return encode(True)
 
     def agents_report(self, call: Call) -> bytes:
         """Take another server's report about its nodes."""
         if call.peer.role != SERVER:
-            raise BadRequest("only a server reports nodes")
+            raise BadRequest("only a server may report on nodes")
         self._reports.take(call.peer.node, decode(call.body, AgentsReport), asyncio.get_running_loop().time())
         return encode(True)
 
@@ -353,12 +354,12 @@ def _run_to_end(check: Coroutine[Any, Any, None]) -> None:
     except StopIteration:
         return
     check.close()
-    raise RuntimeError("the check waits")
+    raise RuntimeError("the check unexpectedly awaited")
 
 
 def _for_agents_too(call: Call, asked: str, servers_only: frozenset[str]) -> None:
     """Raises Refused when an agent asks for what only servers may."""
     if call.peer.role != SERVER and asked in servers_only:
         raise Refused(
-            f"{asked} is for servers: {call.peer.node} has a {call.peer.role}'s certificate", http_status=403
+            f"{asked} is for servers only: {call.peer.node} has a {call.peer.role} certificate", http_status=403
         )

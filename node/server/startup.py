@@ -59,7 +59,7 @@ class RaftStartup:
     async def begin(self, marker: Marker | None, journal: Journal, snapshots: SnapshotStore) -> None:
         """Start raft if the disk has a cluster's state, or if this is the only server. Raises RaftError."""
         if marker is not None and marker.stage == LEAVE:
-            self._replica.waits_for = "it has lost its raft data and waits for the others to take it back"
+            self._replica.waits_for = "it has lost its raft data and is waiting to rejoin"
             return
         founded = founding_entries(journal)
         if founded is not None:
@@ -104,7 +104,7 @@ class RaftStartup:
             if step.action == "wait":
                 now = loop.time()
                 if now - began > SAY_AFTER_S and (step.why != said or now - said_at > SAY_EVERY_S):
-                    log.warning("server: %s waits: %s", self._node.name, step.why)
+                    log.warning("server: %s is waiting: %s", self._node.name, step.why)
                     said, said_at = step.why, now
                 await asyncio.sleep(POLL_S if now - began < QUICK_FOR_S else POLL_SLOWLY_S)
             elif step.action == "start":
@@ -112,8 +112,7 @@ class RaftStartup:
                 return
             elif step.action in ("rejoin", "join"):
                 log.warning(
-                    "server: the disk of %s has no raft data, and %s: it takes the state from there and has no vote "
-                    "until it has caught up",
+                    "server: the disk of %s has no raft data, and %s: joining as a non-voter until it has caught up",
                     self._node.name,
                     step.why,
                 )
@@ -128,7 +127,7 @@ class RaftStartup:
         if step.action == "found":
             silent = sorted(failures.keys() - founders)
             if silent and waited_s < OTHERS_WAIT_S:
-                return Step("wait", f"{', '.join(silent)} may have a cluster's state and does not answer")
+                return Step("wait", f"{', '.join(silent)} may have cluster state and does not respond")
             await self._found()
         elif step.action == "adopt":
             await self._adopt(answers[step.by])
@@ -165,7 +164,7 @@ class RaftStartup:
         cluster_id = str(uuid.uuid4())
         await self._replica.found(members, cluster_id)
         self._stand(FOUNDED, members, cluster_id)
-        log.info("server: founded the cluster %s with %s", cluster_id, ", ".join(members.voters))
+        log.info("server: bootstrapped the cluster %s with %s", cluster_id, ", ".join(members.voters))
 
     async def _adopt(self, founder: Standing) -> None:
         members = Members.of(founder.members)
@@ -182,7 +181,7 @@ class RaftStartup:
         # No leader comes to a server that is not a member.
         await join_if_unknown(self._node, self._others, self._replica, self._peers, patience_s=0.0)
         await wait_vote(self._node, self._others, self._replica, self._peers)
-        log.warning("server: %s has caught up with the cluster and votes", self._node.name)
+        log.warning("server: %s has caught up with the cluster and is now a voter", self._node.name)
 
     def _stand(self, stage: str, members: Members | None = None, cluster_id: str = "") -> None:
         founders = tuple(sorted(server.name for server in self._founders))

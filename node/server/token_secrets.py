@@ -39,7 +39,7 @@ class TokenSecrets:
             try:
                 opened[name] = self.opened(name, data)
             except ValueError:
-                log.warning("the sealed secret of %s cannot be opened with this cluster key", name)
+                log.warning("cannot decrypt the secret of %s with this cluster key", name)
         return opened
 
     def opened(self, name: str, data: bytes) -> str:
@@ -47,11 +47,11 @@ class TokenSecrets:
         from cryptography.exceptions import InvalidTag
 
         if data[:1] != VERSION:
-            raise ValueError("unknown form")
+            raise ValueError("unknown format")
         try:
             return self._cipher.decrypt(data[1:], [name.encode()]).decode()
         except InvalidTag:
-            raise ValueError("it was sealed otherwise") from None
+            raise ValueError("it was encrypted with another key or for another name") from None
 
 
 def query_name(id: str) -> str:

@@ -33,7 +33,7 @@ async def keep_address_current(node: NodeConfig, replica: Replica, verbs: Operat
             log.info("server: %s has moved from %s to %s", node.name, member.address, node.rpc_endpoint)
             await verbs.run(OperatorRequest("raft.add_peer", {"id": node.name, "address": node.rpc_endpoint}))
         except (NodeError, RaftError) as error:
-            log.debug("server: the address of %s is not current yet: %s", node.name, error)
+            log.debug("server: cannot update the address of %s yet: %s", node.name, error)
 
 
 async def give_cluster_id(replica: Replica, peers: PeerConnections) -> None:
@@ -52,6 +52,6 @@ async def give_cluster_id(replica: Replica, peers: PeerConnections) -> None:
                     await connection.call(OPERATOR, encode(OperatorRequest(AskStanding.verb)), ASK_TIMEOUT_S)
             cluster_id = str(uuid.uuid4())
             await replica.set_cluster_id(cluster_id)
-            log.info("server: the cluster has the id %s from now on", cluster_id)
+            log.info("server: assigned the cluster id %s", cluster_id)
         except (NodeError, RaftError) as error:
-            log.debug("server: the cluster gets its id when all servers run this version: %s", error)
+            log.debug("server: the cluster will get its id when all servers run this version: %s", error)

@@ -65,7 +65,7 @@ _IN_CONSUL = {
 }  # fmt: skip
 _WRITES = timing(
     "lictor_write_seconds",
-    "Time to replicate and apply a write, by command; on the leader.",
+    "Time for the leader to replicate and apply a write, by command.",
     "command",
     consul={command: name for name, commands in _IN_CONSUL.items() for command in commands},
 )

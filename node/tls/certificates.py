@@ -50,9 +50,7 @@ def make_directory(directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         directory.chmod(0o700)
     except OSError as error:
-        raise PkiError(
-            f"TLS directory {directory} cannot be made: {error.strerror}; choose another tls_dir"
-        ) from None
+        raise PkiError(f"cannot create TLS directory {directory}: {error.strerror}; choose another tls_dir") from None
 
 
 def make_ca(
@@ -80,7 +78,7 @@ def create_node_ca(directory: Path | str) -> TlsFiles:
     files = TlsFiles(Path(directory))
     make_directory(files.directory)
     if files.ca.exists() or files.ca_key.exists():
-        raise PkiError(f"{files.ca} exists: a second CA would cut this cluster in two; use another directory")
+        raise PkiError(f"{files.ca} already exists: a second CA would split this cluster; use another directory")
     certificate, key = make_ca(utc_now())
     write_private(files.ca_key, key_pem(key))
     write_public(files.ca, certificate_pem(certificate))
@@ -95,11 +93,11 @@ def load_ca(files: TlsFiles) -> tuple[x509.Certificate, ec.EllipticCurvePrivateK
 def _load_ca(ca: Path, ca_key: Path, maker: str) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     """Return a CA with its key. Raises PkiError that names the command which makes one."""
     if missing := next((path for path in (ca, ca_key) if not path.exists()), None):
-        raise PkiError(f"{missing} is missing: copy it here, or make a CA by `{maker}`")
+        raise PkiError(f"{missing} is missing: copy it here, or create a CA with `{maker}`")
     pair = read_key_pair(ca, ca_key)
     certificate, key = x509.load_pem_x509_certificate(pair.certificate), load_pem_private_key(pair.key, None)
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise PkiError(f"{ca_key} is not an elliptic-curve key: make a new CA with `{maker}`")
+        raise PkiError(f"{ca_key} is not an elliptic-curve key: create a new CA with `{maker}`")
     return certificate, key
 
 
@@ -227,7 +225,9 @@ def create_cluster_key(directory: Path | str) -> Path:
     files = TlsFiles(Path(directory))
     make_directory(files.directory)
     if files.cluster_key.exists():
-        raise PkiError(f"{files.cluster_key} exists: a new one could not open what the old one sealed")
+        raise PkiError(
+            f"{files.cluster_key} already exists: a new key could not decrypt the data that this one encrypted"
+        )
     write_private(files.cluster_key, os.urandom(CLUSTER_KEY_BYTES))
     return files.cluster_key
 

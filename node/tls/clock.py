@@ -26,8 +26,8 @@ class HostClock:
         if off and not self.warning:
             way = "ahead of" if self.offset_s > 0 else "behind"
             self.warning = (
-                f"the clock of {self.node} is {abs(self.offset_s):.0f} s {way} the servers': other hosts refuse the "
-                "certificates of its services, and it refuses theirs; set its clock, best by NTP"
+                f"the clock of {self.node} is {abs(self.offset_s):.0f} s {way} the servers': other hosts will "
+                "reject the certificates of its services, and it will reject theirs; synchronize its clock with NTP"
             )
             log.warning("%s", self.warning)
         elif not off and self.warning:

@@ -81,7 +81,9 @@ def refuse_open_file(path: Path) -> None:
     except OSError:
         return  # the caller reads the file next, and reports that it is missing
     if mode & 0o077:
-        raise PkiError(f"{path} can be read by others (mode {mode:04o}): chmod 600 it, and replace it if it leaked")
+        raise PkiError(
+            f"{path} can be read by others (mode {mode:04o}): run chmod 600 on it, and replace it if it leaked"
+        )
 
 
 def _context(purpose: int, files: TlsFiles, node: str, alpn: list[str]) -> ssl.SSLContext:
@@ -139,4 +141,4 @@ def peer_of(ssl_object: Any, datacenter: str) -> Peer:
             if len(names) != 2:
                 break
             return Peer(nodes[0], role, datacenter)
-    raise PkiError(f"peer certificate names {names or 'nobody'}, not one node of datacenter {datacenter!r}")
+    raise PkiError(f"peer certificate is for {names or 'nobody'}, not for a single node of datacenter {datacenter!r}")

@@ -72,7 +72,7 @@ def _element(data: bytes, tag: int | None = None) -> tuple[bytes, bytes]:
         start = 2 + (size & 0x7F)
         size = int.from_bytes(data[2:start])
     if start + size > len(data):
-        raise ValueError("the certificate is cut short")
+        raise ValueError("the certificate is truncated")
     return data[start : start + size], data[start + size :]
 
 

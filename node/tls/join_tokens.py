@@ -85,9 +85,11 @@ def token_of(cluster_key: bytes, public_part: bytes, now: float, shared_key: byt
     """
     role, expires_at, shared = _parse_head(public_part)
     if expires_at <= now:
-        raise PkiError("this join token has expired: make a new one with `lictor join-token create`")
+        raise PkiError("this join token has expired: create a new one with `lictor join-token create`")
     if shared and not shared_key:
-        raise PkiError("this server has no `encrypt` key: set the one that the joining host has, and restart it")
+        raise PkiError(
+            "this server has no `encrypt` key: set the same key as on the joining host, and restart the server"
+        )
     return make_token(shared_key if shared else cluster_key, role, expires_at, shared=shared)
 
 
@@ -99,7 +101,9 @@ def parse_token(text: str) -> JoinToken:
     except (binascii.Error, ValueError):
         decoded = b""
     if not text.strip().startswith(PREFIX) or len(decoded) != _head.size + SECRET_BYTES:
-        raise PkiError(f"this is not a join token; it begins with {PREFIX} and is made by `lictor join-token create`")
+        raise PkiError(
+            f"this is not a join token; a join token starts with {PREFIX} and comes from `lictor join-token create`"
+        )
     role, expires_at, shared = _parse_head(decoded[: _head.size])
     return JoinToken(role, expires_at, decoded[_head.size :], shared)
 
@@ -111,5 +115,5 @@ def _parse_head(data: bytes) -> tuple[str, int, bool]:
             if code & ~_SHARED == known:
                 return role, expires_at, bool(code & _SHARED)
     raise PkiError(
-        "the join token is mistyped, or made by a newer release: copy it whole from `lictor join-token create`"
+        "the join token is mistyped, or from a newer release: copy the whole output of `lictor join-token create`"
     )

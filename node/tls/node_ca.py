@@ -83,7 +83,7 @@ class NodeCa(msgspec.Struct, frozen=True):
     def _signing_key(self) -> ec.EllipticCurvePrivateKey:
         key = load_pem_private_key(self.key.encode(), None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise PkiError("the key of the node CA is no elliptic-curve key")
+            raise PkiError("the key of the node CA is not an elliptic-curve key")
         return key
 
     # -- rotation --------------------------------------------------------------------------------------------------
@@ -95,7 +95,7 @@ class NodeCa(msgspec.Struct, frozen=True):
     def begin(self, now: datetime.datetime) -> NodeCa:
         """Return the first step of a rotation. Raises PkiError if one is in progress."""
         if self.rotating:
-            raise PkiError("a rotation of the node CA is in progress: wait until the old CA is dropped")
+            raise PkiError("a rotation of the node CA is in progress: wait until it has finished")
         certificate, key = make_ca(now)
         trusted = (*self.trusted, certificate_pem(certificate).decode())
         return NodeCa(trusted, self.key, key_pem(key).decode(), self.signs_since)

@@ -46,8 +46,8 @@ def read_key_pair(certificate: str | Path, key: str | Path) -> KeyPair:
     pair = KeyPair(_read(certificate, CERTIFICATE), _read(key, KEY))
     if b"ENCRYPTED" in pair.key:
         raise PkiError(
-            f"{key} is encrypted, and nobody can be asked for its passphrase: write it without one by"
-            f" `openssl pkey -in {key} -out NEW`"
+            f"{key} is encrypted, and the agent cannot prompt for a passphrase: decrypt it with `openssl pkey -in "
+            f"{key} -out NEW`"
         )
     error = pair.problem()
     if error is None:
@@ -55,18 +55,20 @@ def read_key_pair(certificate: str | Path, key: str | Path) -> KeyPair:
     if error.reason in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
         others = [found[0] for found in _BLOCK[CERTIFICATE].finditer(pair.certificate)][1:]
         if any(KeyPair(other, pair.key).problem() is None for other in others):
-            raise PkiError(f"{certificate}: the first certificate must be that of {key}, then come those of CAs")
+            raise PkiError(
+                f"{certificate}: the first certificate must be the one for {key}, followed by the CA certificates"
+            )
         raise PkiError(f"{key} is not the key of the certificate in {certificate}")
     if not error.reason:
         readable = _trusts(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), pair.certificate)
-        raise PkiError(f"{key if readable else certificate} is damaged: copy it anew")
+        raise PkiError(f"{key if readable else certificate} is damaged: copy it again")
     raise PkiError(f"{certificate} and {key} cannot be used: {error.reason.lower().replace('_', ' ')}")
 
 
 def trust_file(context: ssl.SSLContext, path: str | Path) -> None:
     """Have a context trust the CA certificates of a file. Raises PkiError."""
     if not _trusts(context, _read(path, CERTIFICATE)):
-        raise PkiError(f"{path} is damaged: copy it anew")
+        raise PkiError(f"{path} is damaged: copy it again")
 
 
 def _trusts(context: ssl.SSLContext, certificates: bytes) -> bool:
@@ -98,7 +100,9 @@ def _fault(data: bytes, wanted: str) -> str:
     if any("-----BEGIN".encode(encoding) in data for encoding in ("utf-16-le", "utf-16-be")):
         return "is UTF-16: save it as UTF-8"
     if data[0] == 0x30:
-        return "is binary (DER or PKCS #12): convert it to PEM by `openssl x509`, `openssl pkey` or `openssl pkcs12`"
+        return (
+            "is binary (DER or PKCS #12): convert it to PEM with `openssl x509`, `openssl pkey` or `openssl pkcs12`"
+        )
     if _BLOCK[other].search(data):
         return f"has a {other} and no {wanted}: are the two files swapped?"
     return f"has no {wanted} in PEM format"

@@ -78,7 +78,7 @@ class CertificateRenewal:
                 try:
                     await self._renew()
                 except (NodeError, OSError) as error:
-                    log.warning("the node's certificate is not renewed yet: %s", error)
+                    log.warning("cannot renew the node's certificate yet: %s", error)
             # Also after a renewal by a server that had not heard of the change yet.
             attempts = attempts + 1 if self._announced and self._due() else 0
             if attempts:
@@ -117,4 +117,4 @@ class CertificateRenewal:
             log.warning("%s: %s", self.warning, _ADVICE)
 
 
-_ADVICE = "issue a new one with `lictor tls cert create` and restart the node, or join it anew with a join token"
+_ADVICE = "issue a new one with `lictor tls cert create` and restart the node, or rejoin it with a join token"

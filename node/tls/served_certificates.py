@@ -35,7 +35,7 @@ def key_problem(certificate: str, key: str) -> str:
         # Validating an RSA key takes up to a second; the handshake below proves that it signs.
         private = load_pem_private_key(key.encode(), None, unsafe_skip_rsa_key_validation=True)
     except TypeError:
-        return "PrivateKey has a passphrase: give it without one"
+        return "PrivateKey has a passphrase: provide the key without one"
     except _UNREADABLE:
         return "PrivateKey cannot be read: it is not a complete private key in PEM format"
     if private.public_key() != public:

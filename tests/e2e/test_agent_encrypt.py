@@ -49,7 +49,7 @@ def join_by_command(http: str, server: str) -> None:
     """Tell the agent that serves its API at `http` of another one."""
     api = Api(http, wait_s=PATIENCE_S)
     assert wait_until(lambda: has_members(api), 2 * PATIENCE_S)
-    with pytest.raises(CliError, match="no agent with this agent's `encrypt` key answers"):
+    with pytest.raises(CliError, match="no agent with the same `encrypt` key responds"):
         api.put("/v1/agent/join/127.0.0.1:1")
     assert wait_until(lambda: main(["join", "-http-addr", http, server]) == 0, 2 * PATIENCE_S)
 

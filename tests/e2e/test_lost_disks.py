@@ -74,7 +74,7 @@ async def test_one_lost_disk_is_filled_again_by_the_others(
         await check_whole(running, root)
         assert {server.replica.cluster_id for server in running.servers.values()} == {cluster_id}
         assert "the disk of server-1 has no raft data" in caplog.text
-        await eventually(lambda: "server-1 has caught up with the cluster and votes" in caplog.text)
+        await eventually(lambda: "server-1 has caught up with the cluster and is now a voter" in caplog.text)
 
 
 async def test_a_refilled_server_votes_when_it_says_so(tmp_path: Path) -> None:
@@ -86,7 +86,7 @@ async def test_a_refilled_server_votes_when_it_says_so(tmp_path: Path) -> None:
 
         class Watch(logging.Handler):
             def emit(self, record: logging.LogRecord) -> None:
-                if "has caught up with the cluster and votes" in record.getMessage():
+                if "has caught up with the cluster and is now a voter" in record.getMessage():
                     members = [one.replica.members() for one in running.servers.values() if one.replica.is_leader]
                     voters.extend({member.id for member in one if member.voter} for one in members)
 
@@ -110,7 +110,7 @@ async def test_the_only_disk_with_the_state_goes_on_with_it_once_an_operator_say
         await lose_disks(running, ("server-1", "server-2"))
         shutil.copytree(running.config.node("server-3").data_dir, tmp_path / "kept")
         await asyncio.gather(*(running.start_server(name) for name in NAMES))
-        await eventually(lambda: "run there: lictor operator raft recover" in caplog.text, 30)
+        await eventually(lambda: "run this on it: lictor operator raft recover" in caplog.text, 30)
         assert [server.replica.leader for server in running.servers.values()] == [None] * 3
         for name in ("server-1", "server-2"):
             with pytest.raises((NodeError, RaftError)):
@@ -134,7 +134,7 @@ async def test_the_only_disk_with_the_state_goes_on_with_it_once_an_operator_say
         shutil.rmtree(data_dir)
         shutil.copytree(tmp_path / "kept", data_dir)
         back = await running.start_server("server-1")
-        await eventually(lambda: f"it belongs to the cluster {old_id}, this server to" in caplog.text, 15)
+        await eventually(lambda: f"it belongs to cluster {old_id}, but this server" in caplog.text, 15)
         await eventually(lambda: "it belongs to another cluster than this server" in caplog.text, 15)
         assert back.replica.leader is None
 
@@ -162,6 +162,6 @@ async def test_nobody_founds_a_cluster_while_a_founder_is_missing(
         await lose_disks(running, ("server-1", "server-2"))
         await running.start_server("server-1")
         await running.start_server("server-2")
-        await eventually(lambda: "may have the state; missing: server-3" in caplog.text, 15)
+        await eventually(lambda: "existing state; missing: server-3" in caplog.text, 15)
         assert not running.servers["server-1"].replica.started
         assert root

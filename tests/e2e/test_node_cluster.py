@@ -175,11 +175,11 @@ async def test_operators_see_and_move_leadership(tmp_path: Path) -> None:
         other = next(name for name in running.servers if name != leader.node.name)
         await client.operator("raft.transfer_leader", {"id": other})
         await eventually(lambda: running.servers[other].duties.leading)
-        with pytest.raises(Refused, match="is no voter"):
+        with pytest.raises(Refused, match="is not a voter"):
             await client.operator("raft.transfer_leader", {"id": "nobody"})
         health = await client.operator("autopilot.health")
         assert len(health["Servers"]) == 3
-        with pytest.raises(BadRequest, match="its own API"):
+        with pytest.raises(BadRequest, match="node's own API"):
             await client._repeat(
                 lambda connection, left_s: connection.call("operator", b"\x92\xacfaults.block\x80", left_s),
                 5,

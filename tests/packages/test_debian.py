@@ -142,7 +142,7 @@ def test_the_page_leads_to_a_first_call(machines: Machines) -> None:
     assert "Directory listing" in outputs[-1]
     assert all(name in "".join(outputs) for name in HOSTS), "members are shown"
     logs = machines.type("server-1, server-2, server-3", "cat /run/units/lictor-agent.log")
-    assert "the cluster has the id" not in logs, "a new cluster keeps the id of its founding"
+    assert "assigned the cluster id" not in logs, "a new cluster keeps the id of its founding"
 
 
 def test_the_cluster_is_operated_as_the_page_says(machines: Machines) -> None:

@@ -67,7 +67,7 @@ async def test_other_commands_are_refused_by_acl_write(tmp_path: Path) -> None:
     backend = SigningBackend(TestCa())
     writes = AclWrites(backend.apply, Tokens(backend, default_allow=True), backend.secrets, tmp_path, _nothing)
     for command in (c.KVSet("a"), c.RetireCARoot("r"), c.Restore("service", "web")):
-        with pytest.raises(BadRequest, match="not a command of access control"):
+        with pytest.raises(BadRequest, match="not an ACL command"):
             await writes.run(encode_write("", command, ""))  # type: ignore[arg-type]
     for params in (
         {},
@@ -153,7 +153,7 @@ async def test_an_agent_logs_bearers_in_and_out_through_any_server(tmp_path: Pat
             assert bearer.authorizer.allows("service", "web", WRITE)
             assert await backend.operator("acl.logout", {"token": given["secret"]}) is True
             assert await asyncio.wait_for(_until_refused(Tokens(agent), given["secret"]), PATIENCE_S)
-            with pytest.raises(Refused, match="no known key") as caught:
+            with pytest.raises(Refused, match="not signed by a known key") as caught:
                 await backend.operator("acl.login", shown | {"bearer_token": Signer().token()})
             assert caught.value.http_status == 403
 

@@ -88,7 +88,7 @@ async def test_an_agent_cannot_make_itself_a_server(tmp_path: Path) -> None:
         await token_of(await made.leader(), role="server")
         agent = made.clients["client-1"].backend
         assert (await agent.operator("join.token", {"role": "client"}))["Role"] == "client"
-        with pytest.raises(Refused, match="are made on a server"):
+        with pytest.raises(Refused, match="created on a server"):
             await agent.operator("join.token", {"role": "server"})
 
 
@@ -96,17 +96,17 @@ async def test_tokens_of_others_and_old_ones_are_refused(tmp_path: Path) -> None
     async with cluster(tmp_path / "a", servers=1) as made, cluster(tmp_path / "b", servers=1) as other:
         server, foreign = await made.leader(), await other.leader()
         token = await token_of(server)
-        with pytest.raises(PkiError, match="does not know this join token"):
+        with pytest.raises(PkiError, match="does not recognize this join token"):
             await join_server(foreign, token, "web-host")
         late = await token_of(server, ttl_s=1)
         await asyncio.sleep(1.1)
         with pytest.raises(Refused, match="has expired"):
             await join_server(server, late, "web-host")
         longer = dataclasses.replace(parse_token(late), expires_at=parse_token(token).expires_at)
-        with pytest.raises(PkiError, match="does not know"):
+        with pytest.raises(PkiError, match="does not recognize"):
             await join(("127.0.0.1", server.node.rpc_port), longer, "web-host")
         promoted = dataclasses.replace(parse_token(token), role="server")
-        with pytest.raises(PkiError, match="does not know"):
+        with pytest.raises(PkiError, match="does not recognize"):
             await join(("127.0.0.1", server.node.rpc_port), promoted, "web-host")
         with pytest.raises(PkiError, match="not a join token"):
             parse_token("lictor-join-nonsense")

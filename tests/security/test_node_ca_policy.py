@@ -90,7 +90,7 @@ def test_a_service_leaf_needs_no_registration() -> None:
 
 def test_an_instance_must_be_registered_on_the_asking_node_as_that_service() -> None:
     assert "not registered on node 'client-1'" in refusal(csr(), registered=None)
-    assert "is of service 'db'" in refusal(csr(), registered="db")
+    assert "belongs to service 'db'" in refusal(csr(), registered="db")
 
 
 @pytest.mark.parametrize(
@@ -134,7 +134,7 @@ def test_a_csr_with_further_names_is_refused() -> None:
 
 @pytest.mark.parametrize("name", ["", "*", "a\nb", "a\x00b", "x" * 256])
 def test_malformed_service_names_are_refused(name: str) -> None:
-    assert "cannot stand in a certificate" in refusal(csr(), service=name, registered=name)
+    assert "is not valid in a certificate" in refusal(csr(), service=name, registered=name)
 
 
 @pytest.mark.parametrize(

@@ -75,9 +75,9 @@ async def test_an_expired_certificate_is_logged_once_at_either_end(
         monkeypatch.setattr(pki, "SKEW", datetime.timedelta(days=3))
         pki.issue_node_cert(made.config.tls_dir, "client-1", "client", "dc1")
         await made.start_client("client-1")
-        await eventually(lambda: len([line for line in caplog.messages if "refuse this node's" in line]) == 1)
+        await eventually(lambda: len([line for line in caplog.messages if "reject this node's" in line]) == 1)
     lines = [line for line in caplog.messages if "expired" in line]
-    for text in ("refused a connection from", "the node's certificate expired"):
+    for text in ("rejected a connection from", "the node's certificate expired"):
         assert len([line for line in lines if text in line]) == 1, (text, lines)
 
 

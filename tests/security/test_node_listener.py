@@ -89,7 +89,7 @@ async def test_a_certificate_of_another_ca_is_refused(tmp_path: Path, caplog: py
     context.verify_mode = ssl.CERT_NONE
     async with rpc_ends(tmp_path, methods()) as ends:
         assert await knock(ends.port, b"hello", context) == b""
-        await one_line(caplog, "its certificate is not of this cluster's CA")
+        await one_line(caplog, "its certificate was not issued by this cluster's CA")
         await still_serves(ends)
 
 
@@ -128,7 +128,7 @@ async def test_an_unknown_protocol_is_refused(
             context.load_verify_locations(str(ends.files.ca))
             context.load_cert_chain(str(ends.files.cert("client-1")), str(ends.files.key("client-1")))
         assert await knock(ends.port, b"hello", context) == b""
-        await one_line(caplog, "it offered none of this port's protocols")
+        await one_line(caplog, "this port supports only")
 
 
 @both_loops
@@ -147,7 +147,7 @@ async def test_a_client_may_not_speak_raft(tmp_path: Path, caplog: pytest.LogCap
     async with rpc_ends(tmp_path, methods(), accept_raft=accept) as ends:
         context = client_context(ends.files, "client-1", ALPN_RAFT)
         assert await knock(ends.port, b"vote for me", context) == b""
-        await one_line(caplog, "client-1 is a client: only a server may speak raft")
+        await one_line(caplog, "client-1 is a client: only a server may use raft")
         assert accepted == []
         context = client_context(ends.files, "server-2", ALPN_RAFT)
         assert await knock(ends.port, b"", context) == b"raft"
@@ -162,14 +162,14 @@ async def test_a_certificate_of_another_datacenter_is_refused(
         pki.issue_node_cert(ends.files.directory, "stranger", "server", "dc2")
         context = client_context(ends.files, "stranger", ALPN_RPC)
         assert await knock(ends.port, b"", context) == b""
-        await one_line(caplog, "not one node of datacenter 'dc1'")
+        await one_line(caplog, "not for a single node of datacenter 'dc1'")
 
 
 @both_loops
 async def test_a_silent_connection_times_out(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with rpc_ends(tmp_path, methods(), limits=Limits(rpc_handshake_timeout_s=0.1)) as ends:
         assert await knock(ends.port) == b""
-        await one_line(caplog, "no TLS handshake in time")
+        await one_line(caplog, "TLS handshake timed out")
         await eventually(lambda: len(ends.listener) == 0)
 
 
@@ -228,7 +228,7 @@ async def test_agents_beyond_the_handshake_queue_are_refused_and_servers_go_firs
         with pytest.raises(Overloaded):
             await ends.dial()
         assert ends.listener.crowded
-        await one_line(caplog, "5 connections wait for a handshake")
+        await one_line(caplog, "5 connections are waiting for a handshake")
         peers = PeerConnections(client_context(ends.files, "server-2", ALPN_RPC), "dc1")
         server = await peers.get("server-1", f"127.0.0.1:{ends.port}")
         assert await server.call("echo", b"ok", 5) == b"ok"

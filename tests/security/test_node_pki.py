@@ -147,9 +147,9 @@ def test_missing_and_short_files_say_what_to_do(files: TlsFiles, tmp_path: Path)
 
 
 def test_a_second_ca_or_cluster_key_is_refused(files: TlsFiles) -> None:
-    with pytest.raises(PkiError, match="cut this cluster in two"):
+    with pytest.raises(PkiError, match="split this cluster"):
         pki.create_node_ca(files.directory)
-    with pytest.raises(PkiError, match="could not open"):
+    with pytest.raises(PkiError, match="could not decrypt"):
         pki.create_cluster_key(files.directory)
 
 

@@ -92,10 +92,10 @@ def test_all_faults_are_reported_at_once_with_their_keys() -> None:
     [
         ("[cluster\n", "not valid TOML"),
         ("", "is empty"),
-        ("[cluster]\n", "nodes: there is none"),
+        ("[cluster]\n", "nodes: no node is defined"),
         ("nodes = 3\n", "nodes: must be tables, like [nodes.server-1]"),
         ("[nodes.s1]\n", "nodes.s1.role: is missing"),
-        ('[nodes."a/b"]\nrole = "server"\n', "a node's name must be letters"),
+        ('[nodes."a/b"]\nrole = "server"\n', "a node's name must consist of"),
         (SERVER + "rpc_port = true\n", "nodes.s1.rpc_port: must be a whole number"),
         (
             SERVER + 'bind_address = "0.0.0.0"\n',
@@ -106,7 +106,10 @@ def test_all_faults_are_reported_at_once_with_their_keys() -> None:
             SERVER + '[nodes.c1]\nrole = "client"\nrpc_port = 1\nhttp_port = 1\ndns_port = 2\n',
             "does not listen for RPC",
         ),
-        (SERVER + '[nodes.s2]\nrole = "server"\n', "nodes.s2.rpc_port: 127.0.0.1:8300 is taken by nodes.s1.rpc_port"),
+        (
+            SERVER + '[nodes.s2]\nrole = "server"\n',
+            "nodes.s2.rpc_port: 127.0.0.1:8300 is already used by nodes.s1.rpc_port",
+        ),
         ('[raft]\nheartbeat = "300ms"\n' + SERVER, "2 x heartbeat < election_timeout_min"),
         ('[liveness]\nnode_ttl = "1500ms"\n' + SERVER, "at least twice the heartbeat"),
         ('[cluster]\nacl_token_file = "t"\n' + SERVER, "cluster.acl_token_file: has no effect without acl_enabled"),
@@ -124,7 +127,7 @@ def test_a_fault_names_its_key_and_the_fix(text: str, expected: str) -> None:
 def test_http_beyond_loopback_needs_tls_and_tokens() -> None:
     text = problems(SERVER + 'http_address = "10.0.0.1"\n')
     assert "plain HTTP on 10.0.0.1" in text
-    assert "needs tokens" in text
+    assert "protected by ACLs" in text
     assert "plain HTTP" in problems(SERVER + 'http_address = "some.host"\n')
     safe = (
         '[cluster]\nacl_enabled = true\nacl_token_file = "t"\n'
@@ -141,7 +144,7 @@ def test_two_hosts_may_use_the_same_ports() -> None:
 
 
 def test_an_unknown_node_lists_the_known_ones() -> None:
-    with pytest.raises(ConfigErrors, match=r"nodes\.s9: not in this file; it has s1"):
+    with pytest.raises(ConfigErrors, match=r"nodes\.s9: not in this file; it defines s1"):
         parse(SERVER).node("s9")
 
 

@@ -28,7 +28,7 @@ async def test_a_check_comes_with_the_service_that_a_program_registers_later(
     async with serving(tmp_path) as node:
         checks = node.agent.local.checks
         agent = await configured(node, {"check": DEPTH})
-        assert "check depth of the configuration waits for its service worker" in caplog.text
+        assert "check depth is waiting for its service worker" in caplog.text
         for _ in range(2):  # Nomad and others register anew what they have removed
             await node.put("/v1/agent/service/register", {"Name": "worker", "Port": 81})
             await eventually(lambda: "depth" in checks)

@@ -136,9 +136,9 @@ async def test_an_agent_writes_nothing_but_results_of_its_own_checks(server: Ser
     assert checks["by-hand"].checked_by == "" != checks["by-hand"].why
     (stranger,) = {"one", "two"} - {checks["tcp"].checked_by}
     for check_id, by in (("tcp", stranger), ("tcp", ""), ("by-hand", "one"), ("by-hand", ""), (SERF_HEALTH, "one")):
-        with pytest.raises(Refused, match="is not made by"):
+        with pytest.raises(Refused, match="is not assigned to"):
             await server.external.result(TellResult("db", check_id, PASSING, by=by))
-        with pytest.raises(Refused, match="is not made by"):
+        with pytest.raises(Refused, match="is not assigned to"):
             await server.external.remove(RemoveInstance("db", check_id, by=by))
 
 

@@ -27,13 +27,13 @@ def test_it_tells_whether_a_text_has_blanks_around_it() -> None:
     ("text", "said"),
     [
         ('{"a": 1,\n"b": {"c": [{"d": 1}, {"d": 1, "d": 2}]}}', "b.c[1].d is given twice"),
-        ('{"a": 1,\n}', "line 2, column 1: there is a comma before }: take it out"),
-        ('{"a": [1, ]}', "line 1, column 11: there is a comma before ]: take it out"),
+        ('{"a": 1,\n}', "line 2, column 1: there is a comma before }: remove it"),
+        ('{"a": [1, ]}', "line 1, column 11: there is a comma before ]: remove it"),
         ("{“a”: 1}", 'line 1, column 2: “ is a typographic quote: write "'),
-        ("{'a': 1}", "line 1, column 2: ' is not the quote of JSON: write \""),
-        ('{"a": 1, // one\n}', "line 1, column 10: / is not JSON, which has no comments: HCL has them"),
-        ('{"a": 1', "line 1, column 8: the text ends too early"),
-        ('{"a": NaN}', "NaN is no number"),
+        ("{'a': 1}", "line 1, column 2: ' is not a valid JSON quote: write \""),
+        ('{"a": 1, // one\n}', "line 1, column 10: / is not valid in JSON, which has no comments"),
+        ('{"a": 1', "line 1, column 8: unexpected end of input"),
+        ('{"a": NaN}', "NaN is not a number"),
     ],
 )
 def test_a_fault_is_named_with_its_place(text: str, said: str) -> None:

@@ -63,7 +63,7 @@ def test_the_only_state_is_the_nodes_whatever_its_name(tmp_path: Path) -> None:
 def test_of_several_states_none_is_guessed(tmp_path: Path) -> None:
     for name in ("one", "two"):
         state(tmp_path, name)
-    with pytest.raises(WrongState, match="holds the state of one, two, and none of three"):
+    with pytest.raises(WrongState, match="holds the state of one, two, but not of three"):
         take_over(tmp_path, "three", server=True)
     take_over(tmp_path, "two", server=True)
     take_over(tmp_path, "three", server=True, others=["two"])
@@ -84,7 +84,7 @@ def test_what_lies_in_the_way_stays(tmp_path: Path) -> None:
     state(tmp_path, "old")
     (tmp_path / "new").mkdir()
     (tmp_path / "new" / "notes").touch()
-    with pytest.raises(WrongState, match="cannot be taken over by new: Directory not empty"):
+    with pytest.raises(WrongState, match="cannot move the state of old to new: Directory not empty"):
         take_over(tmp_path, "new", server=True)
     assert node_id(tmp_path, "old") == "old"
 
@@ -92,16 +92,16 @@ def test_what_lies_in_the_way_stays(tmp_path: Path) -> None:
 @pytest.mark.parametrize("held", ["serf", "raft/raft.db", "raft/wal"])
 def test_no_server_begins_on_data_of_consuls(tmp_path: Path, held: str) -> None:
     (tmp_path / held).mkdir(parents=True)
-    with pytest.raises(WrongState, match="holds data of Consul's"):
+    with pytest.raises(WrongState, match="holds Consul data"):
         refuse_foreign(tmp_path, "s1")
 
 
 def test_no_server_begins_beside_nodes_of_a_cluster_file(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "pictures").mkdir()
     refuse_foreign(tmp_path, "s2")
-    assert "which holds something else: pictures" in caplog.text
+    assert "which also contains: pictures" in caplog.text
     state(tmp_path, "s1")
-    with pytest.raises(WrongState, match="holds the state of s1, which a cluster"):
+    with pytest.raises(WrongState, match="holds the state of s1, which was configured by a cluster"):
         refuse_foreign(tmp_path, "s2")
 
 

@@ -65,7 +65,7 @@ def test_a_file_that_cannot_be_renamed_grows_on(
     file.close()
     assert path.read_text() == "123"
     (said,) = caplog.records
-    assert said.getMessage() == f"{path} cannot be rotated, and grows on: Permission denied"
+    assert said.getMessage() == f"{path} cannot be rotated and will keep growing: Permission denied"
 
 
 def test_what_is_no_file_on_a_disk_is_not_rotated(tmp_path: Path) -> None:

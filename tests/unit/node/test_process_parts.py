@@ -48,7 +48,7 @@ def test_a_data_directory_on_a_full_disk_is_refused_with_what_to_do(tmp_path: Pa
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard))
     try:
-        with pytest.raises(DataDirBusy, match="make room"):
+        with pytest.raises(DataDirBusy, match="free some space"):
             directory.open()
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))

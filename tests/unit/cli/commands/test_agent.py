@@ -46,7 +46,7 @@ def test_directories_are_read_in_the_order_of_names(tmp_path: Path) -> None:
         (["-join", "10.0.0.1", "-token-file", "x"], "HOST:PORT"),
         (["-token-file", "x", "-join", "10.0.0.1:8300", "-encrypt", "x"], "-encrypt cannot be used here"),
         (["-hcl", "x ="], "-hcl is not valid HCL"),
-        (["-dev", "-client", "nowhere"], "client_addr: 'nowhere' is no IP address"),
+        (["-dev", "-client", "nowhere"], "client_addr: 'nowhere' is not an IP address"),
     ],
 )
 def test_what_does_not_go_together_is_said(argv: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:

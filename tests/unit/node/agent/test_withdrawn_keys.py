@@ -81,7 +81,7 @@ async def test_logins_lose_the_key_and_get_the_next_one_at_once(keys: Any) -> No
         assert await provider.claims(OLD.token())
         issuer.document = {"keys": keys}
         for signer in (Signer(), OLD):  # an unknown key has the set fetched again
-            with pytest.raises(Refused, match="no known key"):
+            with pytest.raises(Refused, match="not signed by a known key"):
                 await provider.claims(signer.token())
         issuer.document = {"keys": [NEW.jwk()]}
         assert await provider.claims(NEW.token())

@@ -136,7 +136,7 @@ async def test_who_finds_no_server_is_told_why(caplog: pytest.LogCaptureFixture)
     link = Foreign()
     link.start()
     async with asyncio.timeout(PATIENCE_S):
-        while "no server answers" not in caplog.text:  # noqa: ASYNC110 - a log line wakes nobody
+        while "no server responds" not in caplog.text:  # noqa: ASYNC110 - a log line wakes nobody
             await asyncio.sleep(0.01)
     assert all(f"server-{n} cannot be reached: certificate is not yet valid" in caplog.text for n in (1, 2, 3))
     with pytest.raises(Unreachable, match=r"no server can be reached: server-\d cannot .* not yet valid"):

@@ -117,7 +117,7 @@ def test_an_api_on_the_network_is_served_and_warned_of() -> None:
     node = loaded(agent).node("web-1")
     assert (node.http_address, node.dns_address, node.grpc_address) == ("0.0.0.0", "0.0.0.0", "127.0.0.1")
     assert node.api_open_to_network
-    assert "without access control" in agent.warnings[0]
+    assert "without ACLs" in agent.warnings[0]
     assert not agent_of(dev=True).warnings
 
 
@@ -169,9 +169,9 @@ def test_https_takes_the_old_and_the_new_form() -> None:
         ({"ports": {"http": "8500"}}, "ports.http: must be a whole number"),
         ({"encrypt": "x"}, "encrypt: must be a key"),
         ({"log_level": "loud"}, "log_level: must be one of"),
-        ({"node_name": "a b"}, "node_name: 'a b' must be letters"),
+        ({"node_name": "a b"}, "node_name: 'a b' must consist of"),
         ({"snapshot_agent": {"x": 1}}, "lictor snapshot agent"),
-        ({"retry_join": ["provider=aws tag_key=x"]}, "retry_join: clouds are not asked"),
+        ({"retry_join": ["provider=aws tag_key=x"]}, "retry_join: cloud auto-join"),
         ({"connect": {"ca_provider": "vault"}}, "connect.ca_provider: is not supported"),
         ({"service": {"name": "web", "port": "x"}}, "service 'web': "),
         (
@@ -190,7 +190,7 @@ def test_what_cannot_be_honoured_is_refused_by_name_with_the_way(config: dict[st
     [
         ({"server": True, "bootstrap_expect": 1}, "data_dir: is missing"),
         ({"data_dir": "d", "retry_join": ["10.0.0.6"]}, "encrypt: is missing"),
-        ({"data_dir": "d", "server": True}, "For a cluster of its own: bootstrap_expect = 1"),
+        ({"data_dir": "d", "server": True}, "single-server cluster, set bootstrap_expect = 1"),
     ],
 )
 def test_an_agent_that_keeps_data_needs_a_cluster(config: dict[str, Any], said: str) -> None:
@@ -263,7 +263,7 @@ def test_full_host_names_are_node_names(name: str) -> None:
 
 @pytest.mark.parametrize("name", ["ca", "a/b", "..", "a b", "-a", "a" * 201])
 def test_names_that_no_file_or_certificate_can_have_are_refused(name: str) -> None:
-    assert "name it by -node" in problems_of({"node_name": name})
+    assert "set a name with -node" in problems_of({"node_name": name})
 
 
 def test_settings_with_which_consul_starts_are_taken() -> None:
@@ -289,7 +289,7 @@ def test_settings_with_which_consul_starts_are_taken() -> None:
 
 def test_files_alone_may_leave_the_cluster_to_flags() -> None:
     found = translate({"data_dir": "d"}, HOST, complete=False)
-    assert any("how this agent finds its cluster" in text for text in found.warnings)
+    assert any("no way to find its cluster" in text for text in found.warnings)
     assert "encrypt: is missing" in problems_of({"data_dir": "d"}, dev=False)
 
 

@@ -18,7 +18,7 @@ BODY = {"Node": "db", "Address": "db.example.com", "Service": {"Service": "db", 
         ({"Service": {"Proxy": {"LocalServiceAddress": "http://db"}}}, "leave out scheme, port and path, as in db"),
         ({"Locality": {"Region": "eu"}}, "'Locality': move it into Service"),
         ({"Meta": {"external-node": "true"}}, "'Meta': use NodeMeta"),
-        ({"NodeMeta": {"external-node": True}}, "NodeMeta['external-node']: expected a text: write \"true\""),
+        ({"NodeMeta": {"external-node": True}}, "NodeMeta['external-node']: expected a string: write \"true\""),
         ({"Service": {"Name": "db"}}, "'Name': use Service for the service's name"),
         ({"Service": {"Service": "db", "Check": {"TCP": "db:1"}}}, "'Check': move it next to Service"),
         (

@@ -150,12 +150,12 @@ async def test_the_containers_address_serves_their_network_alone(tmp_path: Path)
 @pytest.mark.parametrize(
     ("keys", "fault"),
     [
-        ('container_address = "0.0.0.0"', "must be this host's address in the containers' network"),
-        ('container_address = "8.8.8.8"', "must be this host's address in the containers' network"),
+        ('container_address = "0.0.0.0"', "must be this host's address in the container network"),
+        ('container_address = "8.8.8.8"', "must be this host's address in the container network"),
         ('container_address = "docker0"', "must be an IP address"),
         ('http_port = 0\ncontainer_address = "172.17.0.1"', "needs an http_port"),
-        ('https_address = "10.0.0.4"', "needs tokens: set cluster.acl_enabled"),
-        ('http_address = "10.0.0.4"', "set https_address and https_port for the network"),
+        ('https_address = "10.0.0.4"', "protected by ACLs: set cluster.acl_enabled"),
+        ('http_address = "10.0.0.4"', "set https_address and https_port for remote clients"),
     ],
 )
 def test_addresses_that_would_open_the_api_to_the_network_are_refused(tmp_path: Path, keys: str, fault: str) -> None:

@@ -60,12 +60,12 @@ async def test_a_provider_that_never_ends_its_answer_is_left(monkeypatch: pytest
         return response
 
     async with answering(handler) as url:
-        with pytest.raises(Refused, match=r"does not answer within 0\.2 s"):
+        with pytest.raises(Refused, match=r"did not respond within 0\.2 s"):
             await fetch_json(url, TLS, timeout_s=0.2)
 
 
 async def test_nobody_there_is_said(unused_tcp_port: int) -> None:
-    with pytest.raises(Refused, match=r"cannot be asked: Connection refused$"):
+    with pytest.raises(Refused, match=r"cannot fetch .*: Connection refused$"):
         await fetch_json(URL(f"http://127.0.0.1:{unused_tcp_port}/"), TLS)
 
 

@@ -34,9 +34,9 @@ def test_a_signed_token_gives_its_claims() -> None:
         ({"exp": 1000}, "expired"),
         ({"nbf": 2**33}, "not yet valid"),
         ({"iat": 2**33}, "not yet valid"),
-        ({"iat": None, "exp": None}, "neither iat, nbf nor exp"),
-        ({"iat": 1000, "exp": None}, "began too long ago"),
-        ({"iat": None, "exp": 2**33}, "ends too late"),
+        ({"iat": None, "exp": None}, "no iat, nbf or exp"),
+        ({"iat": 1000, "exp": None}, "issued too long ago"),
+        ({"iat": None, "exp": 2**33}, "expires too far"),
         ({"aud": "somebody"}, "audience"),
         ({"iss": "somebody"}, "issuer"),
     ],
@@ -48,7 +48,7 @@ def test_a_token_that_does_not_hold_is_refused_with_the_reason(claims: dict[str,
 
 
 def test_no_other_key_and_no_shared_secret_signs() -> None:
-    with pytest.raises(BadToken, match="no known key"):
+    with pytest.raises(BadToken, match="not signed by a known key"):
         check(Signer().token())
     now = int(time.time())
     for algorithm, key in (("HS256", "x" * 32), ("none", None)):

@@ -65,7 +65,7 @@ def test_an_agent_that_would_wait_too_long_is_refused() -> None:
     queue, late = HandshakeQueue[str](waiting_max=9), admission.WAIT_S_MAX + 0.1
     assert queue.offer("first", Lane.AGENT, 0.0) == ""
     assert queue.offer("second", Lane.AGENT, late - 0.2) == ""
-    assert queue.offer("third", Lane.AGENT, late) == "others have waited 1.1 s for a handshake"
+    assert queue.offer("third", Lane.AGENT, late) == "other connections have waited 1.1 s for a handshake"
     assert queue.offer("s", Lane.PEER, late) == "", "servers wait for no agent"
     taken = [queue.next(late), queue.next(late)]
     assert [one[0] for one in taken if one] == ["s", "first"]
@@ -76,10 +76,14 @@ def test_an_agent_that_would_wait_too_long_is_refused() -> None:
 
 def test_the_queue_is_bounded() -> None:
     queue = HandshakeQueue[str](waiting_max=2)
-    assert [queue.offer("a", Lane.AGENT, 0.0) for _ in range(3)] == ["", "", "2 connections wait for a handshake"]
+    assert [queue.offer("a", Lane.AGENT, 0.0) for _ in range(3)] == [
+        "",
+        "",
+        "2 connections are waiting for a handshake",
+    ]
     for _ in range(admission.PEERS_WAITING_MAX):
         assert queue.offer("s", Lane.PEER, 0.0) == ""
-    assert "servers wait" in queue.offer("s", Lane.PEER, 0.0)
+    assert "servers are waiting" in queue.offer("s", Lane.PEER, 0.0)
     assert len(queue.clear()) == 2 + admission.PEERS_WAITING_MAX
     assert len(queue) == 0
 

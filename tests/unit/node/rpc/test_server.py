@@ -112,7 +112,7 @@ async def test_the_deadline_travels_and_ends_the_call_at_both_ends(tmp_path: Pat
     async with rpc_ends(tmp_path, served.methods) as ends:
         connection = await ends.dial()
         assert 3 < float(await connection.call("left", b"", 4)) <= 4
-        with pytest.raises(TimedOut, match="server-1 did not answer hang"):
+        with pytest.raises(TimedOut, match="server-1 did not respond to hang"):
             await connection.call("hang", b"", 0.05)
         await eventually(lambda: served.cancelled == 1)
         connection.close()
@@ -373,4 +373,4 @@ async def test_a_client_hello_in_several_segments_joins_as_a_whole_one(
         _, writer = await asyncio.open_connection("127.0.0.1", ends.port)
         writer.write(hello[:40])
         writer.close()
-        await eventually(lambda: "went away during the TLS handshake" in caplog.text)
+        await eventually(lambda: "disconnected during the TLS handshake" in caplog.text)

@@ -63,7 +63,7 @@ def test_an_empty_disk_rejoins_whoever_has_the_state(empty: str) -> None:
 def test_empty_disks_wait_while_the_one_with_the_state_is_down() -> None:
     disks: dict[str, Standing | None] = {"a": BLANK, "b": BLANK, "c": None}
     assert step_of("a", disks).action == "wait"
-    assert "may have the state" in step_of("a", disks).why
+    assert "may hold existing state" in step_of("a", disks).why
 
 
 def test_a_server_that_the_cluster_does_not_know_joins_it() -> None:
@@ -88,7 +88,7 @@ def test_founders_must_agree_on_who_they_are() -> None:
     two = Standing(EMPTY, founders=("a", "b"))
     step = step_of("a", {"a": BLANK, "b": BLANK, "c": two})
     assert step.action == "wait"
-    assert "names other founders (a, b)" in step.why
+    assert "different initial servers (a, b)" in step.why
 
 
 def test_a_cluster_of_the_released_version_has_no_id_and_is_rejoined_all_the_same() -> None:

@@ -50,7 +50,7 @@ def test_each_fault_is_named_with_its_file(tmp_path: Path, pair: tuple[bytes, by
         (b" \n", key): r"c\.pem is empty",
         (certificate.decode().encode("utf-16"), key): r"c\.pem is UTF-16: save it as UTF-8",
         (key, certificate): r"c\.pem has a private key and no certificate: are the two files swapped\?",
-        (ca + certificate, key): r"c\.pem: the first certificate must be that of .*k\.pem",
+        (ca + certificate, key): r"c\.pem: the first certificate must be the one for .*k\.pem",
         (ca, key): r"k\.pem is not the key of the certificate in .*c\.pem",
         (cut, key): r"c\.pem is damaged",
         (certificate, key.replace(b"\n", b"\nA", 2)): r"k\.pem is damaged",

@@ -74,9 +74,9 @@ async def test_a_login_that_gives_nothing_or_shows_no_good_token_is_refused(tmp_
         for name, bearer, reason in (
             ("ci", signer.token(), "no binding rule"),
             ("ci", signer.token(team="Web"), "lower-case"),
-            ("ci", Signer().token(team="web"), "no known key"),
+            ("ci", Signer().token(team="web"), "not signed by a known key"),
             ("ci", signer.token(team="web", exp=int(time.time()) - 300), "expired"),
-            ("ci", "", "no JSON Web Token"),
+            ("ci", "", "not a JSON Web Token"),
             ("other", signer.token(team="web"), "auth method 'other' not found"),
         ):
             status, text = await post(node, "login", {"AuthMethod": name, "BearerToken": bearer})
