@@ -1,2 +1,2 @@
-"""The agent process of a host. A *server* holds a replica; a *client* speaks to servers by RPC; both
-serve Consul's HTTP API, run health checks for local services and keep the catalog true to them."""
+"""The agent process of a host. A *server* holds a Raft replica; a *client* talks to the servers over RPC. Both serve
+Consul's HTTP API, run health checks for local services and keep the catalog in sync with them."""

@@ -24,17 +24,17 @@ if TYPE_CHECKING:
 ReadMode = Literal["default", "stale", "consistent"]
 READ_MODES: tuple[ReadMode, ...] = ("default", "stale", "consistent")
 APPLY_TIMEOUT_S = 10.0
-"""How long a write is retried while an election runs, unless the caller says otherwise."""
+"""How long a write is retried during an election, unless the caller sets another timeout."""
 QUERY_TIMEOUT_S = 10.0
-"""How long a read waits for a leader; a blocking query's own wait comes on top."""
+"""How long a read waits for a leader, in addition to a blocking query's wait time."""
 WAIT_S_MAX = 660.0
-"""Consul's longest blocking query: ten minutes, and a sixteenth of jitter."""
+"""Consul's longest blocking query: ten minutes, plus one sixteenth for jitter."""
 
 T = TypeVar("T")
 
 
 class RefusalInfo(msgspec.Struct, frozen=True):
-    """Why the state machine turned a command down."""
+    """Why the state machine rejected a command."""
 
     code: str
     message: str
@@ -42,14 +42,14 @@ class RefusalInfo(msgspec.Struct, frozen=True):
 
 
 class Applied(msgspec.Struct, frozen=True):
-    """A command's outcome: its log index, and either a value or a refusal."""
+    """A command's outcome: its log index, and either a value or a rejection."""
 
     index: int
     value: Any = None
     refusal: RefusalInfo | None = None
 
     def unwrap(self) -> Any:
-        """Return the value. Raises Refused (with Consul's HTTP status) if the command was refused."""
+        """Return the value. Raises Refused (with Consul's HTTP status) if the command was rejected."""
         if self.refusal is not None:
             raise Refused(self.refusal.message, reason=self.refusal.code, http_status=self.refusal.http_status)
         return self.value
@@ -61,22 +61,22 @@ OnApplied = Callable[[Applied | NodeError], None]
 
 @dataclass(slots=True)
 class QueryResult:
-    """A read's answer and what it promises: Consul's `X-Consul-*` headers come from here."""
+    """The result of a read, and the metadata for Consul's `X-Consul-*` headers."""
 
     index: int
     """At least 1; only grows for the same query on the same node."""
     known_leader: bool
     last_contact_ms: int
-    """Age of the state behind this answer: 0 from the leader."""
+    """Age of the state that this result was read from; 0 on the leader."""
     raw: Any
-    """Model values or builtins, as found; prefer the methods below."""
+    """Model values or builtins, depending on the source; prefer the methods below."""
     consistency: ReadMode = "default"
     applied_index: int = 0
-    """Log index up to which the answering server had applied; grows even where `index` goes back by a restore."""
+    """The responding server's applied log index. It keeps growing even if a restore moves `index` back."""
     filtered: bool = False
-    """Whether rows are left out that the caller's token may not read."""
+    """Whether rows were removed because the caller's token may not read them."""
     found: Any = msgspec.UNSET
-    """What `raw` was before such rows were left out, if it was cut on this node."""
+    """The value of `raw` before ACL filtering, if it was filtered on this node."""
     _builtins: Any = field(default=msgspec.UNSET, repr=False)
 
     @property
@@ -87,13 +87,15 @@ class QueryResult:
         return self._builtins
 
     def cut_to(self, raw: Any, *, filtered: bool) -> QueryResult:
-        """Return the answer with what a token may read of its value."""
+        """Return the result with its value replaced by the part that a token may read."""
         return replace(self, raw=raw, found=self.raw, filtered=filtered or self.filtered, _builtins=msgspec.UNSET)
 
     def ends_wait(self, min_index: int) -> bool:
-        """Whether a blocking query that knows `min_index` has its answer: something newer, or another past.
+        """Whether this result ends a blocking query at `min_index`: the index has advanced, or a restore moved it
+        back.
 
-        An answer from a server that has not yet applied `min_index` is neither: it is only late.
+        A result from a server that has not applied `min_index` yet does not end the wait: that server is only
+        lagging.
         """
         return self.index > min_index or (self.index < min_index <= self.applied_index)
 
@@ -108,7 +110,7 @@ class QueryResult:
 
 @dataclass(frozen=True, slots=True)
 class Contact:
-    """This node's contact with the cluster, for the headers of answers that are given from its own state."""
+    """This node's contact with the cluster, for the headers of responses served from its local state."""
 
     known_leader: bool
     last_contact_ms: int
@@ -117,13 +119,13 @@ class Contact:
 
 @dataclass(frozen=True)
 class ViewEvent:
-    """One step of a subscription. Keys name rows within the view and mean nothing else."""
+    """One update of a subscription. Keys identify rows within the view and have no other meaning."""
 
     index: int
     reset: bool
     """`upserts` is the whole view and replaces all rows held before. True for the first event."""
     upserts: Mapping[str, Any]
-    """Model values or builtins by row key; `decode` gives them as one type."""
+    """Model values or builtins by row key; `decode` converts them to one type."""
     deletes: tuple[str, ...] = ()
 
     def decode(self, kind: type[T]) -> dict[str, T]:
@@ -137,7 +139,7 @@ class ViewEvent:
 
     @classmethod
     def unpack(cls, data: bytes) -> ViewEvent:
-        """Parse what `packed` made; rows come as builtins. Raises msgspec.ValidationError."""
+        """Parse the output of `packed`; rows are decoded as builtins. Raises msgspec.ValidationError."""
         return cls(*from_msgpack(data, tuple[int, bool, dict[str, Any], tuple[str, ...]]))
 
 
@@ -153,7 +155,7 @@ class Reads(Protocol):
         min_index: int = 0,
         wait_s: float = 0.0,
     ) -> QueryResult:
-        """Read. With `min_index` > 0 and `wait_s` > 0 the answer waits until the query's index exceeds `min_index`.
+        """Run a query. With `min_index` > 0 and `wait_s` > 0 it blocks until the query's index exceeds `min_index`.
 
         Raises NoLeader, TimedOut, BadRequest (unknown query or parameter).
         """
@@ -169,7 +171,7 @@ class Reads(Protocol):
         """Return whether this node knows a leader, and the age of its state."""
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
-        """Run a verb by its name and parameters; `node.verbs.ask` does with types."""
+        """Run a verb by name and parameters; `node.verbs.ask` is the typed equivalent."""
 
 
 class Backend(Reads, Protocol):
@@ -178,17 +180,17 @@ class Backend(Reads, Protocol):
     async def apply(
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
     ) -> Applied:
-        """Write once, wherever the leader is; retried through elections for up to `timeout_s`.
+        """Apply a write exactly once on the leader, retrying through elections for up to `timeout_s`.
 
-        A refusal is a value (`Applied.unwrap` raises it). Raises UnknownOutcome when the time ran out after the
-        command may have been proposed, NoLeader when it surely was not, Busy, BadRequest (too large).
+        A rejection is returned as a value (`Applied.unwrap` raises it). Raises UnknownOutcome on a timeout if the
+        command may have been proposed, NoLeader if it certainly was not, Busy, BadRequest (too large).
         """
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
-        """Begin a write on the leader, for callers without a task to wait in. False, on any other node: use `apply`.
+        """Start a write on the leader, for callers that have no task. Returns False on any other node: use `apply`.
 
-        `on_applied` is called once, in a later turn of the loop, with what `apply` would return or raise. It must not
-        raise.
+        `on_applied` is called once, in a later event loop iteration, with what `apply` would return or raise. It must
+        not raise.
         """
 
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
@@ -198,19 +200,19 @@ class Backend(Reads, Protocol):
         """
 
     def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
-        """Follow a query's rows: first everything, then what changed. Survives leader and server changes.
+        """Subscribe to a query's rows: first all of them, then the changes. Survives leader and server changes.
 
-        Never ends by itself; close the generator (``aclosing``) to stop.
+        The stream never ends; close the generator (``aclosing``) to stop.
         """
 
     async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
-        """Return the leaf's certificate chain, PEM. Raises Refused with the rule that was broken."""
+        """Return the leaf certificate chain as PEM. Raises Refused, naming the violated rule."""
 
     def snapshot_save(self) -> AsyncIterator[bytes]:
         """Yield a snapshot of the cluster's state, taken on the leader, in its checksummed file form."""
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
-        """Replace the cluster's state by a saved snapshot; checked whole before anything changes.
+        """Replace the cluster's state with a saved snapshot, which is fully validated before anything changes.
 
-        Raises Refused (409) for the snapshot of a cluster of another trust domain, unless it may be ``foreign``.
+        Raises Refused (409) for a snapshot from another trust domain, unless ``foreign`` is set.
         """

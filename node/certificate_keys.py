@@ -1,5 +1,5 @@
-"""Secrets in the entries of gateways' certificates: sealed by a server before they reach the log, and kept by later
-writes."""
+"""Secrets in gateway certificate entries: a server encrypts them before they reach the log, and later writes that
+omit them keep the stored ones."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 async def with_sealed_keys(backend: Reads, command: Any) -> Any:
-    """Return a command in which each certificate's key is sealed. One that is left out stays as it is stored."""
+    """Return the command with each certificate's key encrypted. An omitted key keeps its stored value."""
     if isinstance(command, Batch):
         changes = [
             msgspec.structs.replace(one, command=await with_sealed_keys(backend, one.command))

@@ -1,5 +1,5 @@
-"""The settings of a cluster and its nodes: each key of ``cluster.toml`` with its type, bounds and default, and where
-there is one, the key of Consul's agent that means the same."""
+"""The settings of a cluster and its nodes: each key of ``cluster.toml`` with its type, range and default, and the
+equivalent Consul agent key if there is one."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ CLIENT: Final = "client"
 ROLES = (SERVER, CLIENT)
 YEAR_S = 8760 * 3600.0
 LEAF_TTL_S_MIN, LEAF_TTL_S_MAX = 60.0, YEAR_S
-"""Bounds of the lifetime of services' certificates."""
+"""The allowed range for the lifetime of service certificates."""
 ANY_ADDRESS = {"0.0.0.0": "127.0.0.1", "::": "::1"}
-"""Addresses that stand for all of a host, and what its own programs dial instead."""
+"""Wildcard addresses, and the loopback address that local programs connect to instead."""
 
 _NODE_NAME = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,198}[A-Za-z0-9_])?")
 _RESERVED = "ca"
-"""Its certificate would lie where that of the node CA lies."""
+"""A node with this name would have the same certificate path as the node CA."""
 
 
 def name_problem(node: str) -> str:
-    """Return what is wrong with a node's name, empty if nothing is. A host's full name is one."""
+    """Return why a node name is invalid, or "" if it is valid. Fully qualified host names are valid."""
     if _NODE_NAME.fullmatch(node) and node != _RESERVED:
         return ""
     return (
@@ -39,12 +39,12 @@ def name_problem(node: str) -> str:
 
 
 def is_loopback(address: str) -> bool:
-    """Return whether only this host can reach the address. A name other than ``localhost`` is not trusted to be."""
+    """Return whether the address is reachable only from this host. No name other than ``localhost`` counts."""
     return address == "localhost" or is_loopback_ip(address)
 
 
 class RaftTimings(msgspec.Struct, frozen=True):
-    """``[raft]``: times of the raft core; see `raftstate.raft.config.RaftConfig` for what they trade."""
+    """``[raft]``: Raft timings; see `raftstate.raft.config.RaftConfig` for the trade-offs."""
 
     heartbeat_s: Annotated[float, Setting(0.01, 10)] = 0.06
     election_timeout_min_s: Annotated[float, Setting(0.05, 60)] = 0.35
@@ -52,17 +52,17 @@ class RaftTimings(msgspec.Struct, frozen=True):
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """``[limits]``; a request beyond one is refused."""
+    """``[limits]``: requests that exceed one of these are rejected."""
 
     command_bytes_max: Annotated[int, Setting(4096, 8 * 1024 * 1024)] = 576 * 1024
     rpc_connections_max: Annotated[int, Setting(8, 1_000_000)] = 8192
-    """Open connections of agents on a server's RPC port."""
+    """Open agent connections on a server's RPC port."""
     rpc_inflight_max: Annotated[int, Setting(16, 1_000_000)] = 4096
     """Requests and streams in progress on one RPC connection."""
     rpc_handshake_timeout_s: Annotated[float, Setting(0.1, 60, consul="limits.rpc_handshake_timeout")] = 5.0
     http_connections_max: Annotated[int, Setting(8, 1_000_000)] = 20000
     http_connections_per_client_max: Annotated[int, Setting(1, 1_000_000, "limits.http_max_conns_per_client")] = 256
-    """From one address beyond this host; one of this host may have four fifths of all."""
+    """Connections from one remote address; a local address may use four fifths of all connections."""
     http_head_timeout_s: Annotated[float, Setting(0.1, 3600)] = 10.0
     http_body_timeout_s: Annotated[float, Setting(0.1, 3600)] = 30.0
     session_ttl_min_s: Annotated[float, Setting(1, 86400, consul="session_ttl_min")] = 10.0
@@ -73,30 +73,30 @@ class Liveness(msgspec.Struct, frozen=True):
 
     heartbeat_s: Annotated[float, Setting(0.05, 600)] = 1.0
     node_ttl_s: Annotated[float, Setting(0.2, 3600)] = 5.0
-    """A node without a heartbeat for this long turns critical."""
+    """A node becomes critical after this long without a heartbeat."""
     deregister_after_s: Annotated[float, Setting(60, YEAR_S, consul="reconnect_timeout")] = 72 * 3600.0
-    """A node critical for this long leaves the catalog."""
+    """A node is deregistered after being critical for this long."""
     remove_server_after_s: Annotated[float, Setting(1, YEAR_S)] = 72 * 3600.0
     """A server dead for this long is removed from raft, if three voters remain and most of them are healthy."""
 
 
 class DnsSettings(msgspec.Struct, frozen=True):
-    """``[dns]``: how the DNS of every node answers."""
+    """``[dns]``: the DNS settings of all nodes."""
 
     service_ttls_s: Annotated[dict[str, float], Setting(0, YEAR_S, "dns_config.service_ttl", "service_ttl")] = {}
-    """By service name, by prefix (``db-*``), or for all services (``*``); the longest match counts."""
+    """By service name, by prefix (``db-*``), or for all services (``*``); the longest match wins."""
     node_ttl_s: Annotated[float, Setting(0, YEAR_S, consul="dns_config.node_ttl")] = 0.0
     only_passing: Annotated[bool, Setting(consul="dns_config.only_passing")] = False
-    """Whether instances with a warning are left out, as critical ones are."""
+    """Whether instances in warning state are excluded, like critical ones."""
     udp_answers_max: Annotated[int, Setting(1, 100, "dns_config.udp_answer_limit", "udp_answer_limit")] = 3
-    """Addresses in an answer to a client without EDNS: some of these clients cannot repeat the question over TCP."""
+    """Maximum addresses in a response to a client without EDNS; some of these clients cannot retry over TCP."""
     max_stale_s: Annotated[float, Setting(1, 10 * YEAR_S, consul="dns_config.max_stale")] = 10 * YEAR_S
     """A node that has not heard from the servers for longer answers SERVFAIL."""
     recursors: Annotated[tuple[str, ...], Setting(consul="recursors")] = ()
-    """DNS servers that resolve the names of other domains; if there are none, these names are refused."""
+    """DNS servers that resolve names in other domains; without any, such queries get REFUSED."""
     recursor_timeout_s: Annotated[float, Setting(0.1, 60, consul="dns_config.recursor_timeout")] = 2.0
     alt_domain: Annotated[str, Setting(consul="alt_domain", read=domain)] = ""
-    """Names may end in this as well; empty: nothing more."""
+    """An additional DNS domain; empty for none."""
 
     def service_ttl_s(self, service: str) -> int:
         """Return how long clients may cache an answer about a service."""
@@ -108,7 +108,7 @@ class DnsSettings(msgspec.Struct, frozen=True):
 
 
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """``[nodes.NAME]``: one node of the cluster. A port that is 0 is not served."""
+    """``[nodes.NAME]``: one node of the cluster. A port set to 0 is disabled."""
 
     name: str
     role: Literal["server", "client"] = CLIENT
@@ -119,7 +119,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     rpc_port: int
     """0 on a client, which does not listen for RPC."""
     join: bool = False
-    """A server that is added to a running cluster, not one of its founders."""
+    """Whether this server joins a running cluster instead of bootstrapping one."""
     http_address: Address = "127.0.0.1"
     http_port: int = 8500
     http_more_addresses: Addresses = ()
@@ -127,15 +127,15 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     http_socket: File = ""
     """Path of a Unix socket that serves plain HTTP; empty: none."""
     container_address: str = ""
-    """This host's address in the network of its containers, which use plain HTTP there; empty: none."""
+    """This host's address in the container network, where containers use plain HTTP; empty for none."""
     api_open_to_network: bool = False
-    """Whether the network may use the API in plain and without access control."""
+    """Whether the API may be exposed to the network without TLS and ACLs."""
     https_address: Address
     https_port: int = 0
     https_cert_file: File = ""
     https_key_file: File = ""
     https_client_ca_file: File = ""
-    """The authority whose certificates clients of the HTTPS API must show; empty: they need none."""
+    """The CA that must have issued the client certificates for the HTTPS API; if empty, none is required."""
     dns_address: Address = "127.0.0.1"
     dns_port: int = 8600
     dns_more_addresses: Addresses = ()
@@ -145,14 +145,13 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     meta: Annotated[dict[str, str], Setting(consul="node_meta")] = {}
     enable_script_checks: Annotated[bool, Setting(consul="enable_script_checks")] = False
     external_checks: Literal["on", "off", "local"]
-    """Whether this agent takes part in the checks of external nodes. ``local``: also of what is at loopback and
-    link-local addresses, as is the default of a node that only its own host reaches."""
+    """Whether this agent runs health checks for external nodes. ``local`` also allows loopback and link-local
+    targets, and is the default for a node that is reachable only from its own host."""
     grpc_address: Address = "127.0.0.1"
-    """Where Envoys of this host get their configuration (xDS). Loopback, because private keys are sent there in
-    clear."""
+    """Where local Envoys get their configuration (xDS). Loopback, because private keys are sent unencrypted."""
     grpc_port: int
     grpc_tls_port: int = 0
-    """Where the same is served by TLS, for clients that ask for it."""
+    """The port for xDS over TLS."""
     grpc_tls_cert_file: File
     grpc_tls_key_file: File
     leave_on_terminate: Annotated[bool, Setting(consul="leave_on_terminate")] = False
@@ -164,7 +163,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_local(self) -> bool:
-        """Whether nobody but this host reaches it."""
+        """Whether the node is reachable only from this host."""
         api = (self.http_address, self.https_address, *self.http_more_addresses)
         return not self.container_address and all(map(is_loopback, (self.bind_address, self.advertise_address, *api)))
 
@@ -175,7 +174,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def http_endpoint(self) -> str:
-        """``host:port`` at which programs of this host reach the HTTP API."""
+        """``host:port`` at which local programs reach the HTTP API."""
         return host_port(ANY_ADDRESS.get(self.http_address, self.http_address), self.http_port)
 
 
@@ -186,19 +185,19 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     datacenter: Annotated[str, Setting(consul="datacenter")] = "dc1"
     dns_domain: str = "consul"
     trust_domain: Domain = ""
-    """Empty: made once, as ``<uuid>.consul``, when the first root is made."""
+    """If empty, ``<uuid>.consul`` is generated together with the first root certificate."""
     data_dir: Path = Path("lictor-data")
     tls_dir: Path
     default_intention_policy: Literal["deny", "allow"] = "deny"
     http_allowed_hosts: Domains = ()
-    """Names, besides those of loopback, under which browsers and programs may call the HTTP API."""
+    """Host names that clients may use for the HTTP API, in addition to the loopback names."""
     acl_enabled: bool = False
     acl_token_file: File = ""
-    """File with the first management token; empty: ``lictor acl bootstrap`` makes it."""
+    """File with the initial management token; if empty, ``lictor acl bootstrap`` creates the token."""
     acl_default_policy: Literal["deny", "allow"] = "deny"
-    """What holds where no rule matches."""
+    """The decision when no rule matches."""
     acme_proxy: Annotated[str, Setting(read=proxy_url)] = ""
-    """The HTTP proxy by which servers reach authorities that issue certificates for gateways; empty: none."""
+    """The HTTP proxy through which servers reach ACME CAs; empty for none."""
     fault_injection: bool = False
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     leaf_ttl_s: Annotated[float, Setting(LEAF_TTL_S_MIN, YEAR_S, "connect.ca_config.leaf_cert_ttl")] = 72 * 3600.0
@@ -208,7 +207,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     dns: DnsSettings
     nodes: dict[str, NodeConfig]
     renamed: dict[str, str]
-    """By section: the name under which this host's node is started, if the file has it under another."""
+    """Maps a section name to the name that this host's node was started with, if they differ."""
 
     def servers(self) -> tuple[NodeConfig, ...]:
         """The servers, in the file's order."""
@@ -216,7 +215,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_local(self) -> bool:
-        """Whether nobody but this host reaches any of the nodes."""
+        """Whether all nodes are reachable only from this host."""
         return all(node.is_local for node in self.nodes.values())
 
     def node(self, name: str) -> NodeConfig:

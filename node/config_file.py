@@ -33,7 +33,7 @@ _IP_AND_PORT = re.compile(r"[0-9.]+(:[0-9]{1,5})?|[0-9a-fA-F:]+|\[[0-9a-fA-F:]+\
 
 
 def load_config(path: str | Path, renamed: Mapping[str, str] = EMPTY) -> ClusterConfig:
-    """Read and check a file. Raises ConfigErrors with every fault found. ``renamed``: see `ClusterConfig`."""
+    """Read and validate a file. Raises ConfigErrors with every error found. ``renamed``: see `ClusterConfig`."""
     path = Path(path)
     try:
         text = read_text(path)
@@ -47,7 +47,7 @@ def load_config(path: str | Path, renamed: Mapping[str, str] = EMPTY) -> Cluster
 
 
 def parse_config(text: str, path: Path, renamed: Mapping[str, str] = EMPTY) -> ClusterConfig:
-    """Parse the text of a file that lies (or would lie) at `path`; relative paths in it count from there."""
+    """Parse the text of a file located at `path`; relative paths in it are resolved from there."""
     try:
         document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -58,7 +58,7 @@ def parse_config(text: str, path: Path, renamed: Mapping[str, str] = EMPTY) -> C
 
 
 def read_tables(document: Mapping[str, Any], path: Path, renamed: Mapping[str, str] = EMPTY) -> ClusterConfig:
-    """As `parse_config`, for the tables that such a text has."""
+    """Like `parse_config`, for already parsed tables."""
     top = TableReader("", document, [], path.absolute().parent)
     parts = {"raft": _raft(top), "limits": top.table("limits").read(Limits), "liveness": _liveness(top)}
     nodes: dict[str, NodeConfig] = {}
@@ -67,7 +67,7 @@ def read_tables(document: Mapping[str, Any], path: Path, renamed: Mapping[str, s
     sections = dict(_sections(top))
     for section, table in sections.items():
         name = renamed.get(section, section)
-        name = section if name in sections else name  # another node has it
+        name = section if name in sections else name  # another node has this name
         nodes[name] = _node(name, table, config)
     top.finish()
     _check_whole(config, top.problems)
@@ -111,7 +111,7 @@ def _sections(top: TableReader) -> Iterator[tuple[str, TableReader]]:
 
 
 def _by_full_name(tables: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Yield each table of a node: TOML takes the dots of a name without quotes for tables within tables."""
+    """Yield each node's table by its full name. TOML parses an unquoted name with dots as nested tables."""
     for name, table in tables.items():
         inner = table.values() if isinstance(table, Mapping) and "meta" not in table else ()
         if inner and all(isinstance(one, Mapping) for one in inner):
@@ -121,7 +121,7 @@ def _by_full_name(tables: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def _xds_port(node: Mapping[str, Any]) -> int:
-    """Return the default: two above HTTP's, as Consul's 8502 is; a server has no sidecars by default."""
+    """Return the default xDS port: the HTTP port plus two, like Consul's 8502. Servers have none by default."""
     return node["http_port"] + 2 if node["role"] == CLIENT and 0 < node["http_port"] < 65534 else 0
 
 
@@ -134,7 +134,7 @@ _NODE_DEFAULTS: Mapping[str, Callable[[Mapping[str, Any]], Any]] = {
     "grpc_tls_cert_file": lambda node: node["https_cert_file"] if node["grpc_tls_port"] else "",
     "grpc_tls_key_file": lambda node: node["https_key_file"] if node["grpc_tls_port"] else "",
 }
-"""What is left out in a node's section, and follows from other keys."""
+"""Defaults of node keys that depend on other keys."""
 
 
 def _node(name: str, table: TableReader, cluster: ClusterConfig) -> NodeConfig:
@@ -237,7 +237,7 @@ def _check_whole(config: ClusterConfig, problems: list[str]) -> None:
         )
         for key, address, port in ports:
             where = f"nodes.{node.name}.{key}"
-            # Only nodes of one host can clash; two hosts may well use the same ports.
+            # Only nodes on the same host can conflict; different hosts may use the same ports.
             if port and (other := taken.setdefault((host, address, port), where)) != where:
                 problems.append(
                     f"{where}: {host_port(address, port)} is already used by {other}: choose another port"

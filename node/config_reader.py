@@ -1,6 +1,7 @@
-"""Typed reading of ``cluster.toml``. Every fault, unknown keys included, is collected with its key and what to do.
+"""Typed parsing of ``cluster.toml``. All errors, including unknown keys, are collected with their key and a fix.
 
-A table of the file is a struct of `node.config`: a field's type says how its key is read, and its `Setting` the rest.
+Each table of the file is a struct in `node.config`. A field's type determines how its key is parsed, and its
+`Setting` adds the details.
 """
 
 from __future__ import annotations
@@ -24,10 +25,10 @@ _HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
 
 
 class TableReader:
-    """One table of the file. What is wrong with a key is recorded, never raised: its default stands in."""
+    """Reads one table of the file. An invalid key is recorded, never raised, and its default is used."""
 
     def __init__(self, path: str, table: Any, problems: list[str], directory: Path) -> None:
-        """``directory``: where the file lies; relative paths count from there."""
+        """``directory``: the file's directory, from which relative paths are resolved."""
         self._path, self.problems, self.directory = path, problems, directory
         self._seen: set[str] = set()
         if not isinstance(table, Mapping):
@@ -36,12 +37,12 @@ class TableReader:
         self.values: Mapping[str, Any] = table
 
     def fault(self, key: str, text: str) -> None:
-        """Record a fault of `key`."""
+        """Record an error for `key`."""
         name = ".".join(part for part in (self._path, key) if part)
         self.problems.append(f"{name}: {text}")
 
     def get(self, key: str, default: Any, kind: type, what: str) -> Any:
-        """Return the value of a key if it is of that type."""
+        """Return the value of a key if it has the expected type."""
         self._seen.add(key)
         value = self.values.get(key, default)
         if value is default:
@@ -52,7 +53,7 @@ class TableReader:
         return value
 
     def table(self, key: str) -> TableReader:
-        """Return the reader of a table in this one; an empty one when it is left out."""
+        """Return the reader for a nested table; an empty one if the table is omitted."""
         self._seen.add(key)
         path = f"{self._path}.{key}" if self._path else key
         return TableReader(path, self.values.get(key, {}), self.problems, self.directory)
@@ -60,9 +61,9 @@ class TableReader:
     def read(
         self, kind: type[S], known: Mapping[str, Any] = {}, defaults: Mapping[str, Callable[[Any], Any]] = {}
     ) -> S:
-        """Return a struct, each of whose fields is a key of this table, but for those that are ``known``.
+        """Return a struct whose fields are read from this table's keys, except those passed in ``known``.
 
-        ``defaults`` by field are made of the values of the fields before; others stand in the struct.
+        ``defaults`` computes a field's default from the preceding fields; other defaults come from the struct.
         """
         values = dict(known)
         for field, key, type_, setting in settings_of(kind):
@@ -75,7 +76,7 @@ class TableReader:
         return kind(**values)
 
     def finish(self) -> None:
-        """Record every key that was not read as unknown, with the most similar one."""
+        """Record every unread key as unknown, and suggest the closest match."""
         for key in self.values:
             if key not in self._seen:
                 near = most_similar(key, self._seen)
@@ -84,12 +85,12 @@ class TableReader:
 
 
 def text(table: TableReader, key: str, default: str = "") -> str:
-    """A text without the blanks around it; an empty one says nothing."""
+    """A string with surrounding whitespace removed; an empty one counts as unset."""
     return str(table.get(key, default, str, "a string")).strip() or default
 
 
 def choice(table: TableReader, key: str, default: str, *allowed: str) -> str:
-    """One of a few words."""
+    """One of the allowed strings."""
     value = text(table, key, default)
     if value not in allowed:
         table.fault(key, f"must be one of {', '.join(allowed)}, not {value!r}")
@@ -98,12 +99,12 @@ def choice(table: TableReader, key: str, default: str, *allowed: str) -> str:
 
 
 def boolean(table: TableReader, key: str, default: bool) -> bool:
-    """Yes or no."""
+    """A boolean."""
     return bool(table.get(key, default, bool, "true or false"))
 
 
 def integer(table: TableReader, key: str, default: int, low: int = 0, high: int = 65535) -> int:
-    """A number; without bounds that of a port."""
+    """An integer; the default range is that of a port."""
     value = int(table.get(key, default, int, "a whole number"))
     if not low <= value <= high:
         table.fault(key, f"must be between {low} and {high}, not {value}")
@@ -128,7 +129,7 @@ def duration_s(table: TableReader, key: str, default: float, low_s: float, high_
 
 
 def durations_s(table: TableReader, key: str, default: object, low_s: float, high_s: float) -> dict[str, float]:
-    """A table of durations by names, whose case does not count."""
+    """A table of durations by case-insensitive name."""
     inner = table.table(key)
     return {name.lower(): duration_s(inner, name, 0.0, low_s, high_s) for name in inner.values}
 
@@ -155,7 +156,7 @@ def addresses(table: TableReader, key: str, default: object = ()) -> tuple[str, 
 
 
 def domain(table: TableReader, key: str, default: str) -> str:
-    """A host name or nothing, in lower case and without the dot at its end."""
+    """An optional host name, in lower case and without the trailing dot."""
     value = text(table, key, default).lower().rstrip(".")
     if value and not _HOST.fullmatch(value):
         table.fault(key, f"must be a name like mesh.example, not {value!r}")
@@ -164,7 +165,7 @@ def domain(table: TableReader, key: str, default: str) -> str:
 
 
 def proxy_url(table: TableReader, key: str, default: str) -> str:
-    """The address of an HTTP proxy, or nothing."""
+    """An optional HTTP proxy URL."""
     value = text(table, key, default)
     url = urlsplit(value)
     if value and not (url.scheme in ("http", "https") and url.hostname):
@@ -179,7 +180,7 @@ def domains(table: TableReader, key: str, default: object) -> tuple[str, ...]:
 
 
 def file(table: TableReader, key: str, default: str) -> str:
-    """The path of a file, or nothing."""
+    """An optional file path."""
     value = text(table, key, default)
     return str(table.directory / value) if value else ""
 
@@ -190,7 +191,7 @@ def directory(table: TableReader, key: str, default: Path) -> Path:
 
 
 def text_map(table: TableReader, key: str, default: object = None) -> dict[str, str]:
-    """Texts by names."""
+    """A table of strings."""
     value = table.get(key, {}, dict, "a table of strings")
     bad = [name for name, item in value.items() if not isinstance(item, str)]
     if bad:
@@ -199,7 +200,7 @@ def text_map(table: TableReader, key: str, default: object = None) -> dict[str, 
 
 
 def texts(table: TableReader, key: str, default: object = ()) -> tuple[str, ...]:
-    """A list of texts."""
+    """A list of strings."""
     value = table.get(key, [], list, "a list of strings")
     if any(not isinstance(item, str) for item in value):
         table.fault(key, "must be a list of strings in quotes")
@@ -215,17 +216,17 @@ _BY_TYPE: dict[Any, Callable[..., Any]] = {
 
 @dataclass(frozen=True)
 class Setting:
-    """What a field's type and name do not say of its key."""
+    """The properties of a key that do not follow from its field's type and name."""
 
     low: float | None = None
-    """The least value; None: there are no bounds."""
+    """The minimum value; None if the range is unlimited."""
     high: float | None = None
     consul: str = ""
-    """The key of Consul's agent that means the same."""
+    """The equivalent Consul agent key."""
     key: str = ""
-    """The key, where it is not the field's name without its unit."""
+    """The key, if it differs from the field's name without its unit suffix."""
     read: Callable[..., Any] | None = None
-    """The function that reads it, if not the one for the type."""
+    """The parser, if it is not the default one for the type."""
 
 
 Address = Annotated[str, Setting(read=address)]
@@ -236,7 +237,7 @@ File = Annotated[str, Setting(read=file)]
 
 
 def settings_of(kind: type[msgspec.Struct]) -> Iterator[tuple[msgspec.structs.FieldInfo, str, Any, Setting]]:
-    """Yield each field of a struct that is a table of the file: the field, its key, its type and its setting."""
+    """Yield the field, key, type and setting for each field of a struct that represents a table."""
     for field in msgspec.structs.fields(kind):
         type_, setting = field.type, Setting()
         if get_origin(type_) is Annotated:

@@ -1,4 +1,4 @@
-"""Registrations and settings that stand in a Consul configuration, brought to a running agent."""
+"""Applies the registrations and settings in a Consul configuration to a running agent."""
 
 from __future__ import annotations
 
@@ -31,49 +31,49 @@ from raftstate.state.commands import SetAutopilot, SetConfigEntry
 log = logging.getLogger("lictor.configuration")
 
 APPLIED = ("services", "checks", "tokens", "watches")
-"""What a running agent takes from a Consul configuration, beside the keys of ``cluster.toml``."""
+"""The parts of a Consul configuration that apply to a running agent, besides the keys of ``cluster.toml``."""
 
 
 class Registered(msgspec.Struct, frozen=True):
-    """What the configuration has registered, so that it can be withdrawn when it stands there no more."""
+    """What the configuration registered, so that it can be deregistered when it is removed from the configuration."""
 
     services: tuple[str, ...] = ()
     checks: tuple[str, ...] = ()
 
 
 class ConfiguredAgent:
-    """Keeps a running agent as its configuration says."""
+    """Keeps a running agent in sync with its configuration."""
 
     def __init__(
         self, agent: LocalAgent, backend: Backend, tokens: AgentTokens | None, registered: Registered | None = None
     ) -> None:
-        """``registered``: what an earlier process has registered, see `read_registered`."""
+        """``registered``: what a previous process registered; see `read_registered`."""
         self._agent, self._backend, self._tokens = agent, backend, tokens
         self._file = _file(agent.options.data_dir)
         self._registered = registered or Registered()
         self._applied: ConsulAgent | None = None
         self._checks_of: dict[str, list[ConfiguredCheck]] = {}
-        """By the id of the service that they belong to, which a program may register, remove and register again."""
+        """Checks by the ID of their service, which a program may register, deregister and register again."""
         self._there: set[str] = set()
-        """Those of these services that were registered when this was last looked at."""
+        """Which of those services were registered at the last check."""
         self._tasks = Tasks("configuration")
         self._stop = agent.local.listen(self._changed)
 
     async def close(self) -> None:
-        """Change nothing any more."""
+        """Stop applying changes."""
         self._stop()
         await self._tasks.close()
 
     async def change(self, wanted: ConsulAgent) -> tuple[str, ...]:
-        """Apply another configuration; return the keys that differ from those of the one before."""
+        """Apply a new configuration; return the keys that changed."""
         before = self._applied
         await self.apply(wanted)
         return tuple(key for key in APPLIED if before is None or getattr(before, key) != getattr(wanted, key))
 
     async def apply(self, wanted: ConsulAgent) -> None:
-        """Set the agent's tokens, register what the configuration has, and withdraw what it has no longer.
+        """Set the agent's tokens, register what is in the configuration, and deregister what was removed from it.
 
-        What is refused is logged: the rest counts all the same.
+        Rejected items are logged; the rest is still applied.
         """
         self._applied, self._checks_of = wanted, {}
         if self._tokens is not None:
@@ -108,7 +108,7 @@ class ConfiguredAgent:
                 log.info("configured check %s is waiting for its service %s to be registered", names, service_id)
 
     def _changed(self, item: Item) -> None:
-        """Register the checks of a service that is registered now and was not before."""
+        """Register the checks of each newly registered service."""
         kind, name = item
         if kind != "service" or name not in self._checks_of:
             return
@@ -126,7 +126,7 @@ class ConfiguredAgent:
                 )
 
     async def begin_cluster(self, wanted: ConsulAgent) -> None:
-        """Write the entries and settings with which a new cluster begins; what is there already stays."""
+        """Write the initial entries and settings of a new cluster, without overwriting existing ones."""
         with calling_with(wanted.initial_token or wanted.tokens.get("default", "")):
             for entry in wanted.entries:
                 await self._try("config_entries.bootstrap", self._write_entry(dict(entry)))
@@ -145,13 +145,13 @@ class ConfiguredAgent:
             with lenient(), WarningsTo(log.debug):  # the warnings were logged when the files were read
                 await work
         except Unknown:
-            pass  # it was withdrawn by hand
+            pass  # it was already deregistered manually
         except (NodeError, BadDefinition, HttpError) as error:
             log.error("%s in the configuration was rejected: %s", what, error)  # noqa: TRY400 - the text says it all
 
 
 def read_registered(data_dir: Path) -> Registered | None:
-    """Return what an earlier process of the agent has registered from its configuration. Raises Unreadable."""
+    """Return what a previous agent process registered from its configuration. Raises Unreadable."""
     return read_kept(_file(data_dir), Registered)
 
 
@@ -160,7 +160,7 @@ def _file(data_dir: Path) -> Path:
 
 
 def scripts_of(wanted: ConsulAgent) -> frozenset[tuple[str, ...]]:
-    """Return the commands that checks of the configuration may run."""
+    """Return the commands that configured checks may run."""
     if not wanted.local_scripts:
         return frozenset()
     checks = [one.definition for one in wanted.checks]

@@ -1,7 +1,7 @@
-"""The start of an agent from a Consul configuration: its files, its certificate, and its way into the cluster.
+"""Starts an agent from a Consul configuration: writes its files, gets its certificate, and joins the cluster.
 
-In the data directory are ``cluster.toml``, written anew at each start, ``servers.toml`` with what the agent got from
-its cluster, ``tls`` and ``data``.
+The data directory contains ``cluster.toml`` (regenerated at each start), ``servers.toml`` (what the agent received
+from its cluster), ``tls`` and ``data``.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ RETRY_S = 1.0
 
 
 class ConsulStart:
-    """Brings one agent from its configuration to a ``cluster.toml`` that it can run with."""
+    """Turns one agent's Consul configuration into a ``cluster.toml`` that it can run with."""
 
     def __init__(self, agent: ConsulAgent, directory: Path) -> None:
         self._agent, self._directory = agent, directory
@@ -44,7 +44,7 @@ class ConsulStart:
         self.join_port: JoinPort | None = None
 
     def prepare(self) -> ClusterConfig:
-        """Return the node's configuration; if this is its first start, it joins or founds its cluster first.
+        """Return the node's configuration. On the first start, join or bootstrap the cluster first.
 
         Raises NodeError.
         """
@@ -63,7 +63,7 @@ class ConsulStart:
             bind = own.bind_address if own.is_server else str(self._agent.tables["node"]["bind_address"])
             self.join_port = JoinPort(card, SharedSecret(joining.secret), bind)
         if self._tls.cert(certified_name(states / node) or node).exists():
-            pass  # it has come in before
+            pass  # it has already joined
         elif not joining.secret:
             from node.tls.certificates import ensure_local_pki
 
@@ -75,15 +75,15 @@ class ConsulStart:
         return self._with_https(config)
 
     def _others(self) -> set[str]:
-        """Return the nodes that the cluster has told of."""
+        """Return the nodes that the cluster reported."""
         return set(self._shared().get("nodes", ()))
 
     def _shared(self) -> dict[str, Any]:
-        """Return the tables that the cluster has given to this agent."""
+        """Return the tables that this agent received from the cluster."""
         return tomllib.loads(self._servers.read_text()) if self._servers.exists() else {}
 
     def write(self, agent: ConsulAgent) -> ClusterConfig:
-        """Write ``cluster.toml`` and read it. Raises ConfigErrors that names Consul's keys."""
+        """Write ``cluster.toml`` and load it. Raises ConfigErrors, using Consul's key names."""
         self._agent = agent
         if self.file.exists() and not self.file.read_text().startswith(HEADER):
             raise NodeError(
@@ -92,7 +92,7 @@ class ConsulStart:
             )
         shared = self._shared()
         if not agent.server and not shared:
-            # A client's file has a server. This one counts until the cluster has named its own.
+            # A client's file must list a server. This placeholder is used until the real servers are known.
             shared["nodes"] = {"unknown": {"role": SERVER, "http_port": 0, "dns_port": 0}}
         if shared.pop("joined", None) and agent.server:
             shared.setdefault("nodes", {})[agent.node] = {"join": True}
@@ -119,7 +119,7 @@ class ConsulStart:
             )
 
     def _with_https(self, config: ClusterConfig) -> ClusterConfig:
-        """See that HTTPS has its certificate, where the configuration names none; else go without."""
+        """Issue an HTTPS certificate if the configuration has none; disable HTTPS if that is not possible."""
         agent = self._agent
         if not agent.own_https_certificate or self._tls.cert(f"{agent.node}-https").exists():
             return config
@@ -135,13 +135,13 @@ class ConsulStart:
         return self.write(replace(agent, tables={**agent.tables, "node": own}, own_https_certificate=False))
 
     async def _come_in(self, config: ClusterConfig) -> None:
-        """Find the cluster, then found it or join it."""
+        """Discover the cluster, then bootstrap or join it."""
         joining, port = self._agent.joining, self.join_port
         if joining.founders == 1 or port is None:
             self._found((), config)
             return
         await port.start()
-        notify_ready()  # a service manager would end an agent whose cluster is set up slowly, host by host
+        notify_ready()  # otherwise a service manager would time out while the hosts are set up one by one
         try:
             if joining.addresses or joining.founders:
                 log.info(
@@ -158,7 +158,7 @@ class ConsulStart:
             await port.stop()
 
     async def _wait_for_join(self, config: ClusterConfig, port: JoinPort) -> Found:
-        """Return the cluster that somebody names by ``agent/join``."""
+        """Wait for an ``agent/join`` request, and return the cluster that it points to."""
         from node.join_port.waiting import WaitingApi
 
         api = WaitingApi(config.node(self._agent.node), port)
@@ -188,7 +188,7 @@ class ConsulStart:
         install_shared_ca(self._tls.directory, seed, key, self._agent.node, config.datacenter)
 
     async def _join(self, found: Found) -> None:
-        """Get a certificate and the cluster's settings from one of its servers; they may still be founding it."""
+        """Get a certificate and the cluster's settings from a server. The servers may still be bootstrapping."""
         from node.rpc.join import join
         from node.tls.certificates import install
         from node.tls.join_tokens import make_token
@@ -215,7 +215,7 @@ class ConsulStart:
 
 
 def _in_consuls_terms(agent: ConsulAgent, problem: str) -> str:
-    """Return a problem of ``cluster.toml`` under the key of Consul that it comes from."""
+    """Rewrite a ``cluster.toml`` error to name the Consul key that caused it."""
     key, colon, text = problem.partition(":")
     key = key.replace(f"nodes.{agent.node}.", "node.", 1)
     return f"{agent.origins.get(key, key)}{colon}{text}"

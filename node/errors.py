@@ -1,6 +1,6 @@
-"""Errors of the `node` package: one root, a code that survives RPC, and the HTTP status Consul's clients expect.
+"""Errors of the `node` package. Each has a code that survives RPC, and the HTTP status that Consul clients expect.
 
-A text says what to do next. The codes are part of the RPC protocol: never reuse one.
+Messages include what to do next. The codes are part of the RPC protocol: never reuse one.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from typing import ClassVar
 
 
 class NodeError(Exception):
-    """Root of everything `node` raises on purpose."""
+    """Base class of all errors that `node` raises on purpose."""
 
     code: ClassVar[str] = "internal"
     http_status: int = 500
     text: ClassVar[str] = ""
-    """What it says where nothing more is known."""
+    """The default message."""
     reason: str = ""
     """A reason code for clients, if there is one."""
 
@@ -26,14 +26,14 @@ class NodeError(Exception):
 
 
 class Refused(NodeError):
-    """The request was understood and turned down; asking again changes nothing until something else does."""
+    """The request was understood and rejected; a retry fails too unless something else changes."""
 
     code = "refusal"
 
     def __init__(self, message: str, *, reason: str = "refused", http_status: int = 400) -> None:
         super().__init__(message)
         self.reason = reason
-        """The machine-readable kind, for example the state machine's refusal code."""
+        """The machine-readable kind, for example the state machine's rejection code."""
         self.http_status = http_status
 
 
@@ -64,7 +64,7 @@ class Busy(NodeError):
 
 
 class TimedOut(NodeError):
-    """The deadline passed before an answer; for a write the outcome is unknown (see UnknownOutcome)."""
+    """The deadline passed without a response; for a write the outcome is unknown (see UnknownOutcome)."""
 
     code = "timeout"
     http_status = 504
@@ -72,14 +72,14 @@ class TimedOut(NodeError):
 
 
 class BadRequest(NodeError):
-    """The request itself is wrong; the text names the part."""
+    """The request is invalid; the message names the invalid part."""
 
     code = "bad-request"
     http_status = 400
 
 
 class Stopped(NodeError):
-    """This process is stopping; ask another server."""
+    """This process is stopping; try another server."""
 
     code = "stopped"
     http_status = 503
@@ -87,7 +87,7 @@ class Stopped(NodeError):
 
 
 class Unreachable(NodeError):
-    """No server could be reached, or the connection to it broke; another server may answer."""
+    """No server could be reached, or the connection to it broke; another server may respond."""
 
     code = "unreachable"
     http_status = 503
@@ -95,15 +95,15 @@ class Unreachable(NodeError):
 
 
 class Overloaded(Unreachable):
-    """A server that lives has more to do than it can: come back later, and not all at once."""
+    """A server is up but overloaded: retry later, with jitter."""
 
 
 class OtherCluster(Unreachable):
-    """A server belongs to another cluster than this node."""
+    """A server belongs to a different cluster."""
 
 
 class PkiError(NodeError):
-    """A certificate or key file is missing, unreadable or unfit; the text names the file and the remedy."""
+    """A certificate or key file is missing, unreadable or invalid; the message names the file and the fix."""
 
     code = "pki"
 
@@ -113,7 +113,7 @@ class OlderRelease(PkiError):
 
 
 class ConfigErrors(NodeError):
-    """The configuration file is wrong; `problems` lists every fault, each naming its key and the fix."""
+    """The configuration file is invalid; `problems` lists every error with its key and the fix."""
 
     code = "config"
 
@@ -137,7 +137,7 @@ def to_wire(error: NodeError) -> tuple[str, str, str, int]:
 
 
 def from_wire(code: str, text: str, reason: str, http_status: int) -> NodeError:
-    """Rebuild an error from an RPC reply; a code of a newer version becomes a plain NodeError with its text."""
+    """Rebuild an error from an RPC reply; an unknown code becomes a plain NodeError with the same message."""
     if code == Refused.code:
         return Refused(text, reason=reason, http_status=http_status)
     if code == NoLeader.code and reason == LOST_QUORUM:
@@ -149,7 +149,7 @@ def from_wire(code: str, text: str, reason: str, http_status: int) -> NodeError:
 
 
 def reason_of(error: BaseException) -> str:
-    """Return why a connection failed, as the system says it."""
+    """Return why a connection failed, as reported by the operating system."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"certificate verification failed: {error.verify_message}"
     if isinstance(error, ssl.SSLError | socket.gaierror):

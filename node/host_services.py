@@ -1,6 +1,6 @@
-"""A node's services for the programs of its host: the local agent, the HTTP API, DNS, and xDS for Envoys.
+"""The services that a node provides to local programs: the agent, the HTTP API, DNS, and xDS for Envoy.
 
-`node.main` imports this module when raft runs already, because the import takes longer than raft's start.
+`node.main` imports this module after starting Raft, because the import takes longer than that start.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ log = logging.getLogger("lictor.node")
 
 WARN_EVERY_S = 2.0
 CONTAINER_NAME = "consul"
-"""The name by which containers call the agent of their host, in Consul's guides."""
+"""The host name that containers use for their host's agent in Consul's guides."""
 
 
 class HostServices:
-    """Agent, API, DNS and xDS over a backend. `on_stop(why)` is called when an operator lets the node leave."""
+    """Agent, API, DNS and xDS on top of a backend. `on_stop(why)` is called when the node is asked to leave."""
 
     def __init__(
         self,
@@ -95,10 +95,10 @@ class HostServices:
         self._undo: list[Callable[[], Any]] = []
         self._dns: list[DnsServer] = []
         self.access: AccessControl | None = None
-        """Set with access control."""
+        """Set if ACLs are enabled."""
 
     async def start(self) -> None:
-        """Start all services. Raises OSError (a port is taken), NodeError; `stop` ends those that were started."""
+        """Start all services. Raises OSError (port in use), NodeError; `stop` stops those that did start."""
         config, node, backend, agent = self.config, self.node, self.backend, self.agent
         self._undo.append(agent.stop)
         await agent.start()
@@ -120,7 +120,7 @@ class HostServices:
 
     @staticmethod
     async def _warn(agent: LocalAgent, condition: Condition) -> None:
-        """Show the node's warnings by checks."""
+        """Report the node's warnings as health checks."""
         while True:
             for name, text in condition.warnings().items():
                 agent.set_node_warning(name, text)
@@ -130,9 +130,9 @@ class HostServices:
 
     @staticmethod
     async def _warn_of_tokens(agent: LocalAgent, access: AccessControl) -> None:
-        """Show by a check which of the agent's own tokens are not valid."""
+        """Report the agent's invalid tokens as a health check."""
         while True:
-            if agent.sync.has_leader:  # else the warning stays as it is
+            if agent.sync.has_leader:  # without a leader, keep the current warning
                 with suppress(NodeError):
                     agent.set_node_warning("acl-token", await access.own_tokens_warning())
             await asyncio.sleep(WARN_EVERY_S)
@@ -205,7 +205,7 @@ class HostServices:
                 log.warning("xDS for Envoy is not served: %s; set another %s for %s", error, key, node.name)
 
     async def reload(self, node: NodeConfig, dns: DnsSettings) -> None:
-        """Apply the node's changed settings, and those of DNS. Raises PkiError: then nothing has changed."""
+        """Apply changed node and DNS settings. Raises PkiError, in which case nothing has changed."""
         pairs = [
             (await asyncio.to_thread(read, node), context)
             for read, context in ((https_key_pair, self._https), (grpc_key_pair, self._grpc_tls))
@@ -238,11 +238,11 @@ FREE_BYTES_LEAST = 1 << 30
 
 
 def warning_of(node: str, directory: Path) -> str:
-    """Return a warning if little room is left for a node's data; else nothing."""
+    """Return a warning if the node's disk is almost full, or ""."""
     try:
         free = shutil.disk_usage(directory).free
     except OSError:
-        return ""  # it is being made, or removed with its node
+        return ""  # the directory is being created, or removed with its node
     if free >= FREE_BYTES_LEAST:
         return ""
     return (

@@ -1,9 +1,9 @@
-"""Whose state a data directory holds.
+"""Determines which node's state a data directory holds.
 
-A node's state lies in a folder with its name. A host may be started under another name: its hostname was changed, or
-its container was made anew on the old volume. What lies there is its own all the same, or it would found an empty
-cluster beside its data. In the folder stands the name that the node's certificate has: it is a server's id in raft,
-which stays as it is.
+A node's state is in a subdirectory named after the node. A host may restart under a new name, because its hostname
+changed or its container was recreated on the old volume. It must still use the existing state, or it would bootstrap
+an empty cluster next to its data. The subdirectory records the name in the node's certificate, which is a server's
+Raft ID and never changes.
 """
 
 from __future__ import annotations
@@ -22,22 +22,22 @@ from node.host.files import sync_directory, write_private
 log = logging.getLogger("lictor.node")
 
 _CERTIFIED, _SECTION = "certified-name", "section"
-"""Files beside the node id: the name in the certificate, and that of the node's section where it is another."""
+"""Files next to the node ID: the name in the certificate, and the node's section name if it differs."""
 _OF_THE_LOCK = ("lock", "agent.pid")
-"""What a node that has never started leaves."""
+"""The files left by a node that has never started."""
 _CONSULS = ("serf", "raft/raft.db", "raft/wal", "raft/peers.info")
-"""What a data directory of Consul's holds."""
+"""Files that identify a Consul data directory."""
 _HARMLESS = frozenset({"lost+found", "cluster.toml", "servers.toml", "token", "tls", "data", "join.token"})
 
 
 class WrongState(NodeError):
-    """The data directory holds state, and it is not known whether it is this node's."""
+    """The data directory holds state that may belong to another node."""
 
     code = "kept-state"
 
 
 def certified_name(data_dir: Path) -> str:
-    """Return the name in the certificate of the node with this data directory; empty if that is not known.
+    """Return the name in the certificate of the node that owns this data directory, or "" if it is unknown.
 
     Raises OSError.
     """
@@ -62,12 +62,12 @@ def _keep(data_dir: Path, file: str, name: str) -> None:
 
 
 def holds_server(folder: Path) -> bool:
-    """Whether a folder holds the state of a server."""
+    """Whether a directory holds a server's state."""
     return any(name.startswith("raft") for name in _names(folder))
 
 
 def states_in(directory: Path) -> list[Path]:
-    """Return the folders in a directory that hold a node's state."""
+    """Return the subdirectories that hold a node's state."""
     return [folder for name in _names(directory) if _holds_state(folder := directory / name)]
 
 
@@ -83,12 +83,12 @@ def _names(directory: Path) -> list[str]:
 
 
 def open_data_dir(config: ClusterConfig, node: NodeConfig) -> DataDir:
-    """Open a node's data directory, with the state that it had under another name. Raises WrongState, DataDirBusy."""
+    """Open a node's data directory, adopting its state from before a rename. Raises WrongState, DataDirBusy."""
     if node.data_dir.parent == config.data_dir:
         others = config.nodes.keys() - {node.name}
         for section in config.renamed:
             if _holds_state(folder := config.data_dir / section):
-                _keep(folder, _SECTION, section)  # before it is moved: the file may go on to call the node so
+                _keep(folder, _SECTION, section)  # before the move: the file may keep using the old name
         take_over(config.data_dir, node.name, server=node.is_server, others=others)
     if node.is_server and not _holds_state(node.data_dir):
         _refuse_consuls(config.data_dir, node.name)
@@ -98,9 +98,9 @@ def open_data_dir(config: ClusterConfig, node: NodeConfig) -> DataDir:
 
 
 def load_config_of(path: str | Path, name: str) -> ClusterConfig:
-    """Read a ``cluster.toml`` for the node that is started under this name. Raises ConfigErrors, OSError.
+    """Load a ``cluster.toml`` for the node started under this name. Raises ConfigErrors, OSError.
 
-    If the file has no such node, and the state of one of its nodes alone lies on this host, it is that node.
+    If the file has no such node, and this host has the state of exactly one of its nodes, that node is used.
     """
     config = load_config(path)
     if name in config.nodes:
@@ -114,10 +114,10 @@ def load_config_of(path: str | Path, name: str) -> ClusterConfig:
 
 
 def take_over(directory: Path, name: str, *, server: bool, others: Collection[str] = ()) -> None:
-    """See that ``directory/name`` holds the state of the node that is to start under this name.
+    """Ensure that ``directory/name`` holds the state of the node that starts under this name.
 
-    ``others``: further nodes whose state may lie in the directory. Raises WrongState if it cannot be told which state
-    is the node's, or if a server would found a cluster on data of Consul's; DataDirBusy; OSError.
+    ``others``: other nodes whose state may be in the directory. Raises WrongState if it is unclear which state
+    belongs to the node, or if a server would bootstrap a cluster on top of Consul data; DataDirBusy; OSError.
     """
     own = directory / name
     if _holds_state(own):
@@ -135,10 +135,10 @@ def take_over(directory: Path, name: str, *, server: bool, others: Collection[st
 
 def _move(old: Path, own: Path) -> None:
     lock = DataDir(old)
-    lock.open()  # else it is the state of a node that runs
+    lock.open()  # fails if a running node owns this state
     try:
         if not certified_name(old):
-            keep_certified_name(old, old.name)  # first: a crash must not leave the state without it
+            keep_certified_name(old, old.name)  # written first, so that a crash cannot lose the name
         for name in _OF_THE_LOCK:
             (own / name).unlink(missing_ok=True)
         if own.exists():
@@ -163,10 +163,10 @@ def _refuse_consuls(directory: Path, name: str) -> None:
 
 
 def refuse_foreign(directory: Path, name: str) -> None:
-    """Look at the directory in which a server is about to found a cluster, or to join one, for the first time.
+    """Check the directory of a server that is about to bootstrap or join a cluster for the first time.
 
-    Raises WrongState for data of Consul's servers, and for the folders of nodes that a ``cluster.toml`` describes.
-    Whatever else is there is logged.
+    Raises WrongState for Consul server data, and for the state of nodes configured by a ``cluster.toml``. Any other
+    content is logged.
     """
     if states := states_in(directory):
         raise WrongState(

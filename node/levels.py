@@ -1,4 +1,4 @@
-"""Writes that need a feature level: refused until all servers know it. See `raftstate.model.levels`."""
+"""Writes that require a feature level are rejected until all servers support it. See `raftstate.model.levels`."""
 
 from __future__ import annotations
 
@@ -15,30 +15,30 @@ from raftstate.state.levels import needed_by
 
 @cache
 def _commands() -> msgspec.msgpack.Decoder[Command]:
-    from raftstate.state.envelope import any_command  # it loads the whole state machine, which client agents lack
+    from raftstate.state.envelope import any_command  # loads the whole state machine, which client agents do not need
 
     return msgspec.msgpack.Decoder(any_command())
 
 
 def needed_by_encoded(command: bytes | msgspec.Raw) -> Needed:
-    """As `needed_by`, for a command in MessagePack."""
+    """Like `needed_by`, for a MessagePack-encoded command."""
     try:
         return needed_by(_commands().decode(command))
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
-        return NOTHING  # the state machine has the words for what is wrong
+        return NOTHING  # the state machine reports the error
 
 
 def check_leader(needed: Needed, known: int | None) -> None:
     """Raise Refused if the leader is too old. ``known`` is its response to `node.verbs.ReachLevel`.
 
-    A leader checks only the other servers. Release 0.3.0 knows level 1, and responds with None.
+    A leader checks only the other servers. Release 0.3.0 supports level 1, and responds with None.
     """
     if needed.level > (known or 1):
         raise too_new(needed.by, ["the leader runs an older release"])
 
 
 def too_new(what: str, older: Iterable[str]) -> Refused:
-    """Return the refusal of a write; ``older`` describes the servers that keep it from being made."""
+    """Return the error for a rejected write; ``older`` describes the servers that block it."""
     return Refused(
         f"{what} cannot be stored yet, because not all servers are known to support it: {'; '.join(older)}. Upgrade "
         "these servers, or remove those that are gone, then try again",

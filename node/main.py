@@ -52,15 +52,15 @@ class ConsulFiles:
 
     agent: ConsulAgent
     read_again: Callable[[], ConsulAgent]
-    """Reads the files again and writes ``cluster.toml`` anew. Raises NodeError."""
+    """Rereads the files and regenerates ``cluster.toml``. Raises NodeError."""
     ready_line: str = ""
     """Logged when the node is ready, for programs that wait for it."""
     join_port: JoinPort | None = None
-    """Where other hosts find the cluster's servers."""
+    """The port on which other hosts discover the cluster's servers."""
 
 
 async def servers_of(backend: Backend) -> tuple[Card, ...]:
-    """Return the cluster's present servers. Raises NodeError."""
+    """Return the cluster's current servers. Raises NodeError."""
     try:
         async with asyncio.timeout(MEMBERS_TIMEOUT_S):
             members = await ask(backend, AskConfiguration())
@@ -87,7 +87,7 @@ class NodeProcess:
         silent_since: float | None = None,
         consul: ConsulFiles | None = None,
     ) -> None:
-        """`silent_since`: when this process got the lock on the node's data, by `boot_clock`."""
+        """`silent_since`: when this process locked the node's data directory, on `boot_clock`."""
         self.config, self.node = config, node
         self._on_stop, self._silent_since = on_stop, silent_since
         self._consul, self._tasks = consul, Tasks("node")
@@ -98,7 +98,7 @@ class NodeProcess:
         self._hand_over: Callable[[float], Awaitable[Any]] | None = None
         self._reload_client: Callable[[ClusterConfig], None] | None = None
         self.failed = False
-        """Whether the node stops because its raft has."""
+        """Whether the node is stopping because Raft has stopped."""
 
     async def start(self) -> None:
         """Start all parts. If one fails, those already started are stopped."""
@@ -111,7 +111,7 @@ class NodeProcess:
     async def _start(self) -> None:
         config, node = self.config, self.node
         if node.is_server:
-            from node.server.node import ServerNode  # what only servers need would cost an agent 3 MiB
+            from node.server.node import ServerNode  # server-only modules would cost a client agent 3 MiB
 
             port = self._consul.join_port if self._consul is not None else None
             server = ServerNode(
@@ -136,7 +136,8 @@ class NodeProcess:
             await port.start()
             self._undo.append(port.stop)
 
-        # Imported now, because the other servers wait for the raft of this one, and only local programs for this.
+        # Imported late: the other servers are waiting for this server's Raft, while only local programs wait for
+        # these services.
         module = await asyncio.to_thread(importlib.import_module, "node.host_services")
         services: HostServices = module.HostServices(
             config,
@@ -179,13 +180,13 @@ class NodeProcess:
 
     @staticmethod
     async def _configure(configured: ConfiguredAgent, wanted: ConsulAgent) -> None:
-        """Bring what the Consul configuration registers and sets to the running agent."""
+        """Apply the Consul configuration's registrations and settings to the running agent."""
         await configured.apply(wanted)
         if wanted.server:
             await configured.begin_cluster(wanted)
 
     async def reload(self) -> Changes:
-        """Read the configuration again, and apply what needs no restart. Raises NodeError: then nothing changes."""
+        """Reread the configuration, and apply what needs no restart. Raises NodeError, without changing anything."""
         wanted = await asyncio.to_thread(self._consul.read_again) if self._consul is not None else None
         read = await asyncio.to_thread(load_config, self.config.path, self.config.renamed)
         config, changes = reloaded(self.config, read, self.node.name)
@@ -206,7 +207,7 @@ class NodeProcess:
         return changes
 
     async def reload_or_log(self) -> None:
-        """Reload on a signal: an error is logged."""
+        """Reload in response to a signal, logging any error."""
         try:
             await self.reload()
         except NodeError as error:
@@ -218,7 +219,7 @@ class NodeProcess:
             await self._services.agent.leave()
 
     async def stop(self) -> None:
-        """Transfer leadership while the API still answers, then stop all parts, last started first."""
+        """Transfer leadership while the API is still up, then stop all parts in reverse order."""
         if self._hand_over is not None:
             await self._hand_over(HAND_OVER_TIMEOUT_S)
         while self._undo:
@@ -230,11 +231,11 @@ _REMEDIES = {
     errno.EACCES: "; a port below 1024 requires root or CAP_NET_BIND_SERVICE: use a higher port",
     errno.EADDRNOTAVAIL: "; this host has no such address: `ip address` lists its addresses",
 }
-"""What to do about an address on which a node cannot listen."""
+"""Advice for each error that can occur when binding an address."""
 
 
 def remedy(error: OSError) -> str:
-    """Return what to do about an error at the start, to be put after its text; empty if there is nothing to say."""
+    """Return advice to append to a startup error, or "" if there is none."""
     return _REMEDIES.get(error.errno or 0, "") if "bind on address" in str(error) else ""
 
 
@@ -284,11 +285,10 @@ async def _run(config: ClusterConfig, node: NodeConfig, silent_since: float, con
 
 
 def configure_garbage_collection(*, whole: bool) -> None:
-    """Keep the garbage collector from stopping the event loop for long: the state's rows live long and form no
-    cycles.
+    """Avoid long garbage collection pauses. The state's rows are long-lived and form no cycles.
 
-    A collection of the middle generation visits the objects made since the last one: 50,000, in about 20 ms. With a
-    million of them a leader would miss its heartbeats. ``whole``: also collect the oldest generation now and then.
+    A middle-generation collection visits the objects created since the last one: 50,000 take about 20 ms. With a
+    million, a leader would miss its heartbeats. ``whole``: also collect the oldest generation occasionally.
     """
     gc.collect()
     gc.freeze()
@@ -306,8 +306,8 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
 
 
 def run_agent(config: ClusterConfig, node: NodeConfig, consul: ConsulFiles | None = None) -> int:
-    """Run one node until a signal or a failure ends it; return the exit status. Raises NodeError at a bad start."""
-    gc.disable()  # until the modules are loaded and frozen: collections took a third of the start
+    """Run one node until a signal or a failure stops it; return the exit status. Raises NodeError on startup."""
+    gc.disable()  # until the modules are loaded and frozen: collections take a third of the startup time
     importlib.import_module("proxy.net.light_aiohttp")
     set_up_logging(config.log_level)
     if consul is not None:
@@ -317,7 +317,7 @@ def run_agent(config: ClusterConfig, node: NodeConfig, consul: ConsulFiles | Non
         _log_warnings(consul.agent)
     data_dir = open_data_dir(config, node)
     silent_since = boot_clock()
-    raise_limit()  # each parked query and each sidecar is a socket
+    raise_limit()  # each blocking query and each sidecar needs a socket
     try:
         with WarningsTo(log.warning), asyncio.Runner(loop_factory=_loop_factory()) as runner:
             return runner.run(_run(config, node, silent_since, consul))

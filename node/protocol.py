@@ -1,4 +1,4 @@
-"""The RPC protocol between nodes: method names, and the bodies of requests and answers."""
+"""The RPC protocol between nodes: method names, and the bodies of requests and responses."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ class _Body(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ApplyRequest(_Body, frozen=True):
-    """A write. `forwarded`: sent by a server that believes the receiver to lead; it is not forwarded again."""
+    """A write. `forwarded`: sent by a server that believes the receiver is the leader; never forwarded again."""
 
     request_id: str
     command: msgspec.Raw
     forwarded: bool = False
     token: str | None = None
-    """The secret of the caller's token, "" for none. In this and the other bodies, agents of older releases, which
-    check tokens only themselves, leave it out."""
+    """The secret of the caller's token, or "". Agents of older releases check tokens only locally, and omit this
+    field in all requests."""
 
 
 class ApplyReply(_Body, frozen=True):
@@ -48,7 +48,7 @@ class ApplyReply(_Body, frozen=True):
 
 
 class QueryRequest(_Body, frozen=True):
-    """A read; with `min_index` and `wait_s` a blocking one. `seen_index`: answer nothing older than this."""
+    """A read, blocking if `min_index` and `wait_s` are set. The result must not be older than `seen_index`."""
 
     name: str
     params: dict[str, Any]
@@ -61,7 +61,7 @@ class QueryRequest(_Body, frozen=True):
 
 
 class QueryReply(_Body, frozen=True):
-    """`applied_index`: the log index that the answering server had applied."""
+    """`applied_index`: the responding server's applied log index."""
 
     index: int
     applied_index: int
@@ -69,11 +69,11 @@ class QueryReply(_Body, frozen=True):
     last_contact_ms: int
     value: msgspec.Raw
     filtered: bool = False
-    """Whether rows are left out that the token may not read."""
+    """Whether rows were removed because the token may not read them."""
 
 
 class SubscribeRequest(_Body, frozen=True):
-    """Follow a query; `from_index` is the index of the rows that the caller holds already."""
+    """Subscribe to a query; `from_index` is the index of the rows that the caller already has."""
 
     name: str
     params: dict[str, Any]
@@ -82,7 +82,7 @@ class SubscribeRequest(_Body, frozen=True):
 
 
 class SignRequest(_Body, frozen=True):
-    """A request for a leaf certificate. `node`: who asked; only a server may name another node."""
+    """A request for a leaf certificate. `node`: the requester; only a server may name another node."""
 
     csr_pem: str
     service: str
@@ -92,7 +92,7 @@ class SignRequest(_Body, frozen=True):
 
 
 class OperatorRequest(_Body, frozen=True):
-    """An operator's verb."""
+    """A request to run a verb (`node.verbs`)."""
 
     verb: str
     params: dict[str, Any] = {}
@@ -101,37 +101,37 @@ class OperatorRequest(_Body, frozen=True):
 
 
 class SaveRequest(_Body, frozen=True):
-    """Asks for a snapshot."""
+    """A request for a snapshot."""
 
     token: str | None = None
 
 
 class RestoreRequest(_Body, frozen=True):
-    """A snapshot follows. `foreign`: it may be another cluster's."""
+    """Precedes a snapshot upload. `foreign`: allow a snapshot from another cluster."""
 
     foreign: bool = False
     token: str | None = None
 
 
 class Heartbeat(_Body, frozen=True):
-    """An agent's heartbeat. Agents of older releases send a mere `true`."""
+    """An agent's heartbeat. Agents of older releases send just `true`."""
 
     sends_tokens: bool = True
-    """Whether the agent's calls carry the tokens of its callers."""
+    """Whether the agent forwards its callers' tokens."""
     node_id: str = ""
-    """Tells the agent from another host that has its name; empty from agents that do not send it."""
+    """Distinguishes the agent from another host with the same name; empty from agents that do not send it."""
     trust: str = ""
-    """Version of the trusted node CAs that the agent follows."""
+    """The version of the trusted node CAs that the agent uses."""
 
 
 class AgentsReport(_Body, frozen=True):
-    """A server's report to the leader: the nodes that do not follow a change of the cluster yet."""
+    """A server's report to the leader on the nodes that have not picked up a cluster-wide change yet."""
 
     without_tokens: list[str]
     trust: str
     """Version of the trusted node CAs, as the server knows it."""
     without_trust: list[str]
-    """Nodes that follow another version."""
+    """Nodes that use another version."""
 
 
 class CertificateRequest(_Body, frozen=True):
@@ -139,7 +139,7 @@ class CertificateRequest(_Body, frozen=True):
 
     csr_pem: str
     node: str = ""
-    """The new name of a client that has been renamed; empty: the one that its certificate has."""
+    """The new name of a renamed client; empty to keep the name in its certificate."""
 
 
 class CertificateReply(_Body, frozen=True):
@@ -150,7 +150,7 @@ class CertificateReply(_Body, frozen=True):
 
 
 class JoinHello(_Body, frozen=True):
-    """The first call of a joining host: the server answers with its proof that it knows the token."""
+    """The first call of a joining host. The server responds with proof that it knows the token."""
 
     token: bytes
     """`JoinToken.public_part`."""
@@ -158,7 +158,7 @@ class JoinHello(_Body, frozen=True):
 
 
 class JoinRequest(_Body, frozen=True):
-    """The second call of a joining host; `proof` is over the other fields."""
+    """The second call of a joining host; `proof` covers the other fields."""
 
     token: bytes
     node: str
@@ -173,12 +173,12 @@ class JoinReply(_Body, frozen=True):
     trusted: str
     settings: str
     cluster_key: bytes = b""
-    """For servers."""
+    """Sent only to servers."""
 
 
 class HeartbeatReply(_Body, frozen=True):
-    """`servers`: (name, address) of every server, any of which may be asked. `beat_every_s`: how often the agent is
-    to send a heartbeat; with more agents less often."""
+    """`servers`: (name, address) of every server; the agent may use any of them. `beat_every_s`: the heartbeat
+    interval, which grows with the number of agents."""
 
     known_leader: bool
     last_contact_ms: int
@@ -190,7 +190,7 @@ class HeartbeatReply(_Body, frozen=True):
     trust: str = ""
     """Version of the trusted node CAs; empty: the servers issue no node certificates."""
     external: str = ""
-    """Version of the checks of external nodes that the agent makes; empty: it makes none."""
+    """Version of the external node checks assigned to the agent; empty if it has none."""
 
 
 T = TypeVar("T")
@@ -199,24 +199,24 @@ ACL_COMMANDS = frozenset({
     "UpsertToken", "DeleteToken", "BootstrapACL", "UpsertPolicy", "DeletePolicy", "UpsertRole", "DeleteRole",
     "UpsertAuthMethod", "DeleteAuthMethod", "UpsertBindingRule", "DeleteBindingRule",
 })  # fmt: skip
-"""Commands of access control: written by the verb ``acl.write``, which asks for a token that may."""
+"""ACL commands. They are written with the verb ``acl.write``, which checks the caller's token."""
 SERVERS_ONLY = frozenset({
     "AddCARoot", "RetireCARoot", "ForgetRequests", "Batch", "SetPublicCertificate", "DeletePublicCertificate",
     "SetAcmeAccount", *ACL_COMMANDS,
 })  # fmt: skip
-"""Commands that a client agent may not write. Otherwise one stolen host could add a root certificate, and so take any
-identity, or give itself a management token. Batches, which may hold such commands, go by ``batch.write``."""
+"""Commands that a client agent may not write. Otherwise one compromised host could add a root certificate and assume
+any identity, or give itself a management token. Batches may contain such commands, so they use ``batch.write``."""
 QUERIES_SERVERS_ONLY = frozenset({"internal.ca_signing_material", "acl.tokens"})
-"""Queries that a client agent may not ask: they return the certificate authority's sealed key and tokens."""
+"""Queries that a client agent may not run, because they return the CA's encrypted key or tokens."""
 VERBS_SERVERS_ONLY = frozenset({"raft.add_peer", "raft.leave", "raft.standing"})
-"""Verbs that a client agent may not use: a server joins by asking for itself, with a server's certificate."""
+"""Verbs that a client agent may not use. A joining server adds itself, using a server certificate."""
 
 TOKEN_QUERIES = ("kv.", "acl.token", "acl.list")
-"""Beginnings of the queries whose answer depends on the token that they come with."""
+"""Prefixes of the queries whose result depends on the caller's token."""
 
 
 def command_name(raw: bytes | bytearray | memoryview | msgspec.Raw) -> str:
-    """Return a command's tag from its MessagePack form, an array led by a short text. Raises BadRequest."""
+    """Return a command's tag: the first element of its MessagePack array, a short string. Raises BadRequest."""
     head = bytes(memoryview(raw)[:64])
     if not head or not 0x90 <= head[0] <= 0x9F:
         raise BadRequest("malformed command: expected an array that starts with the command name")

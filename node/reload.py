@@ -1,4 +1,4 @@
-"""Reloading ``cluster.toml``: which changed keys a running node takes over, and which need a restart."""
+"""Reloading ``cluster.toml``: which changed keys a running node applies, and which need a restart."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ LIVE_KEYS = (
     "zone", "meta", "enable_script_checks", "external_checks", "https_cert_file", "https_key_file",
     "grpc_tls_cert_file", "grpc_tls_key_file",
 )  # fmt: skip
-"""Keys of the node's own section that a running node takes over."""
+"""Keys of the node's own section that can change without a restart."""
 LIVE_CLIENT_KEYS = ("bind_address", "advertise_address")
-"""A server listens at the one, and the other stands in raft's membership: there they need a restart."""
+"""On a server these need a restart: it listens on the first, and the second is part of the Raft membership."""
 
 
 class Changes(msgspec.Struct, frozen=True, rename="pascal"):
-    """Changed keys as they stand in the file, such as ``nodes.web-1.zone``."""
+    """Changed keys by their path in the file, such as ``nodes.web-1.zone``."""
 
     applied: tuple[str, ...]
     need_restart: tuple[str, ...]
@@ -51,5 +51,5 @@ def _values(config: ClusterConfig, name: str) -> dict[str, Any]:
         values |= {f"{table}.{key}": value for key, value in msgspec.structs.asdict(struct).items()}
     values = {key.removesuffix("_s"): value for key, value in values.items()}
     if config.nodes[name].is_server:
-        return values  # servers tell each other when they move
+        return values  # servers announce their own address changes
     return values | {f"nodes.{node.name}.advertise_address": node.rpc_endpoint for node in config.servers()}

@@ -24,15 +24,15 @@ class FaultFilter:
 
     @property
     def blocked(self) -> frozenset[str]:
-        """The peers blocked now."""
+        """The currently blocked peers."""
         return self._blocked
 
     def blocks(self, node: str, direction: str = "in") -> bool:
-        """Return whether messages of `node` ("in") or to it ("out") are dropped."""
+        """Return whether messages from `node` ("in") or to it ("out") are dropped."""
         return node in self._blocked and (direction == "in" or not self._one_way)
 
     def block(self, nodes: Iterable[str], *, one_way: bool = False) -> list[str]:
-        """Block exactly these peers; an empty list ends the partition. Raises Refused where faults are off."""
+        """Block exactly these peers; an empty list ends the partition. Raises Refused if fault injection is off."""
         if not self._enabled:
             raise Refused(
                 "fault injection is off: set cluster.fault_injection = true (local clusters only)", http_status=403

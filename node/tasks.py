@@ -1,4 +1,4 @@
-"""Background tasks of a node: none is started any more once their owner is closed."""
+"""Background tasks of a node. No new task starts after their owner is closed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from proxy.net import tasks
 
 
 class Tasks(tasks.Tasks):
-    """As those of a sidecar, but after `close` a task is cancelled before it starts."""
+    """Like a sidecar's task set, except that a task spawned after `close` is cancelled before it starts."""
 
     log = logging.getLogger("lictor.node")
     _closed = False
@@ -30,7 +30,7 @@ class Tasks(tasks.Tasks):
 
 
 async def set_in_time(event: asyncio.Event, timeout_s: float | None) -> bool:
-    """Wait for an event; return whether it is set before the time has passed."""
+    """Wait for an event; return whether it was set before the timeout."""
     try:
         async with asyncio.timeout(timeout_s):
             return await event.wait()

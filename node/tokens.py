@@ -1,8 +1,8 @@
-"""Tokens: from a request's secret to the rights of its bearer.
+"""ACL tokens: resolves a request's secret to the permissions of its bearer.
 
-A secret is looked up by its hash in the replicated state, as this node has it. Its rights are compiled once and
-cached until a row of access control changes. While no server can be reached, known bearers keep their last rights,
-and unknown secrets are refused, except those of this host's sidecars (:mod:`node.agent.cache.tokens`).
+A secret is looked up by its hash in this node's copy of the replicated state. Its permissions are compiled once and
+cached until an ACL row changes. While no server is reachable, cached bearers keep their last permissions, and unknown
+secrets are rejected, except those of this host's sidecars (:mod:`node.agent.cache.tokens`).
 """
 
 from __future__ import annotations
@@ -50,27 +50,28 @@ log = logging.getLogger("lictor.acl")
 _RESOLVE = timing("lictor_token_seconds", "Time to look up a request's token.", consul="consul.acl.ResolveToken")
 
 caller_token: ContextVar[str] = ContextVar("caller_token", default="")
-"""The secret that the current task sends with its calls to the servers; empty: the node's own identity has to do."""
+"""The secret that the current task sends with its calls to the servers; if empty, only the node's identity is used.
+"""
 
 SECRET_CHARS_MIN = 32
 SECRET_CHARS_MAX = 512
 KNOWN_MAX = 2048
-"""Size of the cache of bearers; the least recently used is dropped first."""
+"""Size of the LRU cache of bearers."""
 KNOWN_WAIT_S = 1.0
-"""Timeout of the servers' answer for a known bearer."""
+"""How long to wait for the servers when the bearer is cached."""
 UNKNOWN_WAIT_S = 2.0
-"""The same for an unknown secret: longer than most elections take."""
+"""How long to wait for an unknown secret: longer than most elections take."""
 FOLLOW_WAIT_S = 300.0
 RETRY_S = 1.0
 OUTAGE_S = 5.0
-"""For this long after a lookup has failed, and while there is no leader, known bearers do not wait for a server."""
+"""For this long after a failed lookup, and while there is no leader, cached bearers do not wait for a server."""
 NOT_FOUND = "ACL not found"
 ANONYMOUS_NAME = "anonymous"
-"""What Consul shows as the secret of the anonymous token, and takes for it."""
+"""The anonymous token's secret, as Consul shows and accepts it."""
 
 
 def load_secret(path: str, *, chars_min: int = SECRET_CHARS_MIN) -> str:
-    """Read the first management token. Raises PkiError: missing, short, or open to others."""
+    """Read the initial management token. Raises PkiError if it is missing, too short, or readable by others."""
     file = Path(path)
     try:
         mode = file.stat().st_mode & 0o777
@@ -87,7 +88,7 @@ def load_secret(path: str, *, chars_min: int = SECRET_CHARS_MIN) -> str:
 
 
 def _secret_of(config: ClusterConfig) -> str:
-    """Return the first management token. Where only this host can guess, as in tests, it may be short."""
+    """Return the initial management token. It may be short in a loopback-only cluster, as in tests."""
     return load_secret(config.acl_token_file, chars_min=1 if config.is_local else SECRET_CHARS_MIN)
 
 
@@ -97,7 +98,7 @@ def hash_of(secret: str) -> str:
 
 
 def key_of(secret: str) -> str:
-    """Return what a request's secret is looked up by: its hash; empty for the anonymous token, also by its name."""
+    """Return the lookup key of a secret: its hash, or "" for the anonymous token, even if it is given by name."""
     return "" if secret in ("", ANONYMOUS_NAME) else hash_of(secret)
 
 
@@ -112,7 +113,7 @@ def calling_with(secret: str) -> Iterator[None]:
 
 
 def bearer_token(headers: Mapping[str, str], query_token: str = "") -> str:
-    """Return the secret in a request, from the places where Consul's clients put it; empty if it has none."""
+    """Return the secret in a request, from any location that Consul clients use; empty if there is none."""
     if query_token:
         return query_token
     if token := headers.get("X-Consul-Token"):
@@ -123,7 +124,7 @@ def bearer_token(headers: Mapping[str, str], query_token: str = "") -> str:
 
 @dataclass(frozen=True, slots=True)
 class Bearer:
-    """The bearer of a token, and the rights of the token."""
+    """The bearer of a token, and the token's permissions."""
 
     accessor_id: str
     authorizer: Authorizer
@@ -143,14 +144,14 @@ class Tokens:
         management_secret: str = "",
         clock: Callable[[], float] = time.time,
     ) -> None:
-        """``management_secret``: its bearer may do everything on this node, whatever the state says, so that the
-        operator of a host is never locked out."""
+        """``management_secret``: grants all permissions on this node regardless of the state, so that a host's
+        operator is never locked out."""
         self._backend, self._datacenter, self._clock = backend, datacenter, clock
         self.default = WRITE if default_allow else DENY
         self._own_hash = hash_of(management_secret) if management_secret else ""
         self._own_bearer = Bearer("", ALLOW_ALL)
         self._known: OrderedDict[str, tuple[Any, Bearer | None]] = OrderedDict()
-        """By hash: the answer of the state, and the bearer compiled from it."""
+        """By hash: the query result, and the bearer compiled from it."""
         self.saved_grants: Callable[[str], Grants | None] = lambda hashed: None
         """Returns what is cached on disk for a hash; used only while no server responds."""
         self._failed_at = -math.inf
@@ -163,7 +164,7 @@ class Tokens:
             return await self.resolve_hash(key_of(secret))
 
     async def resolve_hash(self, hashed: str) -> Bearer:
-        """As `resolve`, by the secret's hash; empty: the anonymous bearer."""
+        """Like `resolve`, by the secret's hash; an empty hash is the anonymous bearer."""
         if hashed and self._own_hash and hmac.compare_digest(hashed, self._own_hash):
             return self._own_bearer
         bearer = await self._look_up(hashed)
@@ -172,7 +173,7 @@ class Tokens:
         return bearer
 
     def known_now(self, hashed: str) -> Bearer | None:
-        """Return the bearer if it is known without waiting; the same object as long as its rights are unchanged."""
+        """Return the bearer if that needs no waiting; the same object as long as its permissions are unchanged."""
         if hashed and hashed == self._own_hash:
             return self._own_bearer
         found = self._backend.query_now("acl.resolve", self._params(hashed))
@@ -232,10 +233,10 @@ class Tokens:
     async def until_withdrawn(
         self, hashed: str, still: Callable[[Bearer], bool], on_grants: Callable[[Grants], None] | None = None
     ) -> str:
-        """Return once the token has been deleted, has expired, or ``still(bearer)`` is false: which of them, as the
-        predicate of a sentence. Until then ``on_grants`` is called with each version of its permissions."""
+        """Wait until the token is deleted or expires, or ``still(bearer)`` is false. Return which, as a phrase such
+        as "has expired". Until then ``on_grants`` is called with each version of its permissions."""
         if hashed and hashed == self._own_hash:
-            await asyncio.get_running_loop().create_future()  # it is never withdrawn: wait until cancelled
+            await asyncio.get_running_loop().create_future()  # it is never revoked: wait until cancelled
         params = self._params(hashed)
         index, wait_s = 0, 0.0
         while True:
@@ -272,7 +273,7 @@ def tokens_of(config: ClusterConfig, backend: Backend) -> Tokens:
 
 
 def first_token_of(config: ClusterConfig, seal: Callable[[str, str], bytes]) -> Token | None:
-    """Return the cluster's first management token if the configuration names its file. Raises PkiError."""
+    """Return the initial management token if the configuration specifies its file. Raises PkiError."""
     if not (config.acl_enabled and config.acl_token_file):
         return None
     secret, accessor_id = _secret_of(config), str(uuid.uuid4())
@@ -286,7 +287,7 @@ def first_token_of(config: ClusterConfig, seal: Callable[[str, str], bytes]) -> 
 
 
 def bearer_of(grants: Grants, default: int) -> Bearer:
-    """Return the bearer with a token's compiled rights. With rules that this version cannot parse it has none."""
+    """Return the bearer with a token's compiled permissions; none if this version cannot parse its rules."""
     texts = [*grants.rules]
     texts += [service_rules(one.service_name) for one in grants.service_identities]
     texts += [node_rules(one.node_name) for one in grants.node_identities]
@@ -328,7 +329,7 @@ class AgentTokens:
         "acl_replication_token": "replication",
     }
     _PREFIX = "secret:"
-    """Begins a value that is a secret; one without it is a hash, as older releases stored."""
+    """Marks a value as a secret. A value without it is a hash, as stored by older releases."""
 
     def __init__(self, path: Path | None = None) -> None:
         self._path = path
@@ -348,7 +349,7 @@ class AgentTokens:
             )
 
     def without_secret(self) -> list[str]:
-        """Return the kinds of which only the hash is known, since an older release stored them."""
+        """Return the token kinds for which an older release stored only the hash."""
         return [kind for kind, held in self._held.items() if not held.startswith(self._PREFIX)]
 
     def in_use(self) -> dict[str, str]:
@@ -368,7 +369,7 @@ class AgentTokens:
         return self._held.get(kind) or self._held.get("default", "")
 
     def set(self, kind: str, secret: str) -> None:
-        """Set one, durably; an empty secret clears it. Raises KeyError for an unknown kind, OSError."""
+        """Set a token, durably; an empty secret clears it. Raises KeyError for an unknown kind, OSError."""
         kind = self.OLD_NAMES.get(kind, kind)
         if kind not in self.KINDS:
             raise KeyError(kind)
@@ -382,12 +383,12 @@ class AgentTokens:
 
 @dataclass(frozen=True, slots=True)
 class AccessControl:
-    """A node's token resolver and own tokens. Nodes without access control have none."""
+    """A node's token resolver and agent tokens. Exists only if ACLs are enabled."""
 
     tokens: Tokens
     agent_tokens: AgentTokens
     _accessors: dict[str, str] = field(default_factory=dict)
-    """By hash: the accessor IDs of the agent's own tokens, to name them once they are gone."""
+    """By hash: the accessor IDs of the agent's tokens, to identify them after they are deleted."""
 
     def hash_for(self, secret: str, kind: str = "default") -> str:
         """Return the hash of a request's secret, or of the agent's own token for requests without one; empty:

@@ -1,4 +1,4 @@
-"""The tables of a ``cluster.toml`` as text."""
+"""Serializes the tables of a ``cluster.toml``."""
 
 from __future__ import annotations
 
@@ -28,4 +28,4 @@ def _key(name: str) -> str:
 def _value(value: Any) -> str:
     if isinstance(value, Mapping):
         return "{ " + ", ".join(f"{_key(key)} = {_value(inner)}" for key, inner in value.items()) + " }"
-    return json.dumps(value, ensure_ascii=False)  # JSON's texts, numbers, booleans and lists are TOML's too
+    return json.dumps(value, ensure_ascii=False)  # JSON strings, numbers, booleans and lists are valid TOML

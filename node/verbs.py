@@ -1,7 +1,7 @@
-"""Verbs: what nodes ask of servers beside reading and writing rows. Each is a type, whose fields are what is given.
+"""Verbs: server operations other than reading and writing rows. Each is a type whose fields are its parameters.
 
-A verb travels as its name, with its fields by name (`node.protocol.OperatorRequest`): servers of other releases may
-know fewer fields, or more. Those of the mesh's traffic are in `node.mesh.reports`.
+A verb is sent as its name and its named fields (`node.protocol.OperatorRequest`), because servers of other releases
+may know fewer or more fields. The verbs for mesh traffic are in `node.mesh.reports`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Text = Annotated[str, msgspec.Meta(min_length=1)]
 
 
 class Verb(msgspec.Struct, Generic[Answer], frozen=True, omit_defaults=True):
-    """Base of all verbs. ``Answer`` is the type of the answer."""
+    """Base class of all verbs. ``Answer`` is the result type."""
 
     verb: ClassVar[str]
 
@@ -30,13 +30,13 @@ V = TypeVar("V", bound=Verb[Any])
 
 
 async def ask(backend: Reads, asked: Verb[A]) -> A:
-    """Run a verb, on the leader if it is the leader's. Raises NodeError."""
+    """Run a verb, on the leader if it requires that. Raises NodeError."""
     answer: A = await backend.operator(asked.verb, msgspec.to_builtins(asked, builtin_types=(bytes,)))
     return answer
 
 
 def asked_as(kind: type[V], params: Mapping[str, Any]) -> V:
-    """Return a verb as it arrived. Raises BadRequest, which names the field."""
+    """Decode a received verb. Raises BadRequest, which names the invalid field."""
     try:
         asked: V = msgspec.convert(dict(params), kind)
     except msgspec.ValidationError as error:
@@ -66,15 +66,15 @@ class RaftConfiguration(TypedDict):
 
 
 class AskConfiguration(Verb[RaftConfiguration], frozen=True):
-    """The servers, as the leader knows them."""
+    """Return the servers, as the leader knows them."""
 
     verb = "raft.configuration"
     consistent: bool = False
-    """Whether a quorum has to confirm that it leads."""
+    """Whether a quorum must confirm the leadership first."""
 
 
 class AddPeer(Verb[None], frozen=True):
-    """Add a server: it votes once it has caught up."""
+    """Add a server. It becomes a voter once it has caught up."""
 
     verb = "raft.add_peer"
     id: Text
@@ -88,18 +88,18 @@ class RemovePeer(Verb[None], frozen=True):
     id: str = ""
     address: str = ""
     asked: str = ""
-    """The leader that was asked before, whose answer got lost."""
+    """The leader that received the previous attempt, whose response was lost."""
 
 
 class Leave(Verb[None], frozen=True):
-    """Remove the asking server; answered when a quorum knows of it."""
+    """Remove the calling server; completes when a quorum has committed the removal."""
 
     verb = "raft.leave"
     id: Text
 
 
 class TransferLeader(Verb[None], frozen=True):
-    """Hand leadership over, to this server or any."""
+    """Transfer leadership to the given server, or to any."""
 
     verb = "raft.transfer_leader"
     id: str = ""
@@ -108,7 +108,7 @@ class TransferLeader(Verb[None], frozen=True):
 
 
 class RaftMember(TypedDict):
-    """A server, as another knows it."""
+    """A server, as seen by another server."""
 
     id: str
     address: str
@@ -137,7 +137,7 @@ class RaftStatus(TypedDict):
 
 
 class AskStatus(Verb[RaftStatus], frozen=True):
-    """The answering server's own view."""
+    """Return the responding server's own view of Raft."""
 
     verb = "raft.status"
 
@@ -149,33 +149,33 @@ class LeaderAddress(Verb[str], frozen=True):
 
 
 class PeerAddresses(Verb[list[str]], frozen=True):
-    """The addresses of the servers that vote."""
+    """The addresses of the voters."""
 
     verb = "status.peers"
 
 
 class KnownServer(TypedDict):
-    """A server and where it is."""
+    """A server and its address."""
 
     Node: str
     Address: str
 
 
 class KnownServers(TypedDict):
-    """A node's view of the servers. ``Connected``: the one that it talks to."""
+    """A node's view of the servers. ``Connected``: the one that it is connected to."""
 
     Servers: list[KnownServer]
     Connected: str
 
 
 class AskServers(Verb[KnownServers], frozen=True):
-    """The servers, as the asked node knows them; never sent to another."""
+    """Return the servers that the receiving node knows; never forwarded."""
 
     verb = "node.servers"
 
 
 class AskRows(Verb[dict[str, int]], frozen=True):
-    """How many rows the larger tables of a server's state have."""
+    """Return the row counts of the larger tables in a server's state."""
 
     verb = "state.rows"
 
@@ -187,7 +187,7 @@ class Blocked(TypedDict):
 
 
 class Block(Verb[Blocked], frozen=True):
-    """Drop all frames to and from these nodes, or only those from them; for this node alone."""
+    """Drop all frames to and from these nodes, or only those from them. Affects only the receiving node."""
 
     verb = "faults.block"
     peers: list[str] = []
@@ -195,28 +195,29 @@ class Block(Verb[Blocked], frozen=True):
 
 
 class AskLevel(Verb[int], frozen=True):
-    """The feature level that a server knows. Those of an older release can't answer it."""
+    """Return the feature level that a server supports. Older releases do not implement this verb."""
 
     verb = "level.known"
 
 
 class ReachLevel(Verb[int | None], frozen=True):
-    """Raise the cluster's feature level now, as a write needs it. Refused with the names of the older servers.
+    """Raise the cluster's feature level now, because a write needs it. A rejection names the older servers.
 
-    The result is the level that the leader itself knows, which the caller must check: see `node.levels.check_leader`.
+    The result is the level that the leader itself supports, which the caller must check: see
+    `node.levels.check_leader`.
     """
 
     verb = "level.reach"
     level: int
     by: str
-    """What needs it."""
+    """The feature that needs the level."""
 
 
-# -- autopilot and the authorities ---------------------------------------------------------------------------------
+# -- autopilot and the CAs -----------------------------------------------------------------------------------------
 
 
 class AutopilotServer(TypedDict):
-    """A server as autopilot's health shows it."""
+    """A server in autopilot's health report."""
 
     ID: str
     Name: str
@@ -257,19 +258,19 @@ class AutopilotSettings(TypedDict):
 
 
 class AskHealth(Verb[AutopilotHealth], frozen=True):
-    """The health of the servers."""
+    """Return the health of the servers."""
 
     verb = "autopilot.health"
 
 
 class AskSettings(Verb[AutopilotSettings], frozen=True):
-    """Autopilot's settings as they are acted on."""
+    """Return autopilot's effective settings."""
 
     verb = "autopilot.configuration"
 
 
 class RotateRoot(Verb[dict[str, Any]], frozen=True):
-    """Make a new root of the mesh's authority; the same request id makes one. Answered with the ``CARoot``."""
+    """Create a new root for the mesh CA and return the ``CARoot``. Idempotent for the same request ID."""
 
     verb = "ca.rotate"
     request_id: str = ""
@@ -284,11 +285,11 @@ class JoinTokenAnswer(TypedDict):
 
 
 class MakeJoinToken(Verb[JoinTokenAnswer], frozen=True):
-    """Make a token for new hosts."""
+    """Create a join token for new hosts."""
 
     verb = "join.token"
     role: str | None = None
-    """``client`` where nothing is said, or ``server``."""
+    """``client`` (the default) or ``server``."""
     ttl_s: float | None = None
 
 
@@ -299,23 +300,24 @@ class RotationAnswer(TypedDict):
 
 
 class RotateNodeCa(Verb[RotationAnswer], frozen=True):
-    """Begin to replace the node CA."""
+    """Start a rotation of the node CA."""
 
     verb = "node_ca.rotate"
 
 
 class RotationStatus(TypedDict):
-    """How far a rotation of the node CA is."""
+    """The progress of a node CA rotation."""
 
     Step: str
-    """``trust``: the new CA becomes trusted beside the old one. ``retire``: it signs. Empty: none is in progress."""
+    """``trust``: nodes start to trust the new CA too. ``retire``: the new CA signs. Empty: no rotation is in
+    progress."""
     WaitsFor: list[str]
-    """Nodes that have not followed the step yet."""
+    """Nodes that have not completed the step yet."""
     OldTrustedUntil: str
 
 
 class AskNodeCa(Verb[RotationStatus], frozen=True):
-    """How far the rotation of the node CA is."""
+    """Return the progress of the node CA rotation."""
 
     verb = "node_ca.status"
 
@@ -331,7 +333,7 @@ class NewToken(TypedDict):
 
 
 class Login(Verb[NewToken], frozen=True):
-    """Give a token for another system's one. ``meta`` is shown in its description."""
+    """Exchange another system's token for an ACL token. ``meta`` appears in its description."""
 
     verb = "acl.login"
     method: str
@@ -340,14 +342,14 @@ class Login(Verb[NewToken], frozen=True):
 
 
 class Logout(Verb[bool], frozen=True):
-    """Delete a token that was given by a login."""
+    """Delete a token that was created by a login."""
 
     verb = "acl.logout"
     token: str = ""
 
 
 class LoginUrl(Verb[str], frozen=True):
-    """Where a browser logs in. The program that logs in sends ``client_nonce`` at the beginning and at the end."""
+    """Return the URL for a browser login. The client sends the same ``client_nonce`` to start and to finish it."""
 
     verb = "acl.oidc_url"
     method: str
@@ -357,7 +359,7 @@ class LoginUrl(Verb[str], frozen=True):
 
 
 class LoginCallback(Verb[NewToken], frozen=True):
-    """Finish a login by browser: what the provider gave it."""
+    """Finish a browser login with the values that the provider returned."""
 
     verb = "acl.oidc_callback"
     method: str
@@ -367,7 +369,7 @@ class LoginCallback(Verb[NewToken], frozen=True):
 
 
 class Outcome(TypedDict):
-    """What became of a command: ``refusal`` is its code, text and HTTP status."""
+    """The outcome of a command. ``refusal`` is the code, message and HTTP status of a rejection."""
 
     index: int
     value: Any
@@ -375,18 +377,18 @@ class Outcome(TypedDict):
 
 
 class WriteAcl(Verb[Outcome], frozen=True):
-    """Write a command of access control, as MessagePack, if the caller's token may (`node.server.acl_writes`)."""
+    """Write a MessagePack-encoded ACL command, if the caller's token allows it (`node.server.acl_writes`)."""
 
     verb = "acl.write"
     token: str
     command: bytes
     request_id: str
     secret: str = ""
-    """That of the token which the command writes."""
+    """The secret of the token that the command writes."""
 
 
 class WriteBatch(Verb[Outcome], frozen=True):
-    """Write a batch, as MessagePack, if the caller's token may write all of it (`node.server.batch_writes`)."""
+    """Write a MessagePack-encoded batch, if the caller's token allows all of it (`node.server.batch_writes`)."""
 
     verb = "batch.write"
     token: str
@@ -395,7 +397,7 @@ class WriteBatch(Verb[Outcome], frozen=True):
 
 
 class OpenSecrets(Verb[dict[str, str]], frozen=True):
-    """Open sealed secrets, by name, if the caller's token may write tokens."""
+    """Decrypt secrets, by name, if the caller's token may write tokens."""
 
     verb = "acl.secrets"
     token: str
@@ -406,18 +408,18 @@ class OpenSecrets(Verb[dict[str, str]], frozen=True):
 
 
 class SealKey(Verb[str], frozen=True):
-    """Encrypt the private key of a certificate, or the key of an external account that orders one."""
+    """Encrypt a certificate's private key, or the key of an ACME external account."""
 
     verb = "certificate.seal"
     name: str = ""
     certificate: str = ""
     key: str = ""
     account: bool = False
-    """Whether the key is an account's."""
+    """Whether this is an account key."""
 
 
 class OpenKeys(Verb[dict[str, str]], frozen=True):
-    """The keys of the certificates that a gateway's listeners name, by certificate; for the node that it runs on."""
+    """Return the keys of the certificates that a gateway's listeners use. Only for the node that runs the gateway."""
 
     verb = "certificate.open"
     gateway: str = ""
@@ -430,10 +432,10 @@ class OpenKeys(Verb[dict[str, str]], frozen=True):
 
 
 class PlaceDemands(msgspec.Struct, frozen=True):
-    """What is asked for at one sidecar or gateway."""
+    """The demand at one sidecar or gateway."""
 
     limits: tuple[str, ...]
-    """The shared limits that hold there."""
+    """The shared limits that apply there."""
     demands: tuple[Demand, ...] = ()
 
 
@@ -446,7 +448,7 @@ class SharedOut(TypedDict):
 
 
 class ShareLimits(Verb[SharedOut], frozen=True):
-    """The shares of limits that several sidecars have together, by sidecar; for what is asked for at an agent's."""
+    """Report the demand at an agent's sidecars, and return each sidecar's share of the shared limits."""
 
     verb = "mesh.limits"
     node: str

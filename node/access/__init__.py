@@ -1,1 +1,1 @@
-"""The rights that writes, queries and calls need; `node.tokens` tells which rights a request has."""
+"""The ACL permissions that writes, queries and calls require. `node.tokens` resolves those that a request has."""

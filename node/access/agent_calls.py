@@ -1,8 +1,8 @@
-"""Access control on a server's RPC port: what client agents may ask of it.
+"""ACL enforcement on a server's RPC port: what client agents may request.
 
-A call may do what the agent's own identity allows, which is proved by its certificate, and what the token that comes
-with the call allows. So whoever has stolen a host's certificate can keep that host's services registered and look for
-others, and needs a token for everything else. Calls of other servers are not checked: those have checked them.
+A call has the permissions of the agent's own identity, proven by its certificate, plus those of the token sent with
+the call. So a stolen host certificate can keep that host's services registered and discover others, but everything
+else needs a token. Calls from other servers are not checked, because those servers have checked them.
 """
 
 from __future__ import annotations
@@ -27,18 +27,18 @@ from raftstate.model.catalog import serves_gateway
 from raftstate.state import commands as c
 
 EVENTS = "_lictor/events/"
-"""Keys below it hold user events."""
+"""The key prefix of user events."""
 COORDINATES = "_lictor/coordinates/"
-"""Keys below it hold the coordinates of nodes."""
+"""The key prefix of node coordinates."""
 _SHARED = (EVENTS, COORDINATES)
-"""Every agent reads the keys below these."""
+"""Key prefixes that every agent may read."""
 _OPEN_VERBS = frozenset({
     v.LeaderAddress.verb, v.PeerAddresses.verb, v.AskStatus.verb, v.AskServers.verb, v.ReachLevel.verb,
     v.WriteAcl.verb, v.OpenSecrets.verb, v.WriteBatch.verb, v.SealKey.verb, v.OpenKeys.verb,
     v.ShareLimits.verb, v.Login.verb, v.Logout.verb, v.LoginUrl.verb, v.LoginCallback.verb,
     mesh.REPORT, mesh.TRAFFIC, mesh.CALLS, mesh.TRY, mesh.TRIED, ListExternal.verb, *OF_AN_AGENT,
 })  # fmt: skip
-"""Verbs that need nothing, or check a token themselves."""
+"""Verbs that need no permission, or check a token themselves."""
 _READING_VERBS = frozenset({v.AskConfiguration.verb, v.AskHealth.verb, v.AskSettings.verb, mesh.SEEN})
 _KEYS = frozenset({"kv.list", "kv.keys", "kv.locked"})
 
@@ -47,11 +47,10 @@ Keep = Callable[[Any], Any]
 
 
 class AgentCalls:
-    """Checks the calls of client agents. `ask` reads this server's state."""
+    """Authorizes the calls of client agents. `ask` reads this server's state."""
 
     def __init__(self, tokens: Tokens, ask: Ask, *, tokens_required: Callable[[], bool]) -> None:
-        """``tokens_required``: whether calls without the field for a token, as older agents send them, are
-        checked."""
+        """``tokens_required``: whether to check calls that have no token field, as sent by older agents."""
         self._tokens, self._ask, self._required = tokens, ask, tokens_required
 
     def checked(self, token: str | None) -> bool:
@@ -63,11 +62,11 @@ class AgentCalls:
         return self._tokens.known_now(key_of(token or "")) is not None
 
     async def write(self, node: str, token: str | None, command: Any) -> None:
-        """Check a command. Raises Refused (403)."""
+        """Authorize a command. Raises Refused (403)."""
         if not self.checked(token):
             return
         if isinstance(command, c.UpsertPreparedQuery) and command.query.token_hash:
-            # By the hash alone one could use a token whose secret one does not know.
+            # Otherwise a caller could use a token by its hash alone, without knowing its secret.
             raise Refused("a prepared query with a token must be written with acl.write", http_status=403)
         if not _is_own_registration(command, node):
             needs = await _needs(command, self._ask)
@@ -82,7 +81,7 @@ class AgentCalls:
         return [] if query == "health.node" else await self._ask(query, params)
 
     async def read(self, node: str, token: str | None, name: str, params: Mapping[str, Any]) -> Keep | None:
-        """Check a query; return a filter for its value, if parts of it may be unreadable. Raises Refused (403)."""
+        """Authorize a query; return a filter for its value, if parts of it may be hidden. Raises Refused (403)."""
         if not self.checked(token):
             return None
         if name == "kv.get" and not str(params.get("key", "")).startswith(_SHARED):
@@ -98,15 +97,15 @@ class AgentCalls:
         return None
 
     def follow(self, token: str | None, name: str) -> None:
-        """Check a subscription, whose rows all callers of the agent share. Raises Refused (403)."""
+        """Authorize a subscription, whose rows are shared by all of the agent's callers. Raises Refused (403)."""
         if self.checked(token) and name.startswith(TOKEN_QUERIES):
             raise Refused(
                 f"Permission denied: {name} depends on a token: use a query, not a subscription", http_status=403
             )
 
     async def sign(self, node: str, token: str | None, service: str, instance: str) -> None:
-        """Check a request for a service's certificate. A node gets those of the services registered on it."""
-        if not self.checked(token) or instance:  # an instance must be registered on the asking node anyway
+        """Authorize a request for a service certificate. A node may get one for each service registered on it."""
+        if not self.checked(token) or instance:  # an instance must be registered on the calling node anyway
             return
         held = await self._ask("catalog.node", {"node": node})
         if held and any(row["Service"] == service for row in held["Services"].values()):
@@ -114,18 +113,18 @@ class AgentCalls:
         await self._require(node, token, [Need("service", WRITE, service)])
 
     async def operate(self, node: str, token: str | None, verb: str) -> None:
-        """Check an operator's verb. Raises Refused (403)."""
+        """Authorize a verb. Raises Refused (403)."""
         if self.checked(token) and verb not in _OPEN_VERBS:
             await self._require(node, token, [Need("operator", READ if verb in _READING_VERBS else WRITE)])
 
     async def tap(self, node: str, token: str | None, params: Mapping[str, Any]) -> None:
-        """Check a question for a service's calls as they happen: paths may tell much. Raises Refused (403)."""
+        """Authorize a tap on a service's live calls, whose paths may be sensitive. Raises Refused (403)."""
         if self.checked(token):
             service = mesh.read(params.get("request"), mesh.TapRequest).tap.service
             await self._require(node, token, [Need("service", WRITE, service)])
 
     async def snapshot(self, node: str, token: str | None) -> None:
-        """Check the reading or restoring of a snapshot. Raises Refused (403)."""
+        """Authorize saving or restoring a snapshot. Raises Refused (403)."""
         if self.checked(token):
             await self._require(node, token, [Need("acl", WRITE)])
 
@@ -145,7 +144,7 @@ def _node_authorizer(node: str) -> Authorizer:
 
 
 async def _needs(command: Any, ask: Ask) -> list[Need]:
-    """Return a command's needs, as `needs_of` does, but for commands that endpoints write with needs of their own."""
+    """Like `needs_of`, except for commands whose HTTP endpoints require different permissions."""
     match command:
         case c.KVSet() if command.key.startswith(EVENTS):
             return [Need("event", WRITE, _event_name(command.value), otherwise=Need("key", WRITE, command.key))]
@@ -154,7 +153,7 @@ async def _needs(command: Any, ask: Ask) -> list[Need]:
         case c.KVSet() if command.key.startswith(COORDINATES):
             node = command.key.removeprefix(COORDINATES)
             return [Need("node", WRITE, node, otherwise=Need("key", WRITE, command.key))]
-        case c.RenameNode():  # the name that it takes is nobody's
+        case c.RenameNode():  # the new name is unused
             return [Need("node", WRITE, command.node)]
         case c.DeregisterNode():  # `force-leave`
             return [Need("node", WRITE, command.node, otherwise=Need("operator", WRITE))]
@@ -170,7 +169,7 @@ def _event_name(value: bytes) -> str:
 
 
 def _is_own_registration(command: Any, node: str) -> bool:
-    """Whether a command changes nothing but services and checks of this node."""
+    """Whether a command changes only this node's services and checks."""
     match command:
         case c.CatalogRegister():
             rows = (command.node, command.service, *command.checks)
@@ -184,8 +183,8 @@ def _is_own_registration(command: Any, node: str) -> bool:
 
 
 def _registered(held: Any, command: Any) -> set[str]:
-    """Return the services on a node, the one that the command's proxy answers for already, and the proxy's own name
-    if it serves a gateway on that node."""
+    """Return the services on a node, the service that the command's proxy already fronts, and the proxy's own name if
+    it serves a gateway on that node."""
     if not held:
         return set()
     services, service = held["Services"], getattr(command, "service", None)

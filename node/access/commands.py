@@ -1,7 +1,7 @@
 """The permissions that each command needs, checked wherever a handler writes.
 
-Source: the "ACL required" tables of Consul's API pages. Some depend on the stored state: to replace or remove a
-service takes the permission for the name under which it is registered.
+Source: the "ACL required" tables of Consul's API pages. Some depend on the stored state: replacing or removing a
+service requires the permission for the name under which it is registered.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ async def needs_of(command: Any, ask: Ask) -> tuple[Need, ...]:
         return known(command)
     find = BY_STATE.get(type(command))
     if find is None:
-        from raftstate.state.families import write_permission  # as in `node.levels`: client agents seldom need it
+        from raftstate.state.families import write_permission  # imported late: client agents seldom need it
 
         permission = write_permission(type(command))
         return (Need(permission, WRITE),) if permission else (Need("acl", WRITE), Need("operator", WRITE))
@@ -35,7 +35,7 @@ async def needs_of(command: Any, ask: Ask) -> tuple[Need, ...]:
 
 
 def surely_permits(token: Authorizer, command: Any) -> bool:
-    """Whether a token may make a frequent command whatever the state is; where that has to be asked, it is False."""
+    """Whether a token may write a frequent command regardless of the state; False if that depends on the state."""
     if isinstance(command, c.KVSet):
         return token.allows("key", command.key, WRITE)
     # Whatever a registration replaces is a node, or belongs to a node or a service.
@@ -81,10 +81,10 @@ def _same_node(held: dict[str, Any], node: Node) -> bool:
 
 
 def registration_needs(service: ServiceInstance, held_name: str = "") -> list[Need]:
-    """Return the permissions for registering an instance, in whatever way.
+    """Return the permissions for registering an instance, through any endpoint.
 
-    They are for its own name, for that of the service that it answers for as a proxy, and for ``held_name``, under
-    which its id is registered now.
+    They cover its own name, the destination service if it is a proxy, and ``held_name``, under which its ID is
+    currently registered.
     """
     names = dict.fromkeys((service.service, destination_of(service)))
     needs = [service_write(name) for name in names if name]
@@ -107,8 +107,8 @@ async def _checks_needs(
 ) -> list[Need]:
     """Return the permissions for registering checks on one node.
 
-    A check of an instance needs that for the instance, one of the node that for the node, and so does what the check
-    replaces. ``beside``: an instance that is registered with them.
+    A service check needs the service's permission and a node check needs the node's. The same applies to any check
+    that it replaces. ``beside``: an instance that is registered together with the checks.
     """
     needs: dict[Need, None] = {}
     for check in checks:
@@ -131,7 +131,7 @@ async def _known_check(node: str, check_id: str, ask: Ask) -> Any:
 
 
 async def _held(ask: Ask, node: str) -> Any:
-    """Return a node with its services. A read finds it in any spelling of its name; a write would make another."""
+    """Return a node with its services. The name must match exactly: reads ignore case, but writes do not."""
     found = await ask("catalog.node", {"node": node})
     return found if found and found["Node"]["Node"] == node else None
 
@@ -165,7 +165,7 @@ async def check_needs(node: str, check_id: str, ask: Ask) -> list[Need]:
 
 async def _upsert_intention(command: c.UpsertIntention, ask: Ask) -> list[Need]:
     row = command.intention
-    if not command.resolve:  # the name is that of a service, even if an instance has it as its id
+    if not command.resolve:  # the name is a service name, even if it is also an instance ID
         return [intention_need(row.destination_service or row.destination_name.partition(":")[0], WRITE)]
     needs = {await _destination(ask, row.destination_name, row.destination_service)}
     held = await ask("intentions.get", {"id": row.id}) if row.id else None
@@ -198,25 +198,25 @@ async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, ask: Ask)
     if not isinstance(command, c.SetConfigEntry):
         return needs
     if command.kind not in KINDS:
-        return needs  # the state refuses it
-    if _audits(command.entry):  # that suspends the service's intentions
+        return needs  # the state machine rejects it
+    if _audits(command.entry):  # audit mode suspends the service's intentions
         needs.append(intention_need("*" if KINDS[command.kind].only_name else command.name, WRITE))
-    if KINDS[command.kind].write == "service":  # whoever may write for the whole mesh may lead calls anywhere
+    if KINDS[command.kind].write == "service":  # a mesh-wide writer may route calls anywhere
         needs += [Need("service", READ, name) for name in _led_to(command)]
     return needs
 
 
 def _led_to(command: c.SetConfigEntry) -> list[str]:
-    """Return the other services to which an entry leads calls."""
+    """Return the other services that an entry routes calls to."""
     try:
         entry = check_entry(command.kind, command.name, command.entry)
     except BadEntry:
-        return []  # the state refuses it
+        return []  # the state machine rejects it
     return sorted(set(KINDS[command.kind].references(entry)) - {command.name})
 
 
 def _audits(entry: Mapping[str, Any]) -> bool:
-    """Whether an entry's metadata, in whatever spelling, asks for audit mode."""
+    """Whether an entry's metadata, in any spelling, enables audit mode."""
     return any(isinstance(value, Mapping) and value.get(MODE_KEY) == AUDIT for value in entry.values())
 
 
@@ -227,7 +227,7 @@ async def _session(command: c.SessionDestroy | c.SessionRenew, ask: Ask) -> list
 
 
 async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, ask: Ask) -> list[Need]:
-    """A query needs the permission for its name, and for the one it had; none if it is known by its id alone."""
+    """A query needs the permission for its name and its previous name; none if it has only an ID."""
     names, id = [], ""
     match command:
         case c.UpsertPreparedQuery(query=query):
@@ -309,7 +309,7 @@ BY_COMMAND: dict[type, Callable[[Any], tuple[Need, ...]]] = {
         (c.KVSet, c.KVDelete, c.KVCas, c.KVLock, c.KVUnlock), lambda command: (Need("key", WRITE, command.key),)
     ),
 }
-"""The commands whose permissions follow from themselves."""
+"""The commands whose permissions depend only on the command."""
 BY_STATE: dict[type, Callable[[Any, Ask], Awaitable[list[Need]]]] = {
     c.RegisterService: _register_service,
     c.RegisterCheck: _register_check,
@@ -327,4 +327,4 @@ BY_STATE: dict[type, Callable[[Any, Ask], Awaitable[list[Need]]]] = {
     c.UpsertPreparedQuery: _query,
     c.DeletePreparedQuery: _query,
 }
-"""Those whose permissions depend on the stored state as well."""
+"""The commands whose permissions also depend on the stored state."""

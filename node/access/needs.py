@@ -28,10 +28,11 @@ class Need(msgspec.Struct, frozen=True):
     otherwise: Need | None = None
     """An alternative permission."""
     hidden_as: Need | None = None
-    """What a token is told to lack that may not even read the thing: its name was looked up, not given."""
+    """The permission to report as missing if the token may not even read the resource, whose name was looked up
+    rather than given in the request."""
 
     def known_as(self, given: Need) -> Need:
-        """Return this need for a thing that the request names in another way."""
+        """Return this need for a resource that the request identifies in another way."""
         return msgspec.structs.replace(self, hidden_as=given)
 
     def met(self, authorizer: Authorizer) -> bool:
@@ -56,7 +57,7 @@ def intention_need(name: str, access: int) -> Need:
 
 
 def is_hidden(bearer: Bearer, need: Need) -> bool:
-    """Whether a need must not be named to a token, as it may not read the thing."""
+    """Whether a need must be hidden from a token, because the token may not read the resource."""
     return need.hidden_as is not None and not bearer.authorizer.allows(need.resource, need.name, READ)
 
 

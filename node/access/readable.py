@@ -1,4 +1,4 @@
-"""What of the answer to each query of the state a token may read. Pure.
+"""ACL filtering rules: which parts of each query's result a token may read. Pure.
 
 Values are rows of the state, or builtins in Consul's shape from another server.
 """
@@ -24,22 +24,22 @@ Seen = Callable[[Any], bool]
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """How the answer to a query is cut."""
+    """How the result of a query is filtered."""
 
     resources: tuple[str, ...] = ()
-    """A token that may read all of these reads the whole answer."""
+    """A token that may read all of these resources sees the whole result."""
     rows: Callable[[Authorizer, Mapping[str, Any]], Seen] | None = None
-    """From the token's rights and the query's parameters to what tells which rows it sees. A value that is no list is
-    a single row."""
+    """Takes the token's authorizer and the query's parameters, and returns a predicate for visible rows. A value that
+    is not a list is a single row."""
     value: Callable[[Authorizer, Mapping[str, Any], Any], Any] | None = None
-    """For a value that is not made of rows: returns what is left of it."""
+    """For a value that is not made of rows: returns its visible part."""
     needs: Need | None = None
-    """Without it the query is refused."""
+    """The permission without which the query is rejected."""
     unlisted: Callable[[Authorizer], Seen] | None = None
-    """Tells which rows no list has for the token, whose absence is not told either."""
+    """Returns a predicate for rows that are omitted from lists without reporting the result as filtered."""
 
     def passes(self, token: Authorizer, params: Mapping[str, Any]) -> bool:
-        """Whether the token may read every possible answer."""
+        """Whether the token may read every possible result."""
         if self.rows is None and self.value is None:
             return True
         resources = (*self.resources, "node") if params.get("node_meta") else self.resources
@@ -54,7 +54,7 @@ def _of(row: Any, attribute: str) -> Any:
 
 
 def _by(resource: str, attribute: str) -> Rule:
-    """Rows that are read by whoever may read the thing of the name in a field."""
+    """Rows that require read permission on the resource named in one of their fields."""
 
     def rows(token: Authorizer, params: Mapping[str, Any]) -> Seen:
         return lambda row: token.allows(resource, _of(row, attribute), READ)
@@ -63,7 +63,7 @@ def _by(resource: str, attribute: str) -> Rule:
 
 
 def sees_instance(token: Authorizer, node: str, service: str) -> bool:
-    """Whether a token may read an instance, or with an empty service what belongs to the node."""
+    """Whether a token may read an instance, or the node's own data if the service is empty."""
     return token.allows("node", node, READ) and (not service or token.allows("service", service, READ))
 
 
@@ -71,7 +71,7 @@ _BOTH = ("node", "service")
 
 
 def _flat(token: Authorizer, params: Mapping[str, Any]) -> Seen:
-    """Instances in one row with their node, and checks."""
+    """Flat rows that combine an instance with its node, and check rows."""
     return lambda row: sees_instance(token, _of(row, "node"), _of(row, "service_name"))
 
 
@@ -84,7 +84,7 @@ def _health(token: Authorizer, params: Mapping[str, Any]) -> Seen:
 
 
 def _for_readers_of_the_service(rows: Callable[[Authorizer, Mapping[str, Any]], Seen]) -> Rule:
-    """The proxies of a service are shown to tokens that may read that service, too."""
+    """A service's proxies are also visible to tokens that may read that service."""
 
     def of_readable(token: Authorizer, params: Mapping[str, Any]) -> Seen:
         if token.allows("service", str(params.get("service", "")), READ):
@@ -108,7 +108,7 @@ def _node_and_services(token: Authorizer, params: Mapping[str, Any], value: Any)
 
 
 def _intentions(token: Authorizer, params: Mapping[str, Any]) -> Seen:
-    """An intention is read by whoever may read those of either side."""
+    """An intention is visible to a token that may read the intentions of its source or its destination."""
 
     def side(service: str | None, name: str) -> bool:
         name = service or name
@@ -121,9 +121,9 @@ def _intentions(token: Authorizer, params: Mapping[str, Any]) -> Seen:
 
 
 def _reference(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
-    """What a reference means. One that means something hidden is as one that means nothing yet."""
+    """Filter a resolved reference. One that resolves to something hidden looks like one that matches nothing yet."""
     reference = str(params.get("reference", ""))
-    if "Error" in value:  # it names services
+    if "Error" in value:  # the error names services
         return {"Error": f"{reference!r} is an instance of several services: specify one as SERVICE:{reference}"}
     if value["Service"] == "*" or token.allows("service", value["Service"], READ):
         return value
@@ -132,7 +132,7 @@ def _reference(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
 
 
 def _revocations(token: Authorizer, params: Mapping[str, Any]) -> Seen:
-    """Revocations are for operators; that of a service and its instances is for its readers, too."""
+    """Operators see all revocations; readers of a service see those of the service and its instances."""
     if token.allows("operator", "", READ):
         return lambda row: True
 
@@ -145,7 +145,7 @@ def _revocations(token: Authorizer, params: Mapping[str, Any]) -> Seen:
 
 
 def keys_seen(token: Authorizer, params: Mapping[str, Any]) -> Seen:
-    """Keys, or entries."""
+    """Return a predicate for the visible KV keys or entries."""
     return lambda row: token.allows("key", row if isinstance(row, str) else _of(row, "key"), READ)
 
 
@@ -163,14 +163,14 @@ def _has_name(query: Any) -> bool:
 
 
 def _queries(token: Authorizer, params: Mapping[str, Any]) -> Seen:
-    """Prepared queries by name; one without a name is read by its id."""
+    """Prepared queries are filtered by name; one without a name can be read by its ID."""
     if token.allows("acl", "", WRITE):
         return lambda row: True
     return lambda row: not _has_name(row) or token.allows("query", _of(row, "name"), READ)
 
 
 def _unlisted_queries(token: Authorizer) -> Seen:
-    """Those without a name are listed for whoever may write tokens."""
+    """Queries without a name are listed only for tokens that may write tokens."""
     manages = token.allows("acl", "", WRITE)
     return lambda row: not (manages or _has_name(row))
 
@@ -218,7 +218,7 @@ READABLE: Mapping[str, Rule] = {
     "config.get": _CONFIG,
     "config.list": _CONFIG,
     "gateway.services": _by("service", "service"),
-    "discovery.chain": Rule(("service",), value=lambda token, params, plan: plan),  # made anew: see `reading.py`
+    "discovery.chain": Rule(("service",), value=lambda token, params, plan: plan),  # recompiled: see `reading.py`
     "prepared_query.get": Rule((), _queries),
     "prepared_query.list": Rule((), _queries, unlisted=_unlisted_queries),
     **{f"acl.{name}": _ACL for name in (
@@ -229,10 +229,10 @@ READABLE: Mapping[str, Rule] = {
 
 
 def rule_of(query: str) -> Rule | None:
-    """Return the rule of a query; None if it is for servers alone."""
+    """Return the rule of a query; None if it is for servers only."""
     if (rule := READABLE.get(query)) is not None:
         return rule
-    from raftstate.state.families import read_permission  # as in `node.levels`: client agents seldom need it
+    from raftstate.state.families import read_permission  # imported late: client agents seldom need it
 
     permission = read_permission(query)
     return Rule(needs=Need(permission, READ)) if permission else None

@@ -1,6 +1,6 @@
-"""The cluster's state as one token may read it: a backend whose answers are cut before anybody works with them.
+"""The cluster's state as one token may read it: a backend that applies ACL filtering before any other processing.
 
-Whoever is given this backend cannot tell what is hidden: filters, orders, sums and names are made of what is left.
+Its users cannot infer what is hidden, because filtering, sorting, counting and naming see only the visible rows.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ from raftstate.model.kv import grouped
 from raftstate.model.plan import Plan
 
 SLICE_ROWS = 1024
-"""Rows that are judged in one turn of the loop: a server has to send raft's heartbeats in between."""
+"""Rows filtered per event loop iteration; a server must send Raft heartbeats in between."""
 HERE = {"kv.keys": ("separator",), "catalog.nodes": ("node_meta",), "catalog.services": ("node_meta",)}
-"""Parameters by query that are applied to what is left, as their outcome tells of what is hidden."""
+"""By query: the parameters that are applied after ACL filtering, because their effect could reveal hidden rows."""
 FREE_VERBS = frozenset({
     v.LeaderAddress.verb, v.PeerAddresses.verb, v.AskServers.verb, v.WriteAcl.verb, v.OpenSecrets.verb, v.Logout.verb,
     v.WriteBatch.verb, TRY,
 })  # fmt: skip
-"""Verbs that tell nothing hidden, or check the token themselves."""
+"""Verbs that reveal nothing hidden, or check the token themselves."""
 
 
 class Reader:
-    """The rights of a request's token. They are looked up again after each wait."""
+    """The permissions of a request's token. They are looked up again after each wait."""
 
     def __init__(self, bearer: Bearer, resolve: Callable[[], Awaitable[Bearer]]) -> None:
         self.bearer, self._resolve = bearer, resolve
@@ -46,7 +46,7 @@ class Reader:
         self.bearer = await self._resolve()
 
     def may(self, resource: str, name: str) -> bool:
-        """Whether the token may read a thing."""
+        """Whether the token may read a resource."""
         return self.bearer.authorizer.allows(resource, name, READ)
 
     def may_all(self, *resources: str) -> bool:
@@ -59,7 +59,7 @@ class Reader:
             raise Refused(lacks(self.bearer, lacking), http_status=403)
 
     def sees_all(self, name: str, params: Mapping[str, Any]) -> bool:
-        """Whether the token may read every answer to a query. Raises Refused if it may not ask."""
+        """Whether the token may read every result of a query. Raises Refused if it may not run the query."""
         rule = rule_of(name)
         if rule is None:
             raise Refused(
@@ -71,7 +71,8 @@ class Reader:
         return rule.passes(self.bearer.authorizer, params)
 
     async def cut(self, name: str, params: Mapping[str, Any], value: Any) -> tuple[Any, bool]:
-        """Return what the token may read of a query's value, and whether anything is missing. Raises Refused."""
+        """Return the part of a query's value that the token may read, and whether anything was removed. Raises
+        Refused."""
         if self.sees_all(name, params) or value is None:
             return value, False
         token, rule = self.bearer.authorizer, rule_of(name)
@@ -95,7 +96,7 @@ async def _nobody() -> Bearer:
 
 
 NOBODY = Reader(Bearer("", DENY_ALL), _nobody)
-"""Reads what everybody may read."""
+"""A reader without permissions, which sees only public data."""
 
 
 async def _kept(rows: Sequence[Any], seen: Callable[[Any], bool]) -> list[Any]:
@@ -122,7 +123,7 @@ class ReadableBackend:
         min_index: int = 0,
         wait_s: float = 0.0,
     ) -> QueryResult:
-        """See Reads.query. ``filtered`` does not depend on parameters that choose among the rows."""
+        """See Reads.query. ``filtered`` does not depend on parameters that select rows."""
         params = params or {}
         if self._reader.sees_all(name, params):
             result = await self._whole.query(name, params, mode=mode, min_index=min_index, wait_s=wait_s)
@@ -130,7 +131,7 @@ class ReadableBackend:
                 await self._reader.renew()
             if not wait_s or self._reader.sees_all(name, params):
                 return result
-            wait_s = 0.0  # the token lost rights during the wait
+            wait_s = 0.0  # the token lost permissions during the wait
         asked = {key: value for key, value in params.items() if key not in HERE.get(name, ())}
         result = await self._whole.query(name, asked, mode=mode, min_index=min_index, wait_s=wait_s)
         if wait_s:
@@ -148,7 +149,7 @@ class ReadableBackend:
         return result.cut_to(value, filtered=taken)
 
     async def _with_meta(self, name: str, value: Any, node_meta: Mapping[str, str], mode: ReadMode) -> Any:
-        """Return nodes with this metadata, or the services on them with their tags there."""
+        """Return the nodes with this metadata, or the services on those nodes with their tags."""
         nodes = value if name == "catalog.nodes" else (await self.query("catalog.nodes", mode=mode)).raw
         chosen = [row for row in msgspec.convert(nodes, list[Node]) if node_meta.items() <= row.meta.items()]
         if name == "catalog.nodes":
@@ -161,7 +162,7 @@ class ReadableBackend:
         return {service: sorted(found[service]) for service in sorted(found)}
 
     async def _plan(self, mode: ReadMode, service: str, datacenter: str = "") -> Plan:
-        """Return the plan of calls to a service as those entries make it that the token may read."""
+        """Return a service's routing plan, compiled only from the entries that the token may read."""
         rows = (await self.query("config.list", {}, mode=mode)).value
         entries = {(row.pop("Kind"), row.pop("Name")): row for row in map(dict, rows)}
         try:
@@ -179,7 +180,8 @@ class ReadableBackend:
         return self._whole.contact()
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
-        """See Reads.operator. A verb that tells something takes an operator, unless its endpoint says otherwise."""
+        """See Reads.operator. A verb that reveals data needs the operator permission, unless its endpoint overrides
+        that."""
         if verb not in FREE_VERBS:
             self._reader.require(Need("operator", WRITE))
         return await self._whole.operator(verb, params)

@@ -1,6 +1,6 @@
-"""Connect's certificate authority, which issues the certificates (leaves) of services.
+"""The mesh CA (Consul's Connect CA), which issues the leaf certificates of services.
 
-`policy` decides whether a leaf is granted (pure), `signing` makes certificates (pure but for random keys and
-signatures), `sealing` encrypts the CA's key for the log, and `authority` runs on the leader: it makes the first root,
-signs leaves and rotates roots.
+`policy` decides whether to issue a leaf (pure), `signing` builds certificates (pure except for random keys and
+signatures), `sealing` encrypts the CA's key for the log, and `authority` runs on the leader: it creates the first
+root, signs leaves and rotates roots.
 """

@@ -1,7 +1,7 @@
-"""The certificate authority on the leader: makes the first root, signs leaves, rotates and retires roots.
+"""The mesh CA on the leader: creates the first root, signs leaves, and rotates and retires roots.
 
-Its state is replicated, but for the decrypted key of the active root. A deposed leader cannot change a root at the
-same time as its successor, since roots are changed by compare-and-set on the active one.
+Its state is replicated, except for the decrypted key of the active root. A deposed leader cannot race its successor,
+because root changes use compare-and-set on the active root.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Apply(Protocol):
 
 
 class Authority:
-    """Connect's CA. `ask(name, params)` reads this server's state, `apply` writes through the leader."""
+    """The mesh CA. `ask(name, params)` reads this server's state, `apply` writes through the leader."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class Authority:
         apply: Apply,
         domains: Iterable[str] = (),
     ) -> None:
-        """``domains``: the mesh's DNS domains beside ``consul``."""
+        """``domains``: the mesh's DNS domains in addition to ``consul``."""
         self._domains = tuple(dict.fromkeys(filter(None, (CONSUL_DOMAIN, *domains))))
         self._datacenter, self._trust_domain, self._leaf_ttl_s = datacenter, trust_domain, leaf_ttl_s
         self._cluster_key = cluster_key
@@ -82,7 +82,7 @@ class Authority:
         return roots
 
     def leaf_ttl_s(self) -> float:
-        """Return the lifetime of a leaf: the stored configuration's, else the file's."""
+        """Return the lifetime of a leaf: from the stored configuration, or else from the file."""
         config = self._config()
         text = config.config.get("LeafCertTTL") if config is not None else None
         try:
@@ -91,7 +91,7 @@ class Authority:
             return self._leaf_ttl_s
 
     async def set_leaf_ttl(self, ttl_s: float) -> None:
-        """Change the lifetime of leaves that are signed from now on. Raises Refused, NoLeader."""
+        """Change the lifetime of new leaves. Raises Refused, NoLeader."""
         stored = self._config()
         if stored is None:
             raise NoLeader("the certificate authority has not been set up yet: try again in a moment")
@@ -112,9 +112,9 @@ class Authority:
         return self._signer
 
     def check_usable(self, store: Store) -> None:
-        """Raise SealError if this server's cluster key cannot open the active root's key in a state.
+        """Raise SealError if this server's cluster key cannot decrypt the active root's key in a state.
 
-        Such an authority could not sign, nor rotate, since a new root is cross-signed with the old key.
+        Such a CA could neither sign nor rotate, because a new root is cross-signed with the old key.
         """
         root = active_root(store)
         if root is not None and (sealed := store.sealed_keys.rows.get(root.id)) is not None:
@@ -123,7 +123,7 @@ class Authority:
     # -- roots -----------------------------------------------------------------------------------------------------
 
     async def ensure_root(self) -> None:
-        """Make trust domain and first root if there are none. Each new leader calls it."""
+        """Create the trust domain and the first root if they do not exist. Each new leader calls it."""
         async with self._changing:
             if self._config() is None:
                 domain = self._trust_domain or f"{uuid.uuid4()}.consul"
@@ -143,10 +143,10 @@ class Authority:
             log.info("ca: created root %s for trust domain %s", root.id, self._roots().trust_domain)
 
     async def rotate(self, *, request_id: str | None = None) -> CARoot:
-        """Make a new root, cross-signed by the old one, and sign with it from now on; return the root.
+        """Create, activate and return a new root, cross-signed by the old one.
 
-        The old root stays trusted until the last leaf that it signed has expired. Repeated with the same
-        `request_id`, the call changes nothing. Raises Refused if another rotation came first.
+        The old root stays trusted until the last leaf that it signed has expired. The call is idempotent for the same
+        `request_id`. Raises Refused if another rotation came first.
         """
         async with self._changing:
             root = await self._add_root(self._active_signer(), request_id)
@@ -217,8 +217,8 @@ class Authority:
         return leaf + "".join(signer.root.intermediate_certs if len(roots.roots) > 1 else ())
 
     def _hosts_of(self, gateway: str) -> tuple[str, ...]:
-        """Return what clients call a gateway whose ``ingress-gateway`` entry asks for TLS. They come from the entry
-        alone: no agent can ask for others."""
+        """Return the host names of a gateway whose ``ingress-gateway`` entry enables TLS. They come only from the
+        entry, so an agent cannot request others."""
         newer, older = (
             self._ask("config.get", {"kind": kind, "name": gateway}).value for kind in (API_GATEWAY.name, INGRESS)
         )

@@ -1,7 +1,7 @@
-"""The rules by which a leaf is granted or refused. Pure.
+"""The rules for issuing or rejecting a leaf certificate. Pure.
 
-Sources: the SPIFFE X.509-SVID standard (one URI SAN), Consul's leaf signing, and docs/architecture.md: keys stay on
-their host.
+Sources: the SPIFFE X.509-SVID standard (one URI SAN), Consul's leaf signing, and docs/architecture.md (keys stay on
+their host).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ NAME_BYTES_MAX = 255
 
 
 class LeafRefused(Refused):
-    """A leaf was refused; the text names the rule."""
+    """A leaf request was rejected; the message names the violated rule."""
 
     def __init__(self, message: str, *, reason: str = "csr", http_status: int = 400) -> None:
         super().__init__(message, reason=reason, http_status=http_status)
@@ -49,7 +49,7 @@ class LeafPlan:
     spiffe_id: SpiffeId
     instance: str
     hosts: tuple[str, ...] = ()
-    """What clients outside of the mesh call a gateway: host names, patterns, IP addresses."""
+    """The names that ingress clients use for a gateway: host names, wildcards, IP addresses."""
 
 
 def parse_csr(csr_pem: str) -> x509.CertificateSigningRequest:
@@ -72,11 +72,11 @@ def judge(
     revocations: Iterable[Revocation],
     neighbours: Iterable[str] = (),
 ) -> LeafPlan:
-    """Return the content of the leaf. Raises LeafRefused, which names the broken rule.
+    """Authorize a request, and return the leaf's content. Raises LeafRefused, which names the violated rule.
 
-    `registered_service`: the service of the instance `request.instance` on the requesting node; None: no such
-    instance. `neighbours`: the service's instances on the requesting node, for a leaf without an instance. It is
-    refused if one of them is revoked, as that one could use it.
+    `registered_service`: the service of `request.instance` on the requesting node; None if there is no such instance.
+    `neighbours`: the service's instances on that node, for a leaf without an instance. Such a request is rejected if
+    one of them is revoked, because the revoked instance could use the leaf.
     """
     _check_name("service", request.service)
     if request.instance:
@@ -131,7 +131,7 @@ def _check_registered(request: LeafRequest, registered_service: str | None) -> N
 
 
 def key_of(csr: x509.CertificateSigningRequest) -> ec.EllipticCurvePublicKey:
-    """Return the key that has signed a CSR. Raises LeafRefused unless it is of P-256."""
+    """Return the key that signed a CSR. Raises LeafRefused unless it is a P-256 key."""
     try:
         key = csr.public_key()
         valid = csr.is_signature_valid
@@ -167,5 +167,5 @@ def _check_subject(csr: x509.CertificateSigningRequest, request: LeafRequest) ->
 
 
 def bounded_ttl_s(ttl_s: float) -> float:
-    """Return the lifetime within the bounds; older releases stored others."""
+    """Clamp the lifetime to the allowed range; older releases stored values outside it."""
     return min(max(ttl_s, LEAF_TTL_S_MIN), LEAF_TTL_S_MAX)

@@ -1,4 +1,4 @@
-"""Certificates of Connect's CA: roots, cross-signed roots and leaves. Times and serial numbers are arguments."""
+"""Builds the mesh CA's certificates: roots, cross-signed roots and leaves. Times and serial numbers are arguments."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ROOT_DAYS = 3650
 
 
 class SigningError(NodeError):
-    """The authority's root or key cannot be used; the text says what to do."""
+    """The CA's root or key cannot be used; the message includes the fix."""
 
     code = "ca"
 
@@ -42,7 +42,7 @@ class Signer:
 
     @classmethod
     def load(cls, root: CARoot, key_pem: bytes) -> Signer:
-        """Raises SigningError when certificate and key do not belong together."""
+        """Load a root and its key. Raises SigningError if they do not match."""
         try:
             certificate = x509.load_pem_x509_certificate(root.root_cert.encode())
             key = load_pem_private_key(key_pem, None)
@@ -54,7 +54,7 @@ class Signer:
 
 
 def new_key() -> ec.EllipticCurvePrivateKey:
-    """Make a P-256 key."""
+    """Generate a P-256 key."""
     return ec.generate_private_key(ec.SECP256R1())
 
 
@@ -75,7 +75,7 @@ def _ca_builder(
 
 
 def make_root(trust_domain: str, key: ec.EllipticCurvePrivateKey, now: datetime.datetime) -> CARoot:
-    """Make a self-signed root, not yet active."""
+    """Create a self-signed root that is not active yet."""
     public = key.public_key()
     key_id = x509.SubjectKeyIdentifier.from_public_key(public).digest
     # The key's id makes the names of successive roots differ, so that verifiers find chains by name.

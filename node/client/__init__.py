@@ -1,1 +1,1 @@
-"""A client agent: the node of a host without a server, which asks the cluster's servers over RPC."""
+"""The client agent role: a node without a replica, which talks to the cluster's servers over RPC."""

@@ -1,5 +1,5 @@
-"""The backend of a client agent: RPC to a server. A request that can be repeated safely is sent to the next server
-when one is lost, until its time is up."""
+"""The backend of a client agent: RPC to a server. If the server is lost, requests that are safe to retry go to the
+next server until they time out."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ log = logging.getLogger("lictor.rpc")
 OPERATOR_TIMEOUT_S = 35.0
 SNAPSHOT_TIMEOUT_S = 600.0
 SILENT_S = 3.0
-"""How long no server has known a leader before it is believed that too many are down."""
+"""If no server has known a leader for this long, the quorum is assumed to be lost."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 0.25
 BUSY_TRIES = 4
 
@@ -87,9 +87,9 @@ class RpcBackend:
         write: bool,
         once: bool = False,
     ) -> bytes:
-        """Repeat a request until it has a final answer or the time is up.
+        """Retry a request until it has a final result or times out.
 
-        With `once` it is not repeated after an attempt whose outcome is unknown.
+        With `once`, it is not retried after an attempt whose outcome is unknown.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
@@ -108,7 +108,7 @@ class RpcBackend:
                 if once and open_outcome:
                     break
                 if isinstance(error, NoLeader) and error.lost_quorum and self.link.leaderless_s() > SILENT_S:
-                    break  # else this server may be the one that is cut off, and another is tried
+                    break  # otherwise this server may be the partitioned one, so try another
             except Busy as error:
                 last = error
                 busy += 1
@@ -137,9 +137,9 @@ class RpcBackend:
         return applied
 
     async def _require_level(self, needed: Needed) -> None:
-        """Return once the cluster has a level. Raises Refused.
+        """Return once the cluster has reached a level. Raises Refused.
 
-        Asked here, since a server of an older release would hand the command on to all others.
+        Checked here, because a server of an older release would replicate the command without checking.
         """
         if needed.level:
             try:
@@ -148,7 +148,7 @@ class RpcBackend:
                 raise too_new(needed.by, [f"{self.link.server} or the leader runs an older release"]) from None
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
-        """See Backend.submit. A client agent never writes by itself."""
+        """See Backend.submit. A client agent never applies writes itself."""
         return False
 
     async def query(
@@ -202,7 +202,7 @@ class RpcBackend:
         return None if cached is None else self._known(cached)
 
     def _known(self, cached: CachedQuery) -> QueryResult | None:
-        """Return a cached answer, if it is no older than what this node has seen."""
+        """Return a cached result, unless it is older than what this node has seen."""
         known = cached.result
         if known is None or (cached.applied_index < self._seen_index and self.link.server):
             return None
@@ -212,9 +212,9 @@ class RpcBackend:
     async def _ask_stale(
         self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float
     ) -> tuple[QueryResult, int]:
-        """Ask for the cache: repeat until a server answers or refuses, however long that takes.
+        """Run a query for the cache, retrying without a time limit until a server responds or rejects it.
 
-        It refuses when the token is gone that the answer depends on: its readers have to learn that.
+        A server rejects it if the token that the result depends on is gone, and the readers must find that out.
         """
         while True:
             try:
@@ -228,7 +228,7 @@ class RpcBackend:
     async def _ask_server(
         self, name: str, params: Mapping[str, Any], mode: ReadMode, min_index: int, wait_s: float
     ) -> tuple[QueryResult, int]:
-        """Ask a server. A blocking query whose server is lost continues at the next one for the rest of its wait."""
+        """Query a server. If the server is lost, a blocking query continues its wait on the next one."""
         loop = asyncio.get_running_loop()
         ends = loop.time() + wait_s
 
@@ -269,7 +269,7 @@ class RpcBackend:
             await asyncio.sleep(pause_s * random.uniform(0.2, 1.0))
 
     async def close(self) -> None:
-        """End all cached queries."""
+        """Stop all cached queries."""
         await self.cache.close()
 
     async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
@@ -281,7 +281,7 @@ class RpcBackend:
         return answer.decode()
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
-        """See Backend.operator. Verbs about this node are answered here."""
+        """See Backend.operator. Verbs about this node are handled locally."""
         params = dict(params or {})
         if verb == Block.verb:
             asked = asked_as(Block, params)
@@ -292,7 +292,7 @@ class RpcBackend:
         if verb in (WriteAcl.verb, WriteBatch.verb):
             await self._require_level(needed_by_encoded(params["command"]))
         if verb == RotateRoot.verb:
-            params.setdefault("request_id", uuid.uuid4().hex)  # repeated, it rotates once
+            params.setdefault("request_id", uuid.uuid4().hex)  # so that a retry does not rotate twice
         body = encode(OperatorRequest(verb, params, token=self._token()))
         answer = await self._repeat(
             lambda connection, left_s: connection.call(protocol.OPERATOR, body, left_s),
@@ -319,5 +319,5 @@ class RpcBackend:
 
 
 def _token_of(query: str) -> str:
-    """Return the caller's token if the query's answer depends on it: callers with other tokens cannot share it."""
+    """Return the caller's token if the query's result depends on it; other tokens cannot share that result."""
     return caller_token.get() if query.startswith(TOKEN_QUERIES) else ""

@@ -1,4 +1,4 @@
-"""A client's certificate, by which the servers know its name; it changes when the node is given another one."""
+"""A client agent's certificate, which identifies it to the servers. It is replaced when the node is renamed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ log = logging.getLogger("lictor.certificates")
 
 
 class ClientCertificate:
-    """The name in use, and how it is changed. See `node.agent.renaming`."""
+    """The certificate name in use, and the steps to change it. See `node.agent.renaming`."""
 
     def __init__(
         self,
@@ -28,7 +28,7 @@ class ClientCertificate:
         ask: Callable[[str, str], Awaitable[CertificateReply]],
         on_changed: Callable[[], None],
     ) -> None:
-        """``ask(csr_pem, node)`` has the servers sign a request for a name."""
+        """``ask(csr_pem, node)`` asks the servers to sign a CSR for a name."""
         self._files, self._node, self._datacenter = files, node, datacenter
         self._ask, self._on_changed = ask, on_changed
         before = certified_name(node.data_dir)
@@ -39,11 +39,11 @@ class ClientCertificate:
 
     @property
     def has_old_name(self) -> bool:
-        """Whether it names the node as it was called before."""
+        """Whether the certificate still has the node's previous name."""
         return self.name != self._node.name
 
     async def prepare(self) -> None:
-        """Have the servers issue one with the new name, unless there is one. Raises NodeError, OSError."""
+        """Get a certificate with the new name from the servers, unless one exists. Raises NodeError, OSError."""
         name = self._node.name
         if self._files.cert(name).exists():
             return
@@ -55,7 +55,7 @@ class ClientCertificate:
         await asyncio.to_thread(certificates.install, self._files, name, key, reply.certificate, reply.trusted)
 
     async def change(self) -> None:
-        """Use the one with the new name from now on. Raises OSError."""
+        """Switch to the certificate with the new name. Raises OSError."""
         self.name = self._node.name
         self._on_changed()
         await asyncio.to_thread(keep_certified_name, self._node.data_dir, self.name)

@@ -1,6 +1,6 @@
-"""The servers that a client agent knows: those of its configuration, and those that a server has named since.
+"""The servers that a client agent knows: the configured ones, and those that it learned from a server.
 
-The latter are saved, so that an agent finds the cluster after a restart even if all servers of its file are gone.
+Learned servers are saved, so that an agent finds the cluster after a restart even if all configured ones are gone.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ log = logging.getLogger("lictor.rpc")
 
 
 class KnownServers:
-    """Addresses (``host:port``) by server name. `learned` is empty until a server has answered."""
+    """Addresses (``host:port``) by server name. `learned` is empty until a server has responded."""
 
     def __init__(self, configured: Mapping[str, str], path: Path | None = None) -> None:
         self.configured = dict(configured)
@@ -27,22 +27,22 @@ class KnownServers:
             self.learned = _load(path)
 
     def current(self) -> dict[str, str]:
-        """Return the servers of the cluster as far as known."""
+        """Return the cluster's servers, as far as they are known."""
         return self.learned or self.configured
 
     def candidates(self) -> list[tuple[str, str]]:
-        """Return each (name, address) to try, those of the configuration last."""
+        """Return each (name, address) to try, with the configured ones last."""
         return list(dict.fromkeys([*self.learned.items(), *self.configured.items()]))
 
     def learn(self, servers: Mapping[str, str]) -> bool:
-        """Take the servers that a server has named; return whether they have changed, and are to be saved."""
+        """Record the server list from a server; return whether it changed and must be saved."""
         if not servers or self.learned == servers:
             return False
         self.learned = dict(servers)
         return True
 
     def save(self) -> None:
-        """Save what was learned. Blocks on the disk."""
+        """Save the learned servers. Blocks on disk I/O."""
         if self._path is None:
             return
         try:

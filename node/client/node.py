@@ -54,7 +54,7 @@ class ClientNode:
         self.link.trust = lambda: self.renewal.version
         self.link.on_reply = self._replied
         self.on_assigned_checks: Callable[[str], None] = lambda version: None
-        """Called with the version of the checks of external nodes that this agent is to make."""
+        """Called with the version of the external node checks assigned to this agent."""
         self._tasks = Tasks("client")
 
     def _context(self) -> ssl.SSLContext:
@@ -80,12 +80,12 @@ class ClientNode:
             self.clock.compare(reply.now, sent_s, received_s)
 
     async def start(self) -> None:
-        """Begin to connect to a server, without waiting for one."""
+        """Start connecting to a server, without waiting."""
         self.link.start()
         self._tasks.spawn(self.renewal.run())
 
     def reload(self, config: ClusterConfig) -> None:
-        """Take the servers' addresses from a configuration that has changed."""
+        """Update the server addresses from a changed configuration."""
         self.config = config
         self.link.known.configured = _endpoints(config)
 

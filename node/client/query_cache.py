@@ -1,7 +1,7 @@
-"""The query cache of a client agent: a query that is asked repeatedly is kept current by one blocking query.
+"""The query cache of a client agent: one blocking query keeps each frequently used result up to date.
 
-Stale reads of it are answered at once, and any number of waiting readers share that one blocking query. When no
-server can be reached, the last answer is still given, with its age.
+Stale reads are served from it immediately, and all waiting readers share that blocking query. When no server is
+reachable, the last result is still served, with its age.
 """
 
 from __future__ import annotations
@@ -21,30 +21,30 @@ log = logging.getLogger("lictor.rpc")
 
 QUERIES_MAX = 2048
 IDLE_S = 60.0
-"""A query that nobody has asked for this long leaves the cache."""
+"""A query is evicted after being unused for this long."""
 CACHE_AFTER_S = 10.0
 """A second read within this time puts a query into the cache."""
 WAIT_S = 300.0
 
 Ask = Callable[[str, Mapping[str, Any], int, float], Awaitable[tuple[QueryResult, int]]]
-"""(name, params, min_index, wait_s) -> (a stale answer from a server, the log index that server had applied)."""
+"""(name, params, min_index, wait_s) -> (a server's stale result, that server's applied index)."""
 
 
 class CachedQuery:
-    """One query and its latest answer."""
+    """One query and its latest result."""
 
     def __init__(self, name: str, params: Mapping[str, Any]) -> None:
         self.name, self.params = name, dict(params)
         self.result: QueryResult | None = None
         self.applied_index = 0
-        """The answer reflects the log up to this index."""
+        """The result reflects the log up to this index."""
         self.used_at = 0.0
         self.parked = 0
         self.failure: NodeError | None = None
         self._changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def take(self, result: QueryResult, applied_index: int) -> None:
-        """Store an answer, unless it is older than the one that is stored."""
+        """Store a result, unless it is older than the stored one."""
         self.applied_index = max(self.applied_index, applied_index)
         if self.result is not None and result.index == self.result.index:
             return
@@ -59,7 +59,7 @@ class CachedQuery:
         changed.set_result(None)
 
     async def newer_than(self, min_index: int, timeout_s: float) -> None:
-        """Return once the answer's index exceeds `min_index`, or when the time is up."""
+        """Return once the result's index exceeds `min_index`, or on timeout."""
         self.parked += 1
         try:
             async with asyncio.timeout(timeout_s):
@@ -86,8 +86,8 @@ class QueryCache:
     def get(
         self, name: str, params: Mapping[str, Any], token: str = "", *, follow: bool = False
     ) -> CachedQuery | None:
-        """Return the query if it is cached. `follow`: cache it, if there is room; so does a second read soon
-        after. `token`: the secret that the answer depends on; empty where it depends on none."""
+        """Return the query if it is cached. With `follow`, or on a second read soon after the first, cache it if
+        there is room. `token`: the secret that the result depends on, if any."""
         now = asyncio.get_running_loop().time()
         key = canonical(name, params) + token
         held = self._queries.get(key)
@@ -135,5 +135,5 @@ class QueryCache:
             query.wake()
 
     async def close(self) -> None:
-        """End all cached queries."""
+        """Stop all cached queries."""
         await self._tasks.close()

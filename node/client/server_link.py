@@ -22,32 +22,32 @@ log = logging.getLogger("lictor.rpc")
 
 DIAL_TIMEOUT_S = 2.0
 RACE_AFTER_S = 0.15
-"""When a host has not answered by then, another server is dialled at the same time."""
+"""If a host has not accepted the connection by then, another server is dialled in parallel."""
 RACE_AFTER_S_MAX = 1.0
 RACE_ANSWER_AFTER_S = 1.0
-"""The same for a host that has answered and whose server has not. It is most often busy with other connections: to
-dial another server too soon would double the work of all servers."""
+"""The same for a host that has accepted the connection but not completed the handshake. Its server is usually busy
+with other connections, so dialling another too soon would double the load on all servers."""
 PATIENCE_MAX = 4.0
-"""After a round without success the next one waits twice as long, up to this factor. Servers to which all agents
-reconnect at once need longer for each; with a constant timeout, agents would give up just before they are served."""
+"""Each failed round doubles the timeout of the next, up to this factor. When all agents reconnect at once, servers
+need longer for each; with a fixed timeout, agents would give up just before being served."""
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.05, 1.0
 OVERLOADED_S_MIN, OVERLOADED_S_MAX = 1.0, 4.0
-"""The pause after servers have answered that they are overloaded."""
+"""The backoff after servers report that they are overloaded."""
 ANSWER_TIMEOUT_S = 1.0
-"""A server that does not answer a heartbeat in this time is replaced."""
+"""A server that does not respond to a heartbeat in this time is replaced."""
 BEAT_S_MAX = 60.0
 REFUSED_S_MAX = 30.0
-"""Longest pause before another attempt while the servers close connections without an answer."""
+"""The maximum backoff while the servers close connections without responding."""
 REFUSALS_LOGGED = 3
 NO_LEADER_BEATS_MAX = 2
-"""A server that knows no leader for this many heartbeats may be cut off: another is tried."""
+"""A server that knows no leader for this many heartbeats may be partitioned, so another is tried."""
 REBALANCE_S = 300.0
-"""Average time after which an agent moves to another server, so that after a failure the servers share the agents
-evenly again. Moving is cheap: streams continue from the index that they have reached."""
+"""The average time after which an agent moves to another server, to rebalance the agents after a failure. Moving is
+cheap, because streams resume from their current index."""
 
 
 class ServerLink:
-    """The connection, to one of `known`."""
+    """The connection to one of the `known` servers."""
 
     def __init__(
         self,
@@ -61,52 +61,52 @@ class ServerLink:
     ) -> None:
         self.known = known
         self._cluster_id = ""
-        """The cluster whose servers this agent uses, once one of them has named it."""
+        """The ID of this agent's cluster, once a server has reported it."""
         self._refused_by = ""
-        """A server of another cluster that was dialled last."""
+        """The most recently dialled server that belongs to another cluster."""
         self._failures: list[str] = []
-        """Why each server did not answer when they were last dialled."""
+        """Each server's error from the last round of dialling."""
         self._context, self._datacenter, self._liveness = context, datacenter, liveness
         self._node_id = node_id
         self._blocked = blocked
         self._connection: ClientConnection | None = None
         self._left: list[ClientConnection] = []
-        """Connections on which something is still under way, though the agent has moved to another server."""
+        """Connections to previous servers that still have calls in flight."""
         self._up = asyncio.Event()
         self._lost = asyncio.Event()
         self._tasks = Tasks("server link")
         self._avoid = ""
         self._overloaded = False
-        """Whether a server turned the last dial away because it was busy."""
+        """Whether a server rejected the last attempt because it was overloaded."""
         self.sends_tokens: Callable[[], bool] = lambda: True
-        """Whether calls carry tokens. Not while the agent knows only the hash of its own, from an older release."""
+        """Whether calls carry tokens. False while the agent has only its token's hash, saved by an older release."""
         self.trust: Callable[[], str] = lambda: ""
-        """Returns the version of the trusted node CAs that this node follows."""
+        """Returns the version of the trusted node CAs that this node uses."""
         self.on_reply: Callable[[HeartbeatReply, float, float], None] = lambda reply, sent_s, received_s: None
-        """Called with each answer to a heartbeat, and with the wall clock before and after."""
+        """Called with each heartbeat response, and the wall clock times before and after the call."""
         self.known_leader = False
         self._leader_known_at = asyncio.get_running_loop().time()
         self._contact_ms = 0
         self._answered = False
-        """Whether the server has answered on this connection."""
+        """Whether the server has responded on this connection."""
         self._heard_at = asyncio.get_running_loop().time()
 
     @property
     def server(self) -> str:
-        """Name of the server that this agent talks to; empty while it looks for one."""
+        """The name of the connected server; empty while there is none."""
         return self._connection.peer.node if self._connection is not None else ""
 
     def leaderless_s(self) -> float:
-        """Return for how long no server that this agent asked has known a leader."""
+        """Return how long all the servers that this agent tried have been without a leader."""
         return asyncio.get_running_loop().time() - self._leader_known_at
 
     def last_contact_ms(self) -> int:
-        """Age of the state that the server's last answer was based on, milliseconds."""
+        """The age of the state behind the server's last response, in milliseconds."""
         since_ms = int((asyncio.get_running_loop().time() - self._heard_at) * 1000)
         return self._contact_ms + (since_ms if self._connection is None else 0)
 
     def start(self) -> None:
-        """Begin to look for a server."""
+        """Start looking for a server."""
         self._tasks.spawn(self._keep())
 
     async def stop(self) -> None:
@@ -134,7 +134,7 @@ class ServerLink:
             raise Unreachable(why) from None
 
     def use(self, context: ssl.SSLContext) -> None:
-        """Use this TLS context from the next connection on."""
+        """Use this TLS context for new connections."""
         self._context = context
         self._set_cluster_id(self._cluster_id)
 
@@ -143,14 +143,14 @@ class ServerLink:
         offer_protocols(self._context, (ALPN_RPC,), cluster_id)
 
     def replace(self, connection: ClientConnection, why: str) -> None:
-        """Close a connection whose server is slow, cut off or stopping, and connect to another."""
+        """Close a connection whose server is slow, partitioned or stopping, and connect to another."""
         if connection is self._connection and not connection.closed:
             log.info("rpc: leaving server %s: %s", connection.peer.node, why)
             self._avoid = connection.peer.node
             connection.abort()
 
     def move(self, connection: ClientConnection, why: str) -> None:
-        """Connect to another server. What is under way at this one, such as a restore, ends there."""
+        """Connect to another server. Calls in flight, such as a restore, finish on the old connection."""
         if connection is self._connection and not connection.closed:
             log.info("rpc: leaving server %s: %s", connection.peer.node, why)
             self._avoid = connection.peer.node
@@ -165,7 +165,7 @@ class ServerLink:
         if self._connection is not None:
             self.move(self._connection, why)
 
-    # -- keeping one up --------------------------------------------------------------------------------------------
+    # -- staying connected -----------------------------------------------------------------------------------------
 
     async def _keep(self) -> None:
         failures = refusals = 0
@@ -208,7 +208,7 @@ class ServerLink:
                 refusals = 0
                 log.info("rpc: lost the connection to server %s; connecting to another", connection.peer.node)
                 continue
-            # With TLS 1.3 a server refuses a certificate only after the client's handshake has ended.
+            # With TLS 1.3, a server rejects a certificate only after the client has completed its handshake.
             refusals += 1
             if refusals == REFUSALS_LOGGED:
                 log.warning(
@@ -221,7 +221,7 @@ class ServerLink:
             self._lost.set()
 
     async def _find(self, patience: float) -> ClientConnection | None:
-        """Dial the servers, the one just lost last. While one is slow the next is dialled too; the first to answer
+        """Dial the servers, trying the one just lost last. If one is slow, dial the next too; the first to respond
         wins."""
         race_after_s = min(RACE_AFTER_S * patience**2, RACE_AFTER_S_MAX)
         order = self.known.candidates()
@@ -260,7 +260,8 @@ class ServerLink:
             server_address(address),
             self._context,
             self._datacenter,
-            # A server that was renamed has its old name in its certificate; the others tell of it by that.
+            # A renamed server still has its old name in its certificate, and the other servers report it by that
+            # name.
             expect_node=name if self.known.learned.get(name) == address else None,
             timeout_s=timeout_s,
             blocked=self._blocked,
@@ -287,7 +288,7 @@ class ServerLink:
     # -- heartbeats ----------------------------------------------------------------------------------------------
 
     async def _beat(self, connection: ClientConnection) -> None:
-        """Send heartbeats, and replace a server that does not answer them or knows no leader."""
+        """Send heartbeats, and replace a server that does not respond or knows no leader."""
         leaderless = 0
         move_at = asyncio.get_running_loop().time() + REBALANCE_S * random.uniform(0.75, 1.25)
         while not connection.closed:
@@ -343,6 +344,6 @@ class ServerLink:
 
 
 def _close_late(task: asyncio.Task[ClientConnection]) -> None:
-    """Close a connection that was made after another one had won."""
+    """Close a connection that completed after another one had won."""
     if not task.cancelled() and task.exception() is None:
         task.result().close()

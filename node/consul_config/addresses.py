@@ -1,4 +1,4 @@
-"""Addresses in Consul's configuration: IP addresses, and templates that ask for one of the host's own. Pure."""
+"""Addresses in Consul's configuration: IP addresses, and templates that select one of the host's addresses. Pure."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ _TEMPLATE = re.compile(r"\{\{-?\s*(.*?)\s*-?\}\}")
 
 
 class BadAddress(ValueError):
-    """The text is no address, or the host has none that it asks for."""
+    """The string is not an address, or matches none of the host's addresses."""
 
 
 def filled_in(text: str, host: Interfaces) -> str:
-    """Return a text with the addresses that its templates ask for. Raises BadAddress."""
+    """Return a string with its templates replaced by addresses. Raises BadAddress."""
     try:
         return _TEMPLATE.sub(lambda match: " ".join(addresses_named(match[1], host)), text)
     except BadTemplate as error:
@@ -24,7 +24,7 @@ def filled_in(text: str, host: Interfaces) -> str:
 
 
 def resolve(text: str, host: Interfaces) -> list[str]:
-    """Return the addresses that a value names. Raises BadAddress."""
+    """Return the addresses that a value resolves to. Raises BadAddress."""
     named = filled_in(text, host).split()
     if not named:
         raise BadAddress(f"{text!r} matches no address of this host")
@@ -32,13 +32,13 @@ def resolve(text: str, host: Interfaces) -> list[str]:
 
 
 def own_address(host: Interfaces) -> str:
-    """Return the address at which others reach this host, where nothing is said: its only private one.
+    """Return the default advertise address: the host's only private address, or loopback if it has none.
 
-    Raises BadAddress where there are several. A host without any has loopback.
+    Raises BadAddress if there are several.
     """
     own = [one.address for one in addresses_of(host) if one.address.version == 4]
     usual = [one for one in own if one.is_private and not one.is_loopback and not one.is_link_local]
-    # Addresses of carriers' networks (100.64.0.0/10), which overlays use as well, count if there is no other.
+    # Carrier-grade NAT addresses (100.64.0.0/10), which overlay networks also use, count only if there is no other.
     found = list(dict.fromkeys(map(str, usual or [one for one in own if within(one, NETWORKS["6598"])])))
     if len(found) > 1:
         raise BadAddress(f"this host has several private addresses ({', '.join(found)}): choose one")

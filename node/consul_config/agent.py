@@ -1,4 +1,4 @@
-"""What a Consul configuration asks for, in Lictor's terms."""
+"""A Consul agent configuration, translated into Lictor's terms."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ class Joining:
     port: int = 8301
     """This agent's join port, Consul's ``serf_lan``; 0: none."""
     secret: str = ""
-    """The ``encrypt`` key, by which hosts know each other."""
+    """The ``encrypt`` key, with which hosts authenticate each other."""
     founders: int = 0
-    """How many servers found the cluster together; 0: this agent comes to a running one."""
+    """The number of servers that bootstrap the cluster; 0 if this agent joins a running one."""
     interval_s: float = 30.0
     attempts_max: int = 0
     """0: no limit."""
@@ -31,7 +31,7 @@ class Joining:
 
 @dataclass(frozen=True)
 class ConsulAgent:
-    """One agent."""
+    """The translated configuration of one agent."""
 
     node: str
     server: bool
@@ -40,7 +40,7 @@ class ConsulAgent:
     tables: Mapping[str, Mapping[str, Any]]
     """The tables of ``cluster.toml``, where ``node`` is the node's own."""
     origins: Mapping[str, str]
-    """By key of ``cluster.toml``: the key of Consul that it comes from, for errors."""
+    """Maps each ``cluster.toml`` key to the Consul key that it comes from, for error messages."""
     joining: Joining
     log: LogFile
     initial_token: str = field(default="", repr=False)
@@ -49,19 +49,19 @@ class ConsulAgent:
     services: tuple[ConfiguredService, ...] = ()
     checks: tuple[ConfiguredCheck, ...] = ()
     local_scripts: bool = False
-    """Whether checks of the configuration may run commands, even if others may not."""
+    """Whether configured checks may run commands, even if checks registered through the API may not."""
     entries: tuple[Mapping[str, Any], ...] = ()
-    """Configuration entries that a new cluster begins with."""
+    """The initial configuration entries of a new cluster."""
     autopilot: Mapping[str, Any] = field(default_factory=dict)
-    """Autopilot settings that a new cluster begins with, as the API takes them."""
+    """The initial autopilot settings of a new cluster, in the API's format."""
     own_https_certificate: bool = False
-    """Whether the node's own authority issues the certificate of the HTTPS API."""
+    """Whether the node CA issues the certificate of the HTTPS API."""
     node_id: str = ""
     pid_file: str = ""
     watches: tuple[Mapping[str, Any], ...] = ()
-    """Programs to run when something changes, as they are written."""
+    """The watch definitions, unparsed: programs to run when something changes."""
     auto_reload: bool = False
-    """Whether a change of its files is read at once."""
+    """Whether to reload automatically when the files change."""
     notes: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """By reason: the keys that are not needed."""
     warnings: tuple[str, ...] = ()
@@ -69,8 +69,8 @@ class ConsulAgent:
     def cluster_toml(self, shared: Mapping[str, Mapping[str, Any]], **cluster: Any) -> dict[str, dict[str, Any]]:
         """Return the tables of this node's ``cluster.toml``.
 
-        ``shared`` has tables that it got from the cluster, other nodes among them; this agent's own keys count before
-        them. ``cluster`` has further keys of ``[cluster]``.
+        ``shared`` has the tables received from the cluster, including other nodes; this agent's own keys override
+        them. ``cluster`` has additional keys for ``[cluster]``.
         """
         own = {name: table for name, table in self.tables.items() if name != "node"}
         own["cluster"] = {**own.get("cluster", {}), **cluster}

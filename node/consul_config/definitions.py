@@ -1,4 +1,4 @@
-"""Services and checks that stand in configuration files, as the agent registers them. Pure."""
+"""Service and check definitions in configuration files, in the form that the agent registers. Pure."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class ConfiguredCheck:
 
 
 def services_of(reading: Reading) -> Iterator[ConfiguredService]:
-    """Yield the services; what is wrong with one is a problem of the reading."""
+    """Yield the services, recording any errors in the `Reading`."""
     for named, definition, token in _definitions(reading, ServiceDefinition, "service", "services"):
         with _warnings_about(named):
             for problem in problems_of(definition):
@@ -46,7 +46,7 @@ def services_of(reading: Reading) -> Iterator[ConfiguredService]:
 
 
 def checks_of(reading: Reading) -> Iterator[ConfiguredCheck]:
-    """Yield the checks that stand on their own."""
+    """Yield the standalone checks."""
     for named, definition, token in _definitions(reading, CheckDefinition, "check", "checks"):
         with _warnings_about(named):
             problem = definition.problem(scripts_enabled=True)
@@ -62,7 +62,7 @@ def replaced(services: Iterable[ConfiguredService], checks: Iterable[ConfiguredC
 
 
 def _definitions(reading: Reading, kind: type[T], *keys: str) -> Iterator[tuple[str, T, str]]:
-    """Yield (how an error calls it, definition, token)."""
+    """Yield (name for error messages, definition, token)."""
     for row in reading.rows(*keys):
         if not isinstance(row, Mapping):
             reading.fault(keys[0], "must be a table")

@@ -1,4 +1,4 @@
-"""The addresses of a host, as templates in Consul's configuration choose among them."""
+"""A host's network addresses, from which templates in Consul's configuration select."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ NETWORKS = {
         "::/128 ::1/128 ::ffff:0:0/96 64:ff9b::/96 100::/64 2001::/23 2001:db8::/32 2002::/16 fc00::/7 fe80::/10"
     ),
 }
-"""By the number of the RFC that sets them aside."""
+"""By the number of the RFC that reserves them."""
 _NEVER_FORWARDED = _networks(
     "0.0.0.0/8 127.0.0.0/8 169.254.0.0/16 192.0.0.0/24 192.0.2.0/24 198.51.100.0/24 203.0.113.0/24 240.0.0.0/4 "
     "::/128 ::1/128 ::ffff:0:0/96 2001:10::/28 2001:db8::/32 fe80::/10"
 )
-"""RFC 6890: what no router passes on."""
+"""Addresses that routers never forward (RFC 6890)."""
 
 
 def within(address: Address, networks: Iterable[Network]) -> bool:

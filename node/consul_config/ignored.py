@@ -72,7 +72,7 @@ IGNORED: dict[str, dict[str, tuple[Any, ...]]] = {
         "skip_leave_on_interrupt": (True,),
     },
 }
-"""By what happens instead: keys, each with the values that ask for nothing else."""
+"""Maps Lictor's actual behavior to the affected keys, each with the values that need no warning."""
 
 
 def ignored_settings(values: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

@@ -14,9 +14,9 @@ KEY_BYTES = (16, 24, 32)
 
 
 def joining_of(read: Reading, host: Interfaces, *, dev: bool, complete: bool) -> Joining:
-    """Return how the agent joins or founds a cluster; what is wrong or missing is a problem of the reading.
+    """Return how the agent joins or bootstraps a cluster, recording any errors in the `Reading`.
 
-    An agent that knows the hosts' secret and no server waits until somebody names one (``agent/join``).
+    An agent that has the shared secret but no server address waits for an ``agent/join`` request.
     """
     server = read.truth("server")
     addresses = tuple(
@@ -59,7 +59,7 @@ def addresses_in(read: Reading, key: str, host: Interfaces) -> list[str]:
 
 
 def _is_key(text: str) -> bool:
-    """Whether a text is a key for Consul's ``encrypt``."""
+    """Whether a string is a valid ``encrypt`` key."""
     try:
         return len(base64.b64decode(text, validate=True)) in KEY_BYTES
     except (ValueError, binascii.Error):

@@ -1,13 +1,13 @@
-"""The keys of Consul's agent configuration, and what becomes of each.
+"""The keys of Consul's agent configuration, and how each is handled.
 
 Source of the keys and their types: Consul's ``agent/config/config.go`` and its reference, "Agent configuration". A
-key is written ``name:kind``; `KINDS` explains the kinds. A key that means the same as one of ``cluster.toml`` stands
-beside that one, in `node.config`. Every other one stands in exactly one table:
+key is written ``name:kind``; `KINDS` explains the kinds. A key with a direct equivalent in ``cluster.toml`` is
+declared next to it, in `node.config`. Every other key is in exactly one table:
 
-- `READ`: `node.consul_config.translate` reads it;
-- `NOT_NEEDED`: Lictor does without it, for the reason that is its table's key; `node.consul_config.ignored` warns
-  of values that ask for more;
-- `REFUSED`: Lictor cannot do what it asks for; the reason says what to do instead.
+- `READ`: `node.consul_config.translate` reads it.
+- `NOT_NEEDED`: Lictor does not need it, for the reason that it is listed under. `node.consul_config.ignored` warns
+  about values that ask for more.
+- `REFUSED`: Lictor does not support it; the reason gives an alternative.
 """
 
 from __future__ import annotations
@@ -238,7 +238,8 @@ HARMLESS: dict[str, tuple[Any, ...]] = {
     "ports.sidecar_max_port": (0, 21255),
     "unix_sockets.mode": ("", "660", "0660"),
 }
-"""Values of refused keys that ask for what Lictor does anyway. Of the others these are false, 0 and what is empty."""
+"""Values of unsupported keys that match what Lictor does anyway. For other keys, these are false, 0 and empty values.
+"""
 
 OLD_NAMES = {
     "acl_agent_master_token": "acl.tokens.agent_recovery",
@@ -269,13 +270,13 @@ OLD_NAMES = {
     "ui_dir": "ui_config.dir",
     "ui_content_path": "ui_config.content_path",
 }
-"""Keys of older releases of Consul, and where they stand today."""
+"""Keys from older Consul releases, and their current names."""
 
 
 @dataclass(frozen=True)
 class Key:
-    """What becomes of one key. ``text`` is the key of ``cluster.toml`` (``node`` is the node's own section), the
-    reason, or what to do instead."""
+    """How one key is handled. ``text`` is the ``cluster.toml`` key (``node`` is the node's own section), the reason,
+    or the alternative."""
 
     kind: str
     fate: Literal["copied", "read", "not needed", "refused"]
@@ -315,4 +316,4 @@ def _all() -> Iterator[tuple[str, Key]]:
 KEYS: Mapping[str, Key] = dict(_all())
 """Every key by its full name, such as ``dns_config.node_ttl``."""
 TABLES = frozenset(name[:place] for name in KEYS for place, mark in enumerate(name) if mark == ".")
-"""The tables that have keys of their own."""
+"""The tables that contain nested keys."""

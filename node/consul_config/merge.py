@@ -1,6 +1,6 @@
 """Merging of Consul's configuration files into one configuration. Pure.
 
-Source: Consul's ``agent/config/merge.go``: of two values the later one counts, lists are joined, tables are merged.
+Source: Consul's ``agent/config/merge.go``: the later value wins, lists are concatenated, and tables are merged.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _LISTS = frozenset(name for name, key in KEYS.items() if key.kind in ("texts", "
 
 
 def merge(files: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-    """Return the configuration that the contents of several files make, in this order."""
+    """Merge the contents of several files, in order."""
     merged: dict[str, Any] = {}
     for content in files:
         merged = _merged(merged, content, "")
@@ -34,7 +34,7 @@ def _merged(first: Mapping[str, Any], second: Mapping[str, Any], at: str) -> dic
             warn(f"{path} is given twice, as {spellings[name]} and as {written}; they are merged as if in two files")
         old = found.get(name)
         if path not in _LISTS and isinstance(value, list) and len(value) == 1:
-            value = value[0]  # a block of HCL, as its JSON has it
+            value = value[0]  # an HCL block in its JSON form
         if path in TABLES and isinstance(value, Mapping):
             found[name] = _merged(old if isinstance(old, Mapping) else {}, value, f"{path}.")
         elif path in _LISTS:
@@ -47,7 +47,7 @@ def _merged(first: Mapping[str, Any], second: Mapping[str, Any], at: str) -> dic
 
 
 def _spelt(name: str, at: str) -> str:
-    """Return a key as the reference spells it: Consul takes any case."""
+    """Return a key's canonical spelling; Consul's keys are case-insensitive."""
     lower = name.lower()
     return lower if f"{at}{lower}" in KEYS or f"{at}{lower}" in TABLES else name
 

@@ -1,4 +1,4 @@
-"""Reading of a merged configuration by the table of `node.consul_config.keys`. Pure."""
+"""Validates and classifies a merged configuration, using the table in `node.consul_config.keys`. Pure."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from raftstate.model.similar import most_similar
 
 @dataclass
 class Reading:
-    """What a configuration says, by full names of keys."""
+    """A configuration's values, by full key name."""
 
     values: dict[str, Any] = field(default_factory=dict)
-    """Of the keys that are copied or read."""
+    """The values of the keys that are copied or read."""
     notes: dict[str, list[str]] = field(default_factory=dict)
     """By reason: the keys that are not needed."""
     problems: list[str] = field(default_factory=list)
@@ -44,16 +44,16 @@ class Reading:
             return 0.0
 
     def rows(self, *keys: str) -> list[Any]:
-        """Return the members of lists."""
+        """Return the elements of list values."""
         return [row for key in keys for row in self.values.get(key, ())]
 
     def fault(self, key: str, text: str) -> None:
-        """Record what is wrong with a key."""
+        """Record an error for a key."""
         self.problems.append(f"{key}: {text}")
 
 
 def read(config: Mapping[str, Any]) -> Reading:
-    """Sort the keys of a merged configuration by what becomes of them; unknown ones are problems."""
+    """Classify the keys of a merged configuration; unknown keys are errors."""
     reading = Reading()
     flat = dict(_flat(config, "", reading))
     for old, name in OLD_NAMES.items():

@@ -1,8 +1,8 @@
-"""Templates in Consul's configuration that ask for addresses of the host. Pure.
+"""Address templates in Consul's configuration. Pure.
 
-Source: HashiCorp's go-sockaddr, package ``template``. A template is a source of addresses, filters, and at its end
-``attr "address"``, the first address, or ``join "address" " "``, all of them. All sources are read, and ``include``,
-``exclude``, ``sort``, ``limit``, ``offset`` and ``unique``.
+Source: HashiCorp's go-sockaddr, package ``template``. A template is a source of addresses, then filters, and finally
+``attr "address"`` for the first address or ``join "address" " "`` for all of them. All sources are supported, as are
+``include``, ``exclude``, ``sort``, ``limit``, ``offset`` and ``unique``.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from node.consul_config.host import NETWORKS, HostAddress, Interfaces, addresses
 
 
 class BadTemplate(ValueError):
-    """The template cannot be read, or names what is not there."""
+    """The template cannot be parsed, or refers to something that does not exist."""
 
 
 _TOKEN = re.compile(r'"((?:[^"\\]|\\.)*)"|`([^`]*)`|(\|)|([^\s|"`]+)')
@@ -49,9 +49,9 @@ _FLAGS_OF_ADDRESSES: dict[str, Callable[[HostAddress], bool]] = {
 
 
 def addresses_named(template: str, host: Interfaces) -> list[str]:
-    """Return the addresses that a template names, without its braces. Raises BadTemplate."""
+    """Return the addresses that a template, given without its braces, selects. Raises BadTemplate."""
     source, *steps = _steps(template)
-    # An IPv6 address of a link alone says nothing without its interface: nobody can listen there.
+    # A link-local IPv6 address cannot be bound without its interface.
     every = [one for one in addresses_of(host) if one.address.version == 4 or not one.address.is_link_local]
     match source:
         case [name] if name in _SOURCES:
@@ -90,7 +90,7 @@ def _not_supported(words: list[str]) -> BadTemplate:
 
 
 def _ordered(found: _Found, orders: str) -> _Found:
-    """Return addresses in several orders at once, the first of them before all others."""
+    """Sort addresses by several keys, the most significant first."""
     for order in reversed(orders.lower().split(",")):
         name = order.strip().lstrip("+-")
         if name not in _ORDERS:
@@ -112,7 +112,7 @@ def _default(every: _Found) -> _Found:
 
 
 def _of_interface(every: _Found, name: str) -> _Found:
-    """Return the addresses of the interface with a name; if there is none, of those that it matches."""
+    """Return the addresses of the interface with this name; if there is none, treat the name as a pattern."""
     exact = [one for one in every if one.interface.name == name]
     return _ordered(exact or _filtered(every, ["include", "name", name]), "type,size")
 
@@ -160,7 +160,7 @@ def _filtered(found: _Found, words: list[str]) -> _Found:
 
 
 def _has_flag(one: HostAddress, pattern: str) -> bool:
-    """Whether the interface has all flags that are its own, or the address one of the others."""
+    """Whether the interface has all of the interface flags, or the address has one of the address flags."""
     wanted = [flag.strip() for flag in pattern.lower().split("|")]
     if unknown := [flag for flag in wanted if flag not in (*_FLAGS_OF_INTERFACES, *_FLAGS_OF_ADDRESSES)]:
         raise BadTemplate(f"the template flag {unknown[0]!r} is not supported: specify the address directly")

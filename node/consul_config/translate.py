@@ -1,7 +1,6 @@
 """Translation of Consul's agent configuration into Lictor's terms. Pure.
 
-What the keys mean is Consul's reference, "Agent configuration"; what becomes of each is the table in
-`node.consul_config.keys`.
+Consul's reference, "Agent configuration", defines the keys. `node.consul_config.keys` lists how each is handled.
 """
 
 from __future__ import annotations
@@ -24,16 +23,16 @@ from node.errors import ConfigErrors
 from node.host.log_files import LogFile
 
 DEV = {"server": True, "bind_addr": "127.0.0.1", "ports": {"grpc": 8502}}
-"""What ``-dev`` says before all else, as Consul's does."""
+"""The defaults of ``-dev``, as in Consul."""
 LOG_LEVELS = {
     "trace": "debug", "debug": "debug", "info": "info", "warn": "warning", "warning": "warning", "err": "error",
     "error": "error",
 }  # fmt: skip
 TOKEN_CHARS_MIN = 32
 COMMAND_ROOM_BYTES = 64 * 1024
-"""What a command takes beside the largest value."""
+"""A command's overhead in addition to the largest value."""
 _UNBOUNDED = {"limits.http_max_conns_per_client": 1_000_000}
-"""Keys whose 0 or -1 asks for no limit, and the largest value that they may have here."""
+"""Keys for which 0 or -1 means no limit, and their maximum in Lictor."""
 _AUTOPILOT = {
     "cleanup_dead_servers": "CleanupDeadServers",
     "max_trailing_logs": "MaxTrailingLogs",
@@ -44,16 +43,16 @@ _TOKENS = ("default", "agent", "agent_recovery", "replication", "config_file_ser
 
 @dataclass(frozen=True)
 class Host:
-    """What a translation has to know of the host."""
+    """The facts about the host that a translation needs."""
 
     name: str
     interfaces: Interfaces
     directory: str = "/"
-    """Where the agent is started: relative paths count from there."""
+    """The agent's working directory, from which relative paths are resolved."""
 
 
 class Refused(ConfigErrors):
-    """The configuration has keys that are wrong, or that Lictor cannot honour."""
+    """The configuration has invalid or unsupported keys."""
 
     def __init__(self, source: str, problems: list[str], reading: Reading) -> None:
         super().__init__(source, problems)
@@ -63,9 +62,9 @@ class Refused(ConfigErrors):
 
 
 def translate(config: Mapping[str, Any], host: Host, *, dev: bool = False, complete: bool = True) -> ConsulAgent:
-    """Return the agent that a merged configuration asks for. Raises Refused with all that is wrong in it.
+    """Translate a merged configuration. Raises Refused with all of its errors.
 
-    ``complete``: whether nothing more comes to it, such as flags.
+    ``complete``: whether the configuration is final, with no flags still to be added.
     """
     reading = read(config)
     agent = _Translation(reading, host, dev=dev, complete=complete).agent()
@@ -76,7 +75,7 @@ def translate(config: Mapping[str, Any], host: Host, *, dev: bool = False, compl
 
 
 class _Translation:
-    """One translation: each method reads the keys of one subject."""
+    """One translation: each method reads the keys of one topic."""
 
     def __init__(self, reading: Reading, host: Host, *, dev: bool, complete: bool) -> None:
         self._read, self._host, self._dev, self._complete = reading, host, dev, complete
@@ -210,7 +209,7 @@ class _Translation:
             self._open(f"plain HTTP at {', '.join(network)}, port {port}")
 
     def _serve(self, what: str, key: str, text: str = "") -> list[str]:
-        """Set where HTTP or DNS is served, which may be several addresses; return them."""
+        """Set the addresses on which HTTP or DNS is served, and return them."""
         try:
             found = resolve(text or self._read.text(key, "127.0.0.1"), self._host.interfaces)
         except BadAddress as error:
@@ -223,7 +222,7 @@ class _Translation:
         return found
 
     def _open(self, what: str) -> None:
-        """Serve the network, as Consul does where it is told to."""
+        """Expose the API to the network, as Consul does with this configuration."""
         self._set("node.api_open_to_network", "client_addr", True)
         if not self._read.truth("acl.enabled"):
             self._warnings.append(
@@ -232,10 +231,10 @@ class _Translation:
             )
 
     def _port(self, name: str, default: int) -> int:
-        return max(self._read.whole(f"ports.{name}", default), 0)  # Consul's -1 is none
+        return max(self._read.whole(f"ports.{name}", default), 0)  # in Consul, -1 disables a port
 
     def _clients(self) -> list[str]:
-        """Return the addresses of `client_addr`; none if they cannot be read, which is said elsewhere."""
+        """Return the addresses in `client_addr`; none if it is invalid, which is reported elsewhere."""
         try:
             return resolve(self._read.text("client_addr", "127.0.0.1"), self._host.interfaces)
         except BadAddress:
@@ -254,7 +253,7 @@ class _Translation:
         return found[0]
 
     def _https(self) -> bool:
-        """Read how HTTPS is served; return whether it needs a certificate of the node's own authority."""
+        """Read the HTTPS settings; return whether the node CA must issue the certificate."""
         port = self._port("https", 0)
         own_certificate = not self._tls("cert_file") and not self._tls("key_file")
         if port and own_certificate and not self._server:
@@ -292,7 +291,7 @@ class _Translation:
         return own_certificate
 
     def _grpc_tls(self) -> None:
-        """Read where Envoys get their configuration by TLS. It takes a certificate; Consul's servers make one."""
+        """Read the settings for xDS over TLS. It needs a certificate, which Consul's servers would generate."""
         port = self._port("grpc_tls", 0)
         files = {name: self._tls(name, "grpc") for name in ("cert_file", "key_file")}
         if port and (all(files.values()) or "https_cert_file" in self._tables["node"]):
@@ -307,7 +306,7 @@ class _Translation:
             self._read.notes.setdefault(reason, []).extend(unused)
 
     def _tls(self, name: str, what: str = "https") -> str:
-        """Return the key that says this of HTTPS, or of gRPC; empty if none does."""
+        """Return the key that configures this setting for HTTPS or gRPC; empty if none does."""
         keys = (f"tls.{table}.{name}" for table in (what, "defaults"))
         return next((key for key in keys if key in self._read.values), "")
 

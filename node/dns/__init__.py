@@ -1,1 +1,1 @@
-"""DNS of a node: names of services and nodes, answered from the views that the node keeps."""
+"""A node's DNS interface: resolves service and node names from the node's local views."""

@@ -1,4 +1,4 @@
-"""What names below the mesh's domains mean, and the records that answer for them.
+"""Resolves names in the mesh's domains to DNS records.
 
 Source: Consul's "DNS" pages and the behaviour of its agent; RFC 1035 (messages), RFC 1464 (attributes in TXT
 records), RFC 2308 (negative answers), RFC 2782 (SRV).
@@ -36,7 +36,7 @@ BUILTIN_DOMAINS = ("consul", "lictor")
 LABELS_MAX = 16
 NAME_SERVERS_MAX = 3
 CNAMES_MAX = 3
-"""How many host names a name may lead through."""
+"""The maximum length of a CNAME chain."""
 _ANY_CLASS = 255
 _ANY_KIND = int(QTYPE.ANY)
 _NAME = re.compile(r"[a-z0-9_.-]{1,253}")
@@ -44,7 +44,7 @@ _KINDS = ("service", "connect", "ingress", "node", "addr", "query")
 
 
 class Zone:
-    """Answers questions about one datacenter's names under several domains."""
+    """Answers queries for one datacenter's names under several domains."""
 
     def __init__(
         self,
@@ -60,13 +60,13 @@ class Zone:
         self._settings, self._resolver = settings or DnsSettings(), resolver
         named = [domain.strip(".").lower() for domain in domains if domain.strip(".")]
         self.domain = (named or list(BUILTIN_DOMAINS))[0]
-        """The one that our own answers use where the question names none."""
+        """The domain used in our own records when the query does not include one."""
         self.domains = tuple(sorted({*named, *BUILTIN_DOMAINS}, key=lambda one: (-len(one), one)))
 
     async def answer(self, request: DNSRecord, *, udp: bool, followed: int = 0, client: str = "") -> bytes:
-        """Return the reply to a request, small enough for the way it came.
+        """Return the reply to a request, within the size limit of its transport.
 
-        ``followed``: host names that led here; ``client``: the address of who asks.
+        ``followed``: the host names in the CNAME chain so far; ``client``: the client's address.
         """
         reply = Reply(request, udp=udp, recursion_available=self._resolver is not None)
         edns = reply.edns
@@ -102,7 +102,7 @@ class Zone:
         return reply.pack()
 
     async def _elsewhere(self, reply: Reply, request: DNSRecord, *, udp: bool) -> bytes:
-        """Reply for a name that is not ours: as another server does, if one is configured."""
+        """Reply for a name outside our domains, using a recursor if one is configured."""
         if self._resolver is None:
             reply.rcode = RCODE.REFUSED
             return reply.pack()
@@ -151,7 +151,7 @@ class Zone:
             service, tag = what[0][1:], what[1][1:]
             tag = "" if tag == "tcp" else tag  # RFC 2782: the protocol
         else:
-            # A tag may hold dots, a service's name in DNS may not.
+            # A tag may contain dots; a service name in DNS may not.
             service, tag = what[-1], ".".join(what[:-1])
         spelled = await self._directory.service_name(service)
         if spelled is None:
@@ -175,7 +175,7 @@ class Zone:
         return instances
 
     async def _query(self, question: _Question, what: list[str]) -> bool:
-        """Answer as a prepared query says. Its name may hold dots; RFC 2782 writes it ``_name._tcp``."""
+        """Answer from a prepared query. Its name may contain dots; the RFC 2782 form is ``_name._tcp``."""
         if len(what) > 1 and what[0].startswith("_") and what[-1].startswith("_"):
             what = [what[0][1:], *what[1:-1]]
         question.reply.edns.depends_on_client = True
@@ -202,7 +202,7 @@ class Zone:
                 kind, data = target.address
                 if kind != QTYPE.CNAME and question.kind in (kind, _ANY_KIND):
                     if reply.answered == most:
-                        return  # a complete answer, without TC: the client need not ask again over TCP
+                        return  # a complete answer without TC, so the client does not retry over TCP
                     if not reply.answer(kind, data, ttl_s):
                         return
 
@@ -216,7 +216,7 @@ class Zone:
                 await self._alias(question, alias, ttl_s)
 
     async def _alias(self, question: _Question, host: bytes, ttl_s: int) -> None:
-        """Answer with a host's name, and with its addresses where they can be found out."""
+        """Answer with a CNAME, and with the target's addresses if they can be resolved."""
         question.reply.answer(QTYPE.CNAME, host, ttl_s)
         if question.kind != QTYPE.CNAME:
             for kind, data in await self._resolved(host, question):
@@ -224,7 +224,7 @@ class Zone:
                     question.reply.answer(kind, data, ttl_s, owner=host)
 
     async def _resolved(self, host: bytes, question: _Question) -> list[Address]:
-        """Return the addresses of a host: from here where its name is ours, else from another server."""
+        """Return a host's addresses: resolved locally if the name is ours, otherwise by a recursor."""
         name = DNSLabel(host_labels(host))
         text = str(name).rstrip(".").lower()
         if not any(text.endswith("." + domain) for domain in self.domains):
@@ -300,12 +300,12 @@ class Zone:
 
 
 class _Question:
-    """What is asked, and the reply that is being written."""
+    """A question, and the reply being built for it."""
 
     def __init__(self, reply: Reply, kind: int, domain: str, few: bool, followed: int, client: str) -> None:
         self.reply, self.kind, self.domain, self.followed, self.client = reply, kind, domain, followed, client
         self.few = few
-        """The client may be one that takes few addresses."""
+        """Whether to limit the number of addresses for this client."""
 
     def wants(self, kind: int) -> bool:
         """Whether a record of this type answers the question."""
@@ -330,7 +330,7 @@ def _attribute(key: str, value: str) -> str:
 
 
 def _from_arpa(name: str) -> str:
-    """Return the address that a reverse name means; empty when it is none."""
+    """Return the address in a reverse lookup name; empty if it is not one."""
     try:
         if name.endswith(".in-addr.arpa"):
             return str(ipaddress.IPv4Address(".".join(reversed(name[: -len(".in-addr.arpa")].split(".")))))

@@ -1,4 +1,4 @@
-"""What DNS tells of services and nodes, read from the views that this node keeps and from access control."""
+"""The service and node data for DNS, read from this node's views and filtered by ACLs."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
 
 KNOWN_WAIT_S = 2.0
-"""How long a question may wait for a view that nobody has asked for before."""
+"""How long a query may wait for a view that has not been loaded yet."""
 
 
 class ViewDirectory:
-    """The zone's directory. Views of services are only made for services that there are.
+    """The zone's directory. Views are created only for services that exist.
 
-    Methods raise NodeError while nothing is known.
+    Methods raise NodeError until the data has been loaded.
     """
 
     def __init__(
@@ -40,11 +40,11 @@ class ViewDirectory:
         self._backend, self._views, self._access = backend, views, access
         self._datacenter, self._own = datacenter.lower(), own
         self.only_passing = False
-        """Whether instances with a warning are left out."""
+        """Whether instances in warning state are excluded."""
         self._here = place_of_node(own)
 
     async def _authorizer(self) -> Authorizer:
-        """Return what may be told: all of it without access control, else what the agent's token for DNS may read."""
+        """Return the authorizer: allow-all without ACLs, otherwise that of the agent's DNS token."""
         if self._access is None:
             return ALLOW_ALL
         access, hashed = self._access, self._access.hash_for("", "dns")
@@ -53,25 +53,25 @@ class ViewDirectory:
         return bearer.authorizer
 
     def start(self) -> None:
-        """Follow the names of services and the nodes."""
+        """Subscribe to the service names and the nodes."""
         self._services = self._views.acquire("catalog.services")
         self._nodes = self._views.acquire("catalog.nodes")
 
     def stop(self) -> None:
-        """Follow nothing more."""
+        """Cancel all subscriptions."""
         self._views.release(self._services)
         self._views.release(self._nodes)
 
     async def service_name(self, name: str) -> str | None:
-        """Return the registered spelling of a service's name, compared without case."""
+        """Return the registered spelling of a service name, matched case-insensitively."""
         view = await _known(self._services)
         found = view.memo("by lower case", lambda: {str(key).lower(): str(key) for key in view.rows}).get(name)
         return found if found is not None and (await self._authorizer()).allows("service", found, READ) else None
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
-        """Return the usable instances of a service, or what answers for it in the mesh; only those with a tag.
+        """Return the usable instances of a service, or of its mesh proxies, optionally filtered by tag.
 
-        They are sorted once a change, however often they are asked for.
+        They are sorted once per change, not once per query.
         """
         query = "health.connect" if connect else "health.service"
         async with self._views.holding(query, {"service": service}, timeout_s=KNOWN_WAIT_S) as view:
@@ -96,7 +96,7 @@ class ViewDirectory:
         return target_of(_health(row), self._datacenter, self._here, only_passing=self.only_passing)
 
     async def gateways(self, service: str) -> Instances:
-        """Return the usable instances of the gateways that lead clients outside to a service."""
+        """Return the usable instances of the ingress gateways that route to a service."""
         note(never)
         entries = await entries_of(self._backend)
         visible = _visible_to(await self._authorizer())
@@ -108,9 +108,9 @@ class ViewDirectory:
         return Instances(target for target in targets if target is not None)
 
     async def found_by_query(self, name: str, client: str) -> tuple[Instances, str, str]:
-        """Run a prepared query for the client at an address; return what it finds, the service, and its TTL.
+        """Run a prepared query for a client address; return the instances, the service, and the TTL.
 
-        The TTL is a duration, empty where the query does not say. A query that there is not finds nothing.
+        The TTL is a duration, or empty if the query sets none. A query that does not exist returns no instances.
         """
         note(never)
         try:
@@ -127,7 +127,7 @@ class ViewDirectory:
         return Instances(target for target in targets if target is not None), wanted.service, query.dns_ttl
 
     async def node(self, name: str) -> Node | None:
-        """Return a node by name, compared without case."""
+        """Return a node by name, matched case-insensitively."""
         view = await _known(self._nodes)
         row = view.memo("by name", lambda: _by_name(view)).get(name)
         return row if row is not None and (await self._authorizer()).allows("node", row.node, READ) else None
@@ -151,7 +151,7 @@ def _health(row: Any) -> InstanceHealth:
 
 
 def _visible_to(seen: Authorizer) -> Callable[[Any], bool] | None:
-    """Return what tells whether an instance may be shown; None where all may."""
+    """Return a predicate for the instances that may be shown; None if all may be."""
     if seen.everything or (seen.allows_all("node", READ) and seen.allows_all("service", READ)):
         return None
 

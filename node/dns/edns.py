@@ -1,6 +1,6 @@
-"""What a request's OPT record says, and the OPT record of its reply. Pure.
+"""Parses a request's OPT record, and builds the one for its reply. Pure.
 
-Source: RFC 6891 (EDNS), RFC 7871 (the subnet of the client for whom a resolver asks).
+Source: RFC 6891 (EDNS), RFC 7871 (EDNS Client Subnet).
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ import struct
 from dnslib import QTYPE, RCODE, DNSRecord
 
 UDP_PLAIN_MAX, UDP_BYTES_MAX = 512, 4096
-"""The largest datagram for a client that does not say what it takes, and for any."""
+"""The maximum datagram size for a client that advertises none, and for any client."""
 BADVERS = 16
 CLIENT_SUBNET = 8
-"""Code of the option."""
+"""The EDNS option code."""
 _OPTION = struct.Struct("!HHHBB")
-"""Code and length, then the address family, the bits that the client shows, and those on which the answer depends."""
+"""Code, length, address family, source prefix length and scope prefix length."""
 _ADDRESS_BYTES = {1: 4, 2: 16}
 
 
@@ -29,9 +29,9 @@ class Edns:
         """Why the request cannot be answered."""
         self.udp_bytes_max = UDP_PLAIN_MAX
         self.client = ""
-        """The address for which a resolver asks; empty where it shows none."""
+        """The client subnet address sent by a resolver; empty if there is none."""
         self.depends_on_client = False
-        """Whether the reply is for this client's subnet alone."""
+        """Whether the reply is specific to this client's subnet."""
         self._used = bool(found)
         self._flags = 0
         self._subnet: tuple[int, int, bytes] | None = None
@@ -61,11 +61,11 @@ class Edns:
 
     @property
     def size(self) -> int:
-        """The bytes of :meth:`pack`."""
+        """The length of what :meth:`pack` returns."""
         return len(self.pack(0))
 
     def pack(self, rcode: int) -> bytes:
-        """Return the reply's record; nothing where the request has none."""
+        """Return the reply's OPT record; empty if the request has none."""
         if not self._used:
             return b""
         options = b""

@@ -1,4 +1,4 @@
-"""A service's instances as DNS tells of them, drawn at random, the nearest first, without a look at all of them."""
+"""Selects a service's instances for DNS: nearest first, in random order, without visiting all of them."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ _HOST_LABELS = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63}){0,8}")
 
 
 class Target(NamedTuple):
-    """Where one instance is reached."""
+    """The endpoint of one instance."""
 
     address: Address
     name: bytes
-    """The SRV target's labels; those of the domain in question follow unless ``absolute``."""
+    """The SRV target's labels. The queried domain is appended unless ``absolute`` is set."""
     absolute: bool
     port: int
     weight: int
@@ -32,7 +32,7 @@ class Target(NamedTuple):
 
 
 def address_of(host: str) -> Address | None:
-    """Return the record of an address or host name; None for a text that is neither."""
+    """Return the record for an address or host name; None if the string is neither."""
     if bare_host(host) is None:
         return None
     try:
@@ -46,7 +46,7 @@ def address_of(host: str) -> Address | None:
 
 
 def target_of(row: InstanceHealth, datacenter: str, here: Place, *, only_passing: bool = False) -> Target | None:
-    """Return where an instance is reached; None for a critical one, and for one without a usable address."""
+    """Return an instance's endpoint; None if it is critical or has no usable address."""
     status = row.status()
     usable = status == PASSING or (status == WARNING and not only_passing)
     address = address_of(row.dial_address()) if usable else None
@@ -77,7 +77,7 @@ def _labels(name: str) -> bytes:
 
 
 class Instances:
-    """The instances that an answer may name, in groups of equal distance."""
+    """The instances that a response may include, grouped by distance."""
 
     def __init__(self, targets: Iterable[Target]) -> None:
         places: dict[tuple[bytes, int], Target] = {}
@@ -87,17 +87,17 @@ class Instances:
             hosts.setdefault(target.address.data, target)
         self._places, self._hosts = _by_distance(places.values()), _by_distance(hosts.values())
         self.by_address = all(target.address.kind != QTYPE.CNAME for target in hosts.values())
-        """Whether each instance has an address, and none a mere name."""
+        """Whether every instance has an IP address rather than a host name."""
 
     def __bool__(self) -> bool:
         return bool(self._places)
 
     def places(self) -> Iterator[Target]:
-        """Draw instances, each host and port once: nearer ones first, equally near ones in random order."""
+        """Yield each host and port once: nearest first, and in random order at equal distance."""
         return _drawn(self._places)
 
     def hosts(self) -> Iterator[Target]:
-        """Draw instances as `places` does, each address once."""
+        """Like `places`, but yield each address only once."""
         return _drawn(self._hosts)
 
 
@@ -109,7 +109,7 @@ def _by_distance(targets: Iterable[Target]) -> list[list[Target]]:
 
 
 def _drawn(groups: list[list[Target]]) -> Iterator[Target]:
-    """Shuffle each group step by step (Fisher-Yates): only the targets that are taken cost time."""
+    """Shuffle each group lazily (Fisher-Yates), so only the targets that are used cost time."""
     for group in groups:
         moved: dict[int, Target] = {}
         for left in range(len(group), 0, -1):

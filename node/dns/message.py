@@ -1,7 +1,7 @@
-"""DNS replies in wire form, written record by record until the next one does not fit.
+"""DNS replies in wire format, written record by record until the next one does not fit.
 
-A library that builds a message of all records and then cuts it takes time for each instance of a service; here an
-answer costs what is sent. Requests are parsed by dnslib.
+Building a message from all records and then truncating it would cost time for every instance of a service. Here the
+cost depends only on what is sent. Requests are parsed by dnslib.
 
 Source: RFC 1035 (messages, name compression), RFC 2782 (a SRV target is not compressed).
 """
@@ -25,7 +25,7 @@ QUESTION_NAME = b"\xc0\x0c"
 """A pointer to the name of the question, which always begins at byte 12."""
 
 _IN, _SRV_KIND = int(CLASS.IN), int(QTYPE.SRV)
-"""Numbers that each record needs; dnslib looks them up each time."""
+"""Constants that every record needs; dnslib would look them up each time."""
 _HEADER = struct.Struct("!6H")
 _RECORD = struct.Struct("!HHIH")
 _SRV = struct.Struct("!HHH")
@@ -79,17 +79,17 @@ def character_strings(text: str) -> bytes:
 
 
 class Reply:
-    """The reply to one request, as large as what it came by and its sender allow."""
+    """The reply to one request, limited to the size that its transport and its sender allow."""
 
     def __init__(self, request: DNSRecord, *, udp: bool, recursion_available: bool = False) -> None:
         self.rcode: int = RCODE.NOERROR
         self.authoritative = False
         self.truncated = False
-        """Not all answers are in it."""
+        """Whether some answers did not fit."""
         header = request.header
         self._id = int(header.id)
         self._flags = 0x8000 | (int(header.opcode) & 0xF) << 11 | (0x0080 if recursion_available else 0)
-        self._flags |= (0x0100 if header.rd else 0) | (0x0010 if header.cd else 0)  # RD and CD come back
+        self._flags |= (0x0100 if header.rd else 0) | (0x0010 if header.cd else 0)  # RD and CD are echoed
         self.edns = Edns(request)
         self._question = _question(request)
         limit = self.edns.udp_bytes_max if udp else TCP_MAX
@@ -103,7 +103,7 @@ class Reply:
         self._room = self._room_at_first
 
     def again(self, write: Callable[[], None]) -> Callable[[bytes], bytes]:
-        """Return what makes this reply anew, for the id of another request; ``write`` adds the answers."""
+        """Return a function that rebuilds this reply for another request ID; ``write`` adds the answers."""
 
         def make(id: bytes) -> bytes:
             self._clear()
@@ -115,7 +115,7 @@ class Reply:
 
     @property
     def answered(self) -> int:
-        """How many answers there are."""
+        """The number of answers."""
         return self._counts[0]
 
     def answer(self, kind: int, data: bytes, ttl_s: int, owner: bytes = QUESTION_NAME) -> bool:

@@ -1,4 +1,4 @@
-"""Names of other domains, asked of the DNS servers that the configuration names (Consul's ``recursors``)."""
+"""Forwards queries for other domains to the configured DNS servers (Consul's ``recursors``)."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ PORT = 53
 
 
 class Recursors:
-    """Asks other DNS servers, one after the other until one knows whether the name exists."""
+    """Queries other DNS servers in turn, until one gives a definite answer."""
 
     def __init__(self, servers: Sequence[str], timeout_s: float) -> None:
         self._servers, self._timeout_s = [_endpoint(server) for server in servers], timeout_s
 
     async def forward(self, request: DNSRecord, *, udp: bool) -> bytes | None:
-        """Return the reply of another server under the client's own id; None when none replies, or all refuse."""
+        """Return a recursor's reply with the client's request ID; None if none replies, or all refuse."""
         note(never)
         data = bytes(request.pack())
-        # An id of its own, so that nobody who knows the client's can forge the reply.
+        # Use a fresh ID, so that knowing the client's ID is not enough to forge the reply.
         own = secrets.token_bytes(2)
         for host, port in self._servers:
             try:
@@ -71,7 +71,7 @@ async def _by_udp(host: str, port: int, data: bytes) -> bytes:
         await loop.sock_sendall(sock, data)
         while True:
             reply = await loop.sock_recv(sock, 65535)
-            if reply[:2] == data[:2] and len(reply) >= HEADER_BYTES and reply[2] & 0x80:  # else it is another's
+            if reply[:2] == data[:2] and len(reply) >= HEADER_BYTES and reply[2] & 0x80:  # else unrelated
                 return reply
 
 

@@ -1,7 +1,6 @@
-"""Repeated questions: a reply is sent again while what it was made from is unchanged.
+"""DNS response cache: a reply is reused while the data that it was built from is unchanged.
 
-A message that has come before need not be read again, and no task is needed. Several answers are drawn in another
-order each time.
+A repeated request is not parsed again, and needs no task. Replies with several answers are reshuffled each time.
 """
 
 from __future__ import annotations
@@ -12,18 +11,18 @@ from contextvars import ContextVar
 from raftstate.metrics import Counter
 
 BYTES_MAX = 16 * 1024 * 1024
-"""About how much is kept; beyond it all is forgotten."""
+"""The approximate size limit; the cache is cleared when it is exceeded."""
 KEPT_BYTES = 1_000
-"""What is kept beside a question and its reply, roughly."""
+"""The approximate overhead per entry, in addition to the request and its reply."""
 
 Holds = Callable[[], bool]
-"""Whether something that a reply was made from is unchanged. It is asked for each repeated question."""
+"""Returns whether a dependency of a reply is unchanged. Called on every cache hit."""
 Make = Callable[[bytes], bytes]
-"""Returns the reply for an id of two bytes."""
+"""Returns the reply for a two-byte request ID."""
 
 
 class Making:
-    """What a reply in the making depends on, and how it is made again."""
+    """The dependencies of a reply that is being built, and how to rebuild it."""
 
     def __init__(self) -> None:
         self.sources: list[Holds] = []
@@ -35,38 +34,38 @@ _making: ContextVar[Making | None] = ContextVar("making", default=None)
 
 
 def begin() -> Making:
-    """Begin to note what the reply in the making depends on."""
+    """Start recording the dependencies of the current reply."""
     making = Making()
     _making.set(making)
     return making
 
 
 def note(holds: Holds) -> None:
-    """Note something that the reply in the making depends on."""
+    """Record a dependency of the current reply."""
     if (making := _making.get()) is not None:
         making.sources.append(holds)
 
 
 def never() -> bool:
-    """Note this for what has to be found out for each question."""
+    """A dependency that never holds; record it to make a reply uncacheable."""
     return False
 
 
 def repeat_by(make: Make) -> None:
-    """Have the reply in the making made again by a function."""
+    """Rebuild the current reply with this function on each cache hit."""
     if (making := _making.get()) is not None:
         making.make = make
 
 
 class RepeatedQuestions:
-    """The replies that may be sent again, by the question's message without its id."""
+    """Cached replies, keyed by the request message without its ID."""
 
     def __init__(self) -> None:
         self._kept: dict[bytes, tuple[list[Holds], Make, Counter]] = {}
         self._bytes = 0
 
     def find(self, message: bytes) -> bytes | None:
-        """Return the reply to a message; None if it has to be found out."""
+        """Return the cached reply to a message; None on a miss."""
         kept = self._kept.get(message[2:])
         if kept is None:
             return None
@@ -79,7 +78,7 @@ class RepeatedQuestions:
         return make(message[:2])
 
     def keep(self, message: bytes, reply: bytes, making: Making, counter: Counter) -> None:
-        """Keep a reply, if it may be sent again."""
+        """Cache a reply, if it is cacheable."""
         if not making.sources or never in making.sources:
             return
         if self._bytes > BYTES_MAX:

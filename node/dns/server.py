@@ -43,7 +43,7 @@ _SECONDS = timing(
 
 
 class DnsServer:
-    """The DNS of one node. ``await start(address, port)``, ``await stop()``; port 0 takes a free one."""
+    """One node's DNS server. ``await start(address, port)``, ``await stop()``; port 0 picks a free port."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class DnsServer:
         self._connections: set[asyncio.StreamWriter] = set()
 
     def configure(self, settings: DnsSettings) -> None:
-        """Answer by these settings from now on."""
+        """Apply these settings to new queries."""
         self._settings, options = settings, self._agent.options
         self._repeated = RepeatedQuestions()
         self._directory.only_passing = settings.only_passing
@@ -85,7 +85,7 @@ class DnsServer:
 
     @property
     def port(self) -> int:
-        """The port that is listened on."""
+        """The listening port."""
         return int(self._tcp.sockets[0].getsockname()[1]) if self._tcp is not None else 0
 
     async def start(self, address: str, port: int) -> None:
@@ -113,9 +113,9 @@ class DnsServer:
         self._directory.stop()
 
     async def respond(self, data: bytes, *, udp: bool, client: str = "") -> bytes | None:
-        """Return the reply to a message; None when none is due (the message is a reply, or not even a header).
+        """Return the reply to a message; None if the message is itself a reply, or is shorter than a header.
 
-        ``client``: the address that it came from.
+        ``client``: the source address.
         """
         try:
             request = DNSRecord.parse(data)
@@ -142,7 +142,7 @@ class DnsServer:
         except NodeError as error:
             log.info("cannot answer %s: %s", request.q.qname, error)
         except (DNSError, struct.error, ValueError) as error:
-            # A name or address in the catalog that DNS cannot carry must not end the server.
+            # A name or address in the catalog that DNS cannot encode must not crash the server.
             log.warning("cannot encode the response for %s: %s", request.q.qname, error)
         failed = Reply(request, udp=True)
         failed.rcode = RCODE.SERVFAIL

@@ -1,4 +1,4 @@
-"""A node's data directory: for its owner alone, and for one process at a time."""
+"""A node's data directory: private to its owner, and locked by one process at a time."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ log = logging.getLogger("lictor.node")
 
 
 def node_id(data_dir: Path) -> str:
-    """Return the id of the node with this data directory, a UUID that is made once. Raises OSError.
+    """Return the ID of the node that owns this data directory, a UUID that is generated once. Raises OSError.
 
-    It tells a node from another host that is given its name.
+    It distinguishes the node from another host with the same name.
     """
     path = data_dir / "agent" / "node-id"
     try:
@@ -45,7 +45,7 @@ class DataDir:
         self._lock = -1
 
     def open(self) -> None:
-        """Make the directory if need be, lock it, write the pid file. Raises DataDirBusy."""
+        """Create the directory if needed, lock it, and write the pid file. Raises DataDirBusy."""
         try:
             self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
             self._lock = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -1,4 +1,4 @@
-"""Datagrams between this host and one other."""
+"""Connected UDP sockets."""
 
 from __future__ import annotations
 

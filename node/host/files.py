@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class Unreadable(NodeError):
-    """A file that this node keeps is there and cannot be read. What it holds may not be lost, so the node ends."""
+    """One of this node's files exists but cannot be read. Its content must not be lost, so the node exits."""
 
     code = "unreadable"
 
@@ -46,10 +46,10 @@ class Unwritable(NodeError, OSError):
 
 
 def read_kept(path: Path, kind: type[T]) -> T | None:
-    """Return what a JSON file of this node holds; None if there is none.
+    """Return the content of one of this node's JSON files, or None if it does not exist.
 
-    Only what was read and is wrong counts as damaged: it is logged, renamed to ``.damaged``, and None is returned.
-    Raises Unreadable. Blocks on the disk.
+    A file counts as damaged only if it was read and is invalid. Then it is logged and renamed to ``.damaged``, and
+    None is returned. Raises Unreadable. Blocks on disk I/O.
     """
     try:
         data = path.read_bytes()
@@ -71,7 +71,7 @@ def write_private(path: Path, data: bytes) -> None:
 
 
 def write_public(path: Path, data: bytes) -> None:
-    """As `write_private`, for what everybody may read."""
+    """Like `write_private`, for a world-readable file."""
     _write(path, data, 0o644)
 
 
@@ -108,7 +108,8 @@ def remove(path: Path) -> None:
 
 
 def update_private(path: Path, data: bytes) -> None:
-    """As `write_private`, unless the file already has this content: an unchanged agent reloads on a full disk."""
+    """Like `write_private`, unless the file already has this content, so an unchanged agent can reload on a full
+    disk."""
     with suppress(OSError):
         if path.read_bytes() == data and path.stat().st_mode & 0o077 == 0:
             return
@@ -116,7 +117,7 @@ def update_private(path: Path, data: bytes) -> None:
 
 
 def file_name(key: str) -> str:
-    """Return a file name for an id with any characters."""
+    """Return a safe file name for an arbitrary ID."""
     return hashlib.sha256(key.encode()).hexdigest()[:40] + ".json"
 
 

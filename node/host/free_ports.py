@@ -1,4 +1,4 @@
-"""Whether a port of this host can be listened on."""
+"""Checks whether a local port can be bound."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from node.host.kept_listeners import bound_socket
 
 
 def kinds_of(*, udp: bool) -> tuple[socket.SocketKind, ...]:
-    """Return the kinds of sockets that listen on a port: TCP, and UDP where it is used too."""
+    """Return the socket types that a port needs: TCP, and UDP if it is used too."""
     return (socket.SOCK_STREAM, socket.SOCK_DGRAM) if udp else (socket.SOCK_STREAM,)
 
 
 def bind_error(address: str, port: int, kind: socket.SocketKind) -> int:
-    """Return the error number of an attempt to listen, 0 if it can be done."""
+    """Return the errno of an attempt to bind, or 0 on success."""
     try:
         bound_socket(address, port, kind).close()
     except OSError as error:

@@ -1,5 +1,5 @@
-"""The agent's listening sockets, which the service manager keeps while the agent is restarted: who calls then waits,
-and is not refused."""
+"""The agent's listening sockets. The service manager keeps them open during a restart, so that clients wait instead
+of getting "connection refused"."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ FREED_WITHIN_S = 2.0
 
 
 def is_plain_ip(address: str) -> bool:
-    """Whether an address is an IP address without a scope: one socket listens there."""
+    """Whether an address is an IP address without a scope, which needs exactly one socket."""
     return is_ip(address) and "%" not in address
 
 
 class KeptListeners:
-    """Sockets for what an agent serves, by kind (such as ``http``), address and port."""
+    """The agent's listening sockets, by kind (such as ``http``), address and port."""
 
     def __init__(self) -> None:
         self._found: dict[str, socket.socket] | None = None
-        """What the last process has left; None until somebody asks."""
+        """The sockets inherited from the previous process; None until first needed."""
         self._used: set[str] = set()
 
     def tcp(self, kind: str, host: str, port: int) -> socket.socket:
@@ -33,7 +33,7 @@ class KeptListeners:
         return self._open(kind, host, port, socket.SOCK_STREAM)
 
     def udp(self, kind: str, host: str, port: int) -> socket.socket:
-        """Return a bound socket for datagrams. Raises OSError."""
+        """Return a bound UDP socket. Raises OSError."""
         return self._open(f"{kind} udp", host, port, socket.SOCK_DGRAM)
 
     def _open(self, kind: str, host: str, port: int, type: socket.SocketKind) -> socket.socket:
@@ -41,7 +41,7 @@ class KeptListeners:
         if self._found is None:
             self._found = kept_sockets()
         if (kept := self._found.get(name)) is not None:
-            sock = kept.dup()  # what was found stays open until all is served: this one may be closed before
+            sock = kept.dup()  # the original stays open until startup is complete, even if this copy is closed
             sock.setblocking(False)
         else:
             freed = self._free(port, type) if port else False
@@ -52,7 +52,7 @@ class KeptListeners:
         return sock
 
     def _free(self, port: int, type: socket.SocketKind) -> bool:
-        """Close what the last process has left of this port at other addresses; return whether there was anything."""
+        """Close inherited sockets for this port on other addresses; return whether there were any."""
         found = self._found or {}
         names = [name for name, sock in found.items() if sock.type == type and sock.getsockname()[1] == port]
         for name in names:
@@ -62,7 +62,7 @@ class KeptListeners:
         return bool(names)
 
     def begin(self) -> None:
-        """Close what the last process has left and this one does not serve: all that it serves is there."""
+        """Close the inherited sockets that this process does not use. Call this once all listeners are open."""
         for name, sock in (self._found or {}).items():
             sock.close()
             if name not in self._used:
@@ -71,7 +71,7 @@ class KeptListeners:
 
 
 def bound_socket(host: str, port: int, type: socket.SocketKind, until: float = 0.0) -> socket.socket:
-    """Return a new socket. ``until``: how long to try again while the port is taken, by ``time.monotonic``."""
+    """Return a new socket. ``until``: the ``time.monotonic`` deadline for retrying while the port is in use."""
     while True:
         sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, type)
         try:
@@ -94,10 +94,9 @@ def bound_socket(host: str, port: int, type: socket.SocketKind, until: float = 0
 
 
 LISTENERS = KeptListeners()
-"""Those of this process."""
+"""This process's listeners."""
 
 
 def place(kind: str, host: str, port: int) -> dict[str, Any]:
-    """Return the arguments by which asyncio's servers listen there, on what the last process has left. Raises
-    OSError."""
+    """Return the arguments for an asyncio server at this address, reusing an inherited socket. Raises OSError."""
     return {"sock": LISTENERS.tcp(kind, host, port)} if is_plain_ip(host) else {"host": host, "port": port}

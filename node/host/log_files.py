@@ -1,4 +1,4 @@
-"""Further places that a node's log goes to: a file that is rotated, and syslog."""
+"""Additional log destinations: a rotated file, and syslog."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ from raftstate.clock import utc_now
 log = logging.getLogger("lictor.log")
 
 FILE_NAME = "lictor.log"
-"""Where only a directory is named."""
+"""The file name to use if only a directory is configured."""
 ROTATION_RETRY_S = 60.0
-"""When a file that could not be renamed is tried again."""
+"""The retry interval after a failed rotation."""
 SYSLOG_PATH = "/dev/log"
 
 
 @dataclass(frozen=True)
 class LogFile:
-    """How a node's log is kept, besides stderr."""
+    """Log settings, in addition to stderr."""
 
     path: str = ""
     """Empty: no file."""
     json: bool = False
-    """One JSON object a line, on stderr as well."""
+    """Whether to write one JSON object per line, on stderr too."""
     rotate_bytes: int = 0
-    """0: no bound."""
+    """0: no limit."""
     rotate_after_s: float = 86400.0
     files_max: int = 0
     """How many older files are kept; 0: all, -1: none."""
@@ -44,7 +44,7 @@ class LogFile:
 
 
 class RotatedFile(LineFile):
-    """A log file; a full or old one is renamed after the time of its end."""
+    """A log file. When it is too large or too old, it is renamed with the current time."""
 
     def __init__(self, settings: LogFile) -> None:
         """Open the file. Raises OSError."""
@@ -56,7 +56,7 @@ class RotatedFile(LineFile):
         self._began, self._try_at = time.time(), 0.0
 
     def write(self, lines: memoryview) -> int:
-        """As :meth:`LineFile.write`. A file that cannot be renamed grows on."""
+        """Like :meth:`LineFile.write`. A file that cannot be renamed keeps growing."""
         self.follow()
         if self._is_due():
             self._try_at = time.time() + ROTATION_RETRY_S
@@ -84,7 +84,7 @@ class RotatedFile(LineFile):
 
 
 class SyslogSocket:
-    """The syslog daemon of this host, which may come and go."""
+    """The local syslog daemon, which may be restarted at any time."""
 
     name = "syslog"
 
@@ -96,7 +96,7 @@ class SyslogSocket:
         """Send one line. Raises OSError."""
         line = bytes(lines).partition(b"\n")[0]
         if self._socket is not None:
-            with suppress(OSError):  # the daemon was started anew
+            with suppress(OSError):  # the daemon was restarted
                 self._socket.sendall(line + b"\0")
                 return len(line) + 1
         self._connect().sendall(line + b"\0")
@@ -131,7 +131,7 @@ class SyslogHandler(LineHandler):
         self._facility = facility
 
     def line_of(self, record: logging.LogRecord) -> bytes:
-        """As :meth:`LineHandler.line_of`."""
+        """See :meth:`LineHandler.line_of`."""
         severity = next((value for level, value in _SEVERITIES if record.levelno >= level), SysLogHandler.LOG_DEBUG)
         return b"<%d>%b" % (self._facility << 3 | severity, super().line_of(record))
 
@@ -145,7 +145,7 @@ _SEVERITIES = (
 
 
 def add_log_files(settings: LogFile) -> None:
-    """Send the log there too. Raises NodeError."""
+    """Add the configured log destinations. Raises NodeError."""
     root = logging.getLogger()
     if settings.path:
         try:

@@ -24,7 +24,7 @@ def quoted(text: str) -> str:
 
 
 def on_one_line(text: str) -> str:
-    """Return text with escapes for what cannot be printed."""
+    """Return text with unprintable characters escaped."""
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
 
 
@@ -46,7 +46,7 @@ class KeyValueFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object a line, with the fields of Consul's log."""
+    """One JSON object per line, with the fields of Consul's log."""
 
     def format(self, record: logging.LogRecord) -> str:
         fields = {
@@ -60,7 +60,7 @@ class JsonFormatter(logging.Formatter):
 
 @contextmanager
 def following(handler: logging.Handler) -> Iterator[None]:
-    """Send a handler the lines from its level up, also those that the node's own log leaves out."""
+    """Send a handler all records at or above its level, including those below the node's own log level."""
     root = logging.getLogger()
     _followers[handler] = root.level if not _followers else next(iter(_followers.values()))
     root.addHandler(handler)
@@ -74,7 +74,7 @@ def following(handler: logging.Handler) -> Iterator[None]:
 
 
 _followers: dict[logging.Handler, int] = {}
-"""Handlers of `following`, and the level that the root logger has without them."""
+"""The handlers added by `following`, and the root logger's level without them."""
 
 
 def set_log_level(level: str) -> None:
@@ -85,7 +85,7 @@ def set_log_level(level: str) -> None:
 
 
 class Recent(logging.Handler):
-    """The last lines of the log, from the node's own level up, for those who ask later."""
+    """A buffer of the most recent log records at or above the node's log level."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -96,7 +96,7 @@ class Recent(logging.Handler):
         self._records.append(logging.makeLogRecord({**said, "msg": record.getMessage()[:RECENT_CHARS]}))
 
     def since(self, level: int, count: int) -> list[logging.LogRecord]:
-        """Return the last so many of a level and above, the oldest first."""
+        """Return the most recent records at or above a level, oldest first."""
         found = [record for record in tuple(self._records) if record.levelno >= level]
         return found[max(0, len(found) - count) :]
 
@@ -108,7 +108,7 @@ recent = Recent()
 def set_up_logging(level: str) -> None:
     """Send every logger's lines to stderr, and keep the last ones."""
     handler = log_handler()
-    handler.setLevel(getattr(logging, level.upper()))  # the root logger's may be lower while somebody follows the log
+    handler.setLevel(getattr(logging, level.upper()))  # the root level may be lower while a client streams the log
     handler.setFormatter(KeyValueFormatter())
     root = logging.getLogger()
     recent.setLevel(handler.level)

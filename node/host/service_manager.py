@@ -11,7 +11,7 @@ FIRST_FD = 3
 
 
 def notify(*lines: str, sock: socket.socket | None = None) -> None:
-    """Send a notification, with a socket to keep if there is one. Does nothing where no manager has asked for it."""
+    """Send a notification, optionally with a socket to keep. Does nothing without a service manager."""
     path = os.environ.get("NOTIFY_SOCKET", "")
     if not path:
         return
@@ -21,7 +21,7 @@ def notify(*lines: str, sock: socket.socket | None = None) -> None:
             manager.connect(address)
             socket.send_fds(manager, ["\n".join(lines).encode()], [sock.fileno()] if sock is not None else [])
         except OSError:
-            pass  # nobody listens any more: nobody waits
+            pass  # the manager is gone, so nothing is waiting for this
 
 
 def notify_ready() -> None:
@@ -30,18 +30,18 @@ def notify_ready() -> None:
 
 
 def keep_socket(name: str, sock: socket.socket) -> None:
-    """Have the service manager keep a socket for the next process."""
+    """Ask the service manager to keep a socket for the next process."""
     notify("FDSTORE=1", f"FDNAME={name}", sock=sock)
 
 
 def forget_socket(name: str) -> None:
-    """Have the service manager close the sockets that it keeps by this name."""
+    """Ask the service manager to close the sockets that it keeps under this name."""
     notify("FDSTOREREMOVE=1", f"FDNAME={name}")
 
 
 def kept_sockets() -> dict[str, socket.socket]:
-    """Return what the service manager has kept from the last process, by name. Only the first call gets them, and no
-    child process."""
+    """Return the sockets kept from the previous process, by name. Only the first call gets them; child processes
+    never do."""
     count, owner = os.environ.pop("LISTEN_FDS", ""), os.environ.pop("LISTEN_PID", "")
     names = os.environ.pop("LISTEN_FDNAMES", "").split(":")
     found: dict[str, socket.socket] = {}
@@ -51,7 +51,7 @@ def kept_sockets() -> dict[str, socket.socket]:
         os.set_inheritable(FIRST_FD + number, False)
         try:
             sock = socket.socket(fileno=FIRST_FD + number)
-        except OSError:  # no socket: not one of ours
+        except OSError:  # not a socket, so not ours
             os.close(FIRST_FD + number)
             continue
         sock.setblocking(False)

@@ -1,4 +1,4 @@
-"""Text files that people write, in the encodings in which editors and Windows save them."""
+"""Reads hand-written text files, in the encodings that editors and Windows use."""
 
 from __future__ import annotations
 

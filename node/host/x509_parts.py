@@ -1,4 +1,4 @@
-"""What the certificates of both authorities have alike: that of nodes, and that of services."""
+"""Certificate building blocks shared by the node CA and the mesh CA."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ def begun(
     path_length: int | None = None,
     handshakes: bool = True,
 ) -> x509.CertificateBuilder:
-    """Return a certificate without names and signature. ``serial`` 0: a random one.
+    """Return a certificate builder without names or signature. ``serial`` 0 means a random one.
 
-    A CA's key signs certificates; ``handshakes``: whether the key also signs those of TLS.
+    A CA's key signs certificates; ``handshakes``: whether the key also signs TLS handshakes.
     """
     usage = x509.KeyUsage(
         digital_signature=handshakes,

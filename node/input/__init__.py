@@ -1,1 +1,1 @@
-"""What users hand in, by requests and files: JSON with Consul's names of fields, and configuration entries."""
+"""Parses user input from requests and files: JSON with Consul's field names, and configuration entries."""

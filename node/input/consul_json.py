@@ -1,17 +1,17 @@
-"""JSON as Consul's clients send it, made into typed values at the edge.
+"""Converts JSON from Consul clients into typed values.
 
-One rule holds for every body and definition file:
+The same rules apply to every request body and definition file:
 
 - Keys may be written in any case and in snake_case (``enabletagoverride``, ``tagged_addresses``); ``null`` means "not
-  given". Keys of user-owned maps (``Meta``, ``Config``) are left as they are.
-- Fields that do not exist are refused, all of them by name; so is a key with two different values.
-- Blanks around a name and brackets around an address mean nothing: see `raftstate.model.clean`.
-- A field of Consul's that nothing here acts on is refused with what to do instead (`UNUSED_FIELDS`). Its neutral
-  values are taken, because clients compiled from Consul's types always send them.
-- A value has the type that Consul's decoder asks for: ``"Port": "80"`` is refused.
+  set". Keys of user-owned maps (``Meta``, ``Config``) are left as they are.
+- Unknown fields are rejected, each by name; so is a key with two different values.
+- Whitespace around a name and brackets around an address are ignored: see `raftstate.model.clean`.
+- A Consul field that Lictor does not implement is rejected, with an alternative (`UNUSED_FIELDS`). Its neutral values
+  are accepted, because clients compiled from Consul's types always send them.
+- A value must have the type that Consul's decoder requires: ``"Port": "80"`` is rejected.
 
-Most clients spell every key as Consul does. A value whose keys are all exact needs no folding, and to see that takes
-a few set operations: it is converted as it is.
+Most clients spell every key as Consul does. A few set operations detect that, and such a value is converted directly,
+without case folding.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from raftstate.model.similar import most_similar
 
 DURATION = "duration in seconds"
 Duration = Annotated[float, DURATION]
-"""A field of seconds which JSON may give as a Go string or as a number: see `given_duration_s`."""
+"""A duration in seconds, which JSON may give as a Go duration string or as a number: see `given_duration_s`."""
 
 _ONE_DATACENTER = "a Lictor mesh has a single datacenter"
 UNUSED_FIELDS: dict[str, str] = {
@@ -92,7 +92,7 @@ UNUSED_FIELDS: dict[str, str] = {
     "Session": "destroy sessions with PUT /v1/session/destroy/:id",
     "CentrallyConfigured": "list the upstreams in the registration",
 }
-"""Fields of Consul's that nothing here acts on, each with what to do instead. A type that has the field uses it."""
+"""Consul fields that Lictor does not implement, each with an alternative. A type that declares the field uses it."""
 
 _CLEANERS = {NAME: clean_name, HOST: clean_host, ADDRESS: clean_address, TAGGED_ADDRESS: clean_tagged_address}
 
@@ -100,7 +100,7 @@ T = TypeVar("T")
 _EMPTY: tuple[object, ...] = (None, "", [])
 _MAX_DEPTH = 32
 _FAULTS_MAX = 10
-"""So many wrong fields are named at once."""
+"""The maximum number of invalid fields reported at once."""
 
 
 class BadJson(ValueError):
@@ -110,8 +110,8 @@ class BadJson(ValueError):
 def loads(data: bytes, kind: type[T], *, optional: bool = False) -> T:
     """Decode a JSON text into ``kind`` (a struct, or a container of structs). Raises :class:`BadJson`.
 
-    An empty text is an error, since it would set back whatever it is written to, unless it is ``optional``. So is
-    ``null`` for a struct; as a list it has no members, as in Go.
+    An empty text is an error, since it would reset the target of the write, unless it is ``optional``. So is ``null``
+    for a struct; for a list it means an empty list, as in Go.
     """
     try:
         value, blanks = decode_json(data)
@@ -125,16 +125,16 @@ def loads(data: bytes, kind: type[T], *, optional: bool = False) -> T:
 
 
 def convert(value: Any, kind: type[T], *, blanks: bool = True) -> T:
-    """Make decoded JSON into ``kind``. Raises :class:`BadJson`.
+    """Convert decoded JSON to ``kind``. Raises :class:`BadJson`.
 
-    ``blanks``: a text may begin or end with one, which means nothing around a name.
+    ``blanks``: whether a string may have leading or trailing whitespace, which is stripped from names.
     """
     exact = None if blanks else _exact_for(cast(Any, kind))
     if exact is not None and exact(value):
         try:
             return msgspec.convert(value, kind)
         except (msgspec.ValidationError, ValueError, RecursionError):
-            pass  # a null for "not given", perhaps: below it is dropped, or refused by name
+            pass  # perhaps a null for "not set": it is dropped or rejected by name below
     faults: list[str] = []
     try:
         conformed = _conform(value, kind, 0, faults)
@@ -148,7 +148,7 @@ def convert(value: Any, kind: type[T], *, blanks: bool = True) -> T:
 
 
 def without_blocks(value: Any, hint: Any) -> Any:
-    """Return a value that was written in HCL as JSON has it: there one block is not told from a list of one.
+    """Convert a value from HCL, where a single block looks like a one-element list, to its JSON form.
 
     Source: ``HookWeakDecodeFromSlice`` in Consul's ``lib/decode``.
     """
@@ -172,7 +172,7 @@ def _is_struct(hint: Any) -> bool:
 
 
 def is_neutral(value: Any) -> bool:
-    """Whether a value of a field says nothing: absent, empty, false, zero, ``default``, or made of such values."""
+    """Whether a value has no effect: absent, empty, false, zero, ``default``, or made of such values."""
     if isinstance(value, dict):
         return all(map(is_neutral, value.values()))
     if isinstance(value, list | tuple):
@@ -189,10 +189,10 @@ _UNUSED = {_fold(name): (name, instead) for name, instead in UNUSED_FIELDS.items
 
 @lru_cache(maxsize=256)
 def _fields(kind: type) -> dict[str, tuple[str, Any, bool]]:
-    """Return folded spelling -> (wire name, type, whether null is a value of it).
+    """Return folded spelling -> (wire name, type, whether it is nullable).
 
-    A struct may give further spellings of its fields in a class variable ``aliases``, in ``internal`` those that are
-    not for users, and in ``misplaced`` names of others that people write there, with what to do instead.
+    A struct may define class variables: ``aliases`` for other spellings of its fields, ``internal`` for fields that
+    users may not set, and ``misplaced`` for fields that users put there by mistake, with advice for each.
     """
     hints = get_type_hints(kind, include_extras=True)
     fields = {
@@ -210,9 +210,9 @@ def _nullable(hint: Any) -> bool:
 
 
 def _conform(value: Any, hint: Any, depth: int, faults: list[str]) -> Any:
-    """Rename keys and parse durations along the type; values that do not fit are left for msgspec to refuse.
+    """Rename keys and parse durations according to the type; mismatched values are left for msgspec to reject.
 
-    What is wrong with a field's name is added to ``faults``.
+    Errors in field names are added to ``faults``.
     """
     if depth > _MAX_DEPTH:
         raise BadJson("Request decode failed: nested too deeply")
@@ -240,7 +240,7 @@ def _conform(value: Any, hint: Any, depth: int, faults: list[str]) -> Any:
 
 
 def _given(value: Any, means: tuple[Any, ...]) -> Any:
-    """Return what a user means by the value of an annotated field. Raises ValueError."""
+    """Normalize the user's value for an annotated field. Raises ValueError."""
     if DURATION in means:
         return given_duration_s(value) if isinstance(value, str | int | float) else value
     clean = _CLEANERS.get(means[0])
@@ -256,7 +256,7 @@ def _conform_struct(
         known = fields.get(_fold(str(key)))
         if known is None:
             if _fold(str(key)) in getattr(kind, "internal", ()) and is_neutral(item):
-                continue  # programs of ours send their structs whole
+                continue  # Lictor's own programs send complete structs
             fault = _fault(str(key), item, fields)
             if fault and (instead := getattr(kind, "misplaced", {}).get(_fold(str(key)))):
                 fault = f"unknown field {str(key)!r}: {instead}"
@@ -277,7 +277,7 @@ def _conform_struct(
 
 
 class _Misread(ValueError):
-    """A value that has no reading, and its path, such as ``.Checks[0].TTL``."""
+    """A value that cannot be parsed, and its path, such as ``.Checks[0].TTL``."""
 
     def __init__(self, at: str, text: str) -> None:
         super().__init__(f"{at.lstrip('.')}: {text}")
@@ -297,8 +297,8 @@ def _within(at: str, value: Any, hint: Any, depth: int, faults: list[str]) -> An
 
 
 def _fault(key: str, value: Any, fields: dict[str, tuple[str, Any, bool]]) -> str:
-    """Return why a field that is not in ``fields`` is refused; empty for one of Consul's that nothing here acts on,
-    with a neutral value."""
+    """Return why a field that is not in ``fields`` is rejected; empty for an unimplemented Consul field with a
+    neutral value."""
     name, instead = _UNUSED.get(_fold(key), ("", ""))
     if not name:
         near = most_similar(_fold(key[:80]), fields)
@@ -316,12 +316,12 @@ _Exact = Callable[[Any], bool]
 
 
 class _NotBySpelling(Exception):
-    """Exact keys do not make a value of this type what it says: durations are parsed, or the type holds itself."""
+    """This type needs conversion even if its keys are exact: it contains durations, or it is recursive."""
 
 
 @lru_cache(maxsize=256)
 def _exact_for(kind: Any) -> _Exact | None:
-    """Return what tells whether a value's keys are all spelled as ``kind`` has them; None: always fold."""
+    """Return a predicate for whether all of a value's keys are spelled as in ``kind``; None means always fold."""
     try:
         return _exact(kind, ()) or _always
     except _NotBySpelling:
@@ -333,7 +333,7 @@ def _always(_: Any) -> bool:
 
 
 def _exact(hint: Any, within: tuple[Any, ...]) -> _Exact | None:
-    """Follow the type as `_conform` does; None where there are no keys to look at."""
+    """Walk the type as `_conform` does; None if there are no keys to check."""
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is Annotated:
         if DURATION in hint.__metadata__:
@@ -352,7 +352,7 @@ def _exact(hint: Any, within: tuple[Any, ...]) -> _Exact | None:
     return None
 
 
-# A value of another kind than its type says has no keys to look at, and is judged by the conversion.
+# A value of the wrong type has no keys to check; the conversion rejects it.
 
 
 def _exact_items(fits: _Exact, value: Any) -> bool:

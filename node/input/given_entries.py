@@ -1,6 +1,7 @@
-"""Configuration entries that users hand in: by the API, in an agent's configuration, for a check.
+"""Configuration entries from users: through the API, in an agent's configuration, or for validation.
 
-Pure, but for the time from which a duration counts."""
+Pure, except that durations count from the current time.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +20,7 @@ _INDEXES = ("CreateIndex", "ModifyIndex")
 def stored_entry(body: Mapping[str, Any]) -> tuple[str, str, dict[str, Any]]:
     """Return an entry's kind, its name and its fields as they are stored. Raises ValueError.
 
-    An entry of a kind that is not there is returned as it is.
+    An entry of an unknown kind is returned unchanged.
     """
     kind, name = _named(body, "kind"), _named(body, "name")
     if not kind:

@@ -1,7 +1,7 @@
-"""JSON as people and programs write it: one reading for files and requests. Pure.
+"""The JSON parser for both files and requests. Pure.
 
-A key with two different values in one object is an error, since one of them would be lost. In metadata the last
-value wins, as with the ``-meta`` flag.
+A key with two different values in one object is an error, since one of them would be lost. In metadata the last value
+wins, as with the ``-meta`` flag.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ _METADATA = re.compile(r"(?:^|\.)(?:node_?)?meta$", re.IGNORECASE)
 
 _SPACE, _BACKSLASH = b" \\"
 _EDGE = re.compile(rb'"(?: |\\[tnr])|(?: |\\[tnr])"')
-"""Where a text in JSON without blanks between its parts begins or ends with one."""
+"""Matches a string with leading or trailing whitespace, in compact JSON."""
 
 
 class BadText(ValueError):
-    """The text is not JSON that can be read in one way; the message names the place."""
+    """The text is not valid, unambiguous JSON; the message gives the location."""
 
 
 def parse_json(text: str) -> Any:
@@ -52,8 +52,8 @@ def parse_json(text: str) -> Any:
 
 
 def decode_json(data: bytes) -> tuple[Any, bool]:
-    """Return the value of a JSON text in any Unicode encoding, None for an empty text, and whether a text in it may
-    begin or end with a blank. Raises :class:`BadText`."""
+    """Return the value of a JSON text in any Unicode encoding (None if it is empty), and whether a string in it may
+    have leading or trailing whitespace. Raises :class:`BadText`."""
     try:
         if data[:1] != b"{" or data[1:2] == b"\0":
             data = data.decode(json.detect_encoding(data)).encode()
@@ -62,7 +62,7 @@ def decode_json(data: bytes) -> tuple[Any, bool]:
         value = _decoded(data)
         plain = msgspec.json.encode(value)
         if plain != data and plain.replace(b" ", b"") != data.replace(b"\n", b"").replace(b" ", b""):
-            parse_json(data.decode())  # the value may lack a key that stands twice; else only spellings differ
+            parse_json(data.decode())  # raises for a duplicate key; otherwise only the formatting differs
     except UnicodeDecodeError as error:
         raise BadText(f"byte 0x{error.object[error.start]:02X} is not UTF-8") from error
     except RecursionError:
@@ -75,18 +75,18 @@ def _decoded(data: bytes) -> Any:
         return msgspec.json.decode(data)
     except msgspec.DecodeError as error:
         try:
-            parse_json(data.decode())  # it says where the fault is
+            parse_json(data.decode())  # raises with the error's location
         except BadText as fault:
             raise BadText(f"JSON is malformed: {fault}") from None
         raise BadText(str(error)) from None
 
 
 class _Twice(Exception):
-    """An object has a key twice."""
+    """An object has a duplicate key."""
 
 
 class _Pairs(list[tuple[str, Any]]):
-    """An object as its pairs."""
+    """An object as a list of key-value pairs."""
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -101,7 +101,7 @@ def _refuse_constant(word: str) -> None:
 
 
 def _number(text: str) -> int | float:
-    """Return a number; 80.0 is a whole one, as in HCL and in Consul's files."""
+    """Return a number; 80.0 counts as an integer, as in HCL and in Consul's files."""
     value = float(text)
     return int(value) if value.is_integer() and abs(value) < 1 << 53 else value
 
@@ -126,7 +126,7 @@ def _without_repeats(value: Any, at: str) -> Any:
 
 
 def _place(text: str, error: json.JSONDecodeError) -> json.JSONDecodeError:
-    """Return the error at the bracket that a comma stands before; since Python 3.13 it is at the comma."""
+    """Move a trailing comma error to the closing bracket; Python 3.13 and later report it at the comma."""
     after = text[error.pos + 1 :].lstrip()
     if text[error.pos : error.pos + 1] == "," and after[:1] in ("}", "]"):
         return json.JSONDecodeError(error.msg, text, len(text) - len(after))
@@ -134,7 +134,7 @@ def _place(text: str, error: json.JSONDecodeError) -> json.JSONDecodeError:
 
 
 def _cause(text: str, error: json.JSONDecodeError) -> str:
-    """Return what is wrong at an error's place."""
+    """Return what is wrong at an error's location."""
     found = text[error.pos : error.pos + 1]
     if found in ("}", "]") and text[: error.pos].rstrip().endswith(","):
         return f"there is a comma before {found}: remove it"

@@ -1,5 +1,5 @@
-"""How hosts that share an ``encrypt`` key find each other, as Consul's agents do by gossip.
+"""Cluster discovery for hosts that share an ``encrypt`` key. It replaces Consul's gossip-based join.
 
-Each agent answers at its join port (Consul's ``serf_lan``, 8301). Servers that are to found a cluster wait there
-until as many as ``bootstrap_expect`` know each other; all others learn there where the cluster's servers are.
+Each agent listens on its join port (Consul's ``serf_lan``, 8301). Servers that bootstrap a cluster wait there until
+``bootstrap_expect`` of them know each other. All other agents use it to learn the servers' addresses.
 """

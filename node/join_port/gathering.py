@@ -1,4 +1,4 @@
-"""Which servers found a cluster, and when an agent knows where its cluster is. Pure."""
+"""Decides which servers bootstrap a cluster, and when an agent has discovered its cluster. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 
 
 class Card(msgspec.Struct, frozen=True):
-    """What an agent says of itself."""
+    """An agent's description of itself."""
 
     node: str
     address: str
@@ -17,32 +17,32 @@ class Card(msgspec.Struct, frozen=True):
     rpc_port: int = 0
     join_port: int = 0
     founders: int = 0
-    """How many servers it expects to found the cluster with; 0: it comes to a running one."""
+    """Its ``bootstrap_expect``; 0 if it joins a running cluster."""
     datacenter: str = "dc1"
 
 
 class Greeting(msgspec.Struct, frozen=True):
-    """What agents tell each other."""
+    """The message that agents exchange."""
 
     card: Card
     known: tuple[Card, ...] = ()
     """All agents that it has heard of."""
     founders: tuple[str, ...] = ()
-    """The servers that would found the cluster, by what it knows; empty while they are too few."""
+    """The servers that would bootstrap the cluster, according to the sender; empty while there are too few."""
     servers: tuple[Card, ...] = ()
     """The servers of its cluster, once it has one."""
 
 
 @dataclass(frozen=True)
 class Found:
-    """The servers of the cluster. `founder`: whether this agent is one of those that found it now."""
+    """A discovered cluster's servers. `founder`: whether this agent is one of those that bootstrap it now."""
 
     servers: tuple[Card, ...]
     founder: bool
 
 
 def founders_of(own: Card, known: Iterable[Card]) -> tuple[Card, ...]:
-    """Return the servers that would found the cluster: the first by name of those that expect as many."""
+    """Return the servers that would bootstrap the cluster: the first by name with the same ``bootstrap_expect``."""
     if not own.founders:
         return ()
     every = {card.node: card for card in (*known, own) if card.server and card.founders == own.founders}
@@ -51,10 +51,10 @@ def founders_of(own: Card, known: Iterable[Card]) -> tuple[Card, ...]:
 
 
 def decide(own: Card, known: Mapping[str, Card], answers: Iterable[Greeting]) -> Found | None:
-    """Return the cluster of this agent, or None: it has to ask again.
+    """Return this agent's cluster, or None if it must poll again.
 
-    A cluster that an answer names counts before all else. Servers found one when each of them names the same ones: so
-    two that know different servers found nothing.
+    An existing cluster in any response takes precedence. Servers bootstrap only when all of them list the same
+    initial servers, so two servers with different views never do.
     """
     greetings = {answer.card.node: answer for answer in answers}
     for answer in greetings.values():
@@ -70,7 +70,7 @@ def decide(own: Card, known: Mapping[str, Card], answers: Iterable[Greeting]) ->
 
 
 def obstacle(own: Card, known: Mapping[str, Card]) -> str:
-    """Return why this agent still waits, for its operator."""
+    """Return why this agent is still waiting, for the operator."""
     servers = {card.node: card for card in (*known.values(), own) if card.server}
     if not own.founders:
         return "no server of a running cluster has responded"

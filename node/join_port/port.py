@@ -1,7 +1,7 @@
-"""The join port: an agent answers greetings there, and asks others at theirs.
+"""The join port: an agent responds to greetings on its own port, and sends greetings to those of other agents.
 
-A connection carries one greeting each way, in the clear and authenticated. The answering side begins with a nonce,
-the asking side sends one of its own before its greeting, and both greetings end in a MAC over nonces and text.
+A connection carries one greeting in each direction, authenticated but not encrypted. The responder sends a nonce
+first, the initiator sends its own nonce before its greeting, and each greeting ends in a MAC of the nonces and text.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ class JoinPort:
     def __init__(self, own: Card, secret: SharedSecret, bind_address: str) -> None:
         self.own, self._key, self._bind = own, secret.derive("join port"), bind_address
         self.join_key = secret.join_key
-        """Under which hosts that share the secret make their join tokens."""
+        """The key from which hosts that share the secret derive their join tokens."""
         self.known: dict[str, Card] = {}
         self.servers: tuple[Card, ...] = ()
         """The servers of this agent's cluster, once it has one."""
         self.ask_servers: Callable[[], Awaitable[tuple[Card, ...]]] | None = None
-        """Returns the cluster's present servers; may raise NodeError."""
+        """Returns the cluster's current servers; may raise NodeError."""
         self._server: asyncio.Server | None = None
         self._open = 0
 
@@ -59,9 +59,10 @@ class JoinPort:
             self._server = None
 
     async def gather(self, addresses: Sequence[str], attempts_max: int, interval_s: float) -> Found:
-        """Return this agent's cluster once it is known. Raises NodeError after so many intervals (0: never).
+        """Return this agent's cluster once it is known. Raises NodeError after the given number of attempts (0:
+        never).
 
-        ``addresses`` may grow meanwhile.
+        ``addresses`` may grow in the meantime.
         """
         loop = asyncio.get_running_loop()
         began = said = loop.time()
@@ -80,7 +81,7 @@ class JoinPort:
             await asyncio.sleep(PAUSE_S)
 
     async def reaches(self, address: str) -> bool:
-        """Whether an agent that shares the secret answers at ``HOST`` or ``HOST:PORT``."""
+        """Whether an agent that shares the secret responds at ``HOST`` or ``HOST:PORT``."""
         return await self._greet(*split(address, self.own.join_port)) is not None
 
     async def _greet_all(self, addresses: Sequence[str]) -> list[Greeting]:
@@ -120,7 +121,7 @@ class JoinPort:
         except NodeError as error:
             log.warning("join: rejected %s: %s", writer.get_extra_info("peername"), error)
         except (OSError, TimeoutError, EOFError):
-            pass  # it went away
+            pass  # the peer disconnected
         finally:
             self._open -= 1
             writer.close()

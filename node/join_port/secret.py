@@ -1,7 +1,7 @@
-"""What hosts derive from the ``encrypt`` key that they share. Pure.
+"""The keys that hosts derive from their shared ``encrypt`` key. Pure.
 
-Whoever has the key can come in, as client or server, as with Consul. Keys for different purposes are derived apart
-(RFC 5869 with SHA-256, one block each).
+As with Consul, anyone who has the key can join, as a client or as a server. Each purpose has its own derived key (RFC
+5869 with SHA-256, one block each).
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ class SharedSecret:
 
     @property
     def cluster_key(self) -> bytes:
-        """The key that seals the authorities' keys, in a cluster that was founded with this secret."""
+        """The key that encrypts the CA keys in a cluster that was bootstrapped with this secret."""
         return self.derive("cluster key")
 
     @property
     def join_key(self) -> bytes:
-        """The key under which hosts with this secret make their join tokens."""
+        """The key from which hosts with this secret derive their join tokens."""
         return self.derive("join tokens")

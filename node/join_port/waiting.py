@@ -1,4 +1,4 @@
-"""The HTTP API of an agent that has no cluster yet: ``agent/join`` tells it where there is one."""
+"""The HTTP API of an agent that has no cluster yet. It waits for an address from ``agent/join``."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NO_CLUSTER = "No known Consul servers: this agent is waiting for `lictor join AD
 
 
 class WaitingApi:
-    """Serves programs of this host until the agent has joined. Addresses that answer are added to `addresses`."""
+    """Serves local programs until the agent has joined. Addresses that respond are added to `addresses`."""
 
     def __init__(self, node: NodeConfig, port: JoinPort) -> None:
         self._node, self._port = node, port
@@ -28,7 +28,7 @@ class WaitingApi:
         self._runner = web.AppRunner(app, access_log=None)
 
     async def start(self) -> None:
-        """Listen on loopback, whatever the agent's API will be open to later. Raises OSError."""
+        """Listen on loopback only, even if the agent's API will later be exposed further. Raises OSError."""
         await self._runner.setup()
         if not self._node.http_port:
             return

@@ -1,1 +1,1 @@
-"""Logging in with another system's token: checking it, reading its claims, and what they are good for here."""
+"""Login with another system's token: verifies it, reads its claims, and maps them to ACL permissions."""

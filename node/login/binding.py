@@ -1,4 +1,4 @@
-"""From a bearer's identity to what its token is linked with, by the binding rules of its auth method. Pure.
+"""Applies an auth method's binding rules to an identity, to determine what its ACL token is linked to. Pure.
 
 Source: Consul's ``agent/consul/auth/binder.go``.
 """
@@ -40,7 +40,7 @@ _NAMES = {
 
 @dataclass(slots=True)
 class Bindings:
-    """What a token gets. Roles and policies are ids."""
+    """What a token is linked to. Roles and policies are IDs."""
 
     roles: dict[str, None] = field(default_factory=dict)
     policies: dict[str, None] = field(default_factory=dict)
@@ -62,8 +62,8 @@ def bind(
     policies: Mapping[str, str],
     datacenter: str,
 ) -> Bindings:
-    """Return what the rules give to a bearer. ``roles``, ``policies``: ids by name; a rule for one that does not
-    exist gives nothing. Raises Refused (403) for a name that cannot be made of the claims."""
+    """Return the bindings for a bearer. ``roles``, ``policies``: IDs by name; a rule for one that does not exist has
+    no effect. Raises Refused (403) if the claims do not produce a valid name."""
     bound = Bindings()
     row = identity.selectable()
     for rule in rules:
@@ -94,7 +94,7 @@ def _matches(selector: str, row: dict[str, Any]) -> bool:
 
 
 def check_rule(rule: BindingRule, method: AuthMethod) -> None:
-    """Raise BadRequest for a rule that can never give anything to a bearer of this method."""
+    """Raise BadRequest for a rule that can never bind anything with this method."""
     if rule.bind_type not in BIND_TYPES:
         known = ", ".join(BIND_TYPES)
         raise BadRequest(f"Invalid Binding Rule: unknown BindType {rule.bind_type[:40]!r}: use one of {known}")
@@ -122,7 +122,7 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
 
 
 def _filled(text: str, identity: Identity) -> str:
-    """Return a text with claims in it. Raises BadRequest."""
+    """Interpolate claims into a string. Raises BadRequest."""
     names = {f"value.{name}": value for name, value in identity.values.items()}
 
     def value_of(expression: str) -> str | None:

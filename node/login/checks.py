@@ -1,4 +1,4 @@
-"""What an auth method must have, by its type. Pure.
+"""Validates an auth method for its type. Pure.
 
 Source: Consul's ``internal/go-sso/oidcauth/config.go``.
 """
@@ -16,7 +16,7 @@ from raftstate.model.auth_method import GLOBAL, JWT, LOCAL, OIDC, TYPES, AuthMet
 from raftstate.model.durations import format_duration, given_duration_s
 
 TTL_MIN_S, TTL_MAX_S = 60.0, 24 * 3600.0
-"""Consul's bounds of a token's time."""
+"""Consul's range for a token's TTL."""
 _JWT_ONLY = (
     "JWKSURL", "JWKSCACert", "JWTValidationPubKeys", "BoundIssuer", "ExpirationLeeway", "NotBeforeLeeway",
     "ClockSkewLeeway",
@@ -33,7 +33,7 @@ _SOURCES = ("JWTValidationPubKeys", "JWKSURL", "OIDCDiscoveryURL")
 
 
 def check_method(method: AuthMethod, *, has_secret: bool) -> None:
-    """Raise BadRequest for a method by which nobody could log in. ``has_secret``: it has an OIDCClientSecret."""
+    """Raise BadRequest for a method that nobody could log in with. ``has_secret``: it has an OIDCClientSecret."""
     try:
         _check(method, has_secret=has_secret)
     except (Refused, ValueError) as error:

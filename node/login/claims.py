@@ -1,7 +1,7 @@
-"""From the claims of a token to the values and lists that binding rules select by. Pure.
+"""Maps a token's claims to the values and lists that binding rule selectors use. Pure.
 
-Source: Consul's ``ClaimMappings`` and ``ListClaimMappings``: a claim is named, or found by a JSON pointer
-(RFC 6901); texts, truths and numbers become texts, numbers without their fraction.
+Source: Consul's ``ClaimMappings`` and ``ListClaimMappings``. A claim is selected by name or by JSON pointer (RFC
+6901). Strings, booleans and numbers become strings, and numbers lose their fractional part.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ class Identity:
     """A bearer as binding rules see it."""
 
     values: dict[str, str] = field(default_factory=dict)
-    """By name; empty where the claim is missing, so that it can stand in a text."""
+    """By name. A missing claim has an empty value, so that it can still be interpolated."""
     lists: dict[str, list[str]] = field(default_factory=dict)
     missing: frozenset[str] = frozenset()
     """The names of values whose claims the bearer lacks."""
 
     def selectable(self) -> dict[str, Any]:
-        """Return the row that selectors are held against: ``"team" in value`` tells whether there is such a claim."""
+        """Return the row that selectors are evaluated against; ``"team" in value`` tests whether the claim exists."""
         return {"value": {name: self.values[name] for name in self.values.keys() - self.missing}, "list": self.lists}
 
 
@@ -35,7 +35,7 @@ def blank(config: MethodConfig) -> Identity:
 
 
 def identity_of(claims: dict[str, Any], config: MethodConfig) -> Identity:
-    """Return the bearer of these claims. Raises Refused for a claim that is no text or list of texts."""
+    """Return the identity for these claims. Raises Refused for a claim that is not a string or a list of strings."""
     found, present = blank(config), set()
     for claim, name in config.claim_mappings.items():
         if (value := _claim(claims, claim)) is not None:
@@ -43,7 +43,7 @@ def identity_of(claims: dict[str, Any], config: MethodConfig) -> Identity:
             present.add(name)
     for claim, name in config.list_claim_mappings.items():
         if (value := _claim(claims, claim)) is not None:
-            items = value if isinstance(value, list) else [value]  # some providers send a list of one as its item
+            items = value if isinstance(value, list) else [value]  # some providers unwrap single-item lists
             found.lists[name] = [text for text in (_text(item, claim) for item in items) if text]
     return Identity(found.values, found.lists, frozenset(found.values.keys() - present))
 

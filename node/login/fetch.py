@@ -1,4 +1,4 @@
-"""JSON documents of an identity provider, fetched within bounds of size and time."""
+"""Fetches JSON documents from an identity provider, with size and time limits."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ log = logging.getLogger("lictor.acl")
 TIMEOUT_S = 10.0
 BYTES_MAX = 1024 * 1024
 KEPT_S = 600.0
-"""How long a document is used, and so how long a withdrawn key stays valid at most."""
+"""How long a document is cached, and so the longest that a revoked key stays valid."""
 RETRY_S = 10.0
-"""How long an expired document is used again after its source could not be reached."""
+"""How long an expired document stays in use after its source was unreachable."""
 AGAIN_S, AGAIN_MAX = 5.0, 5
-"""A document is fetched anew for a caller whom the held one did not serve: so many times at once, then once in this
-time, as anybody may send a token that no known key has signed."""
+"""Rate limit for early refetches: a burst of `AGAIN_MAX`, then one per `AGAIN_S`. Anyone can trigger a refetch by
+sending a token that no known key has signed."""
 _HEADERS = {"Accept": "application/json", "Accept-Encoding": "identity"}
 
 
 class BadStatus(Refused):
-    """An answer with another status than 200."""
+    """A response with a status other than 200."""
 
     def __init__(self, where: str, status: int) -> None:
         super().__init__(f"{where} responded with status {status}", http_status=502)
@@ -42,7 +42,7 @@ class BadStatus(Refused):
 
 
 def checked_url(text: str, what: str) -> URL:
-    """Return an absolute http or https address without credentials. Raises Refused that names the field."""
+    """Return an absolute http or https URL without credentials. Raises Refused, naming the field."""
     try:
         url = URL(text)
     except ValueError:
@@ -53,7 +53,7 @@ def checked_url(text: str, what: str) -> URL:
 
 
 def trusting(ca_pem: str | bytes, what: str) -> ssl.SSLContext:
-    """Return a TLS context that trusts these CAs, or the system's for an empty text. Raises Refused."""
+    """Return a TLS context that trusts these CAs, or the system's CAs if the string is empty. Raises Refused."""
     if not ca_pem:
         return tls_client_context()
     context = untrusting_context()
@@ -75,10 +75,9 @@ async def fetch_json(
     timeout_s: float = TIMEOUT_S,
     connect_timeout_s: float = 0.0,
 ) -> dict[str, Any]:
-    """Get an address, or post a form to it; return the JSON object. Redirects are not followed. Raises Refused,
-    BadStatus.
+    """GET a URL, or POST a form to it; return the JSON object. Redirects are not followed. Raises Refused, BadStatus.
 
-    ``client``: id and secret of an OAuth client, encoded as RFC 6749, section 2.3.1 says.
+    ``client``: the ID and secret of an OAuth client, encoded as in RFC 6749, section 2.3.1.
     """
     where = str(url.with_query(None))
     given = _HEADERS | dict(headers or {})
@@ -116,7 +115,7 @@ async def fetch_json(
 
 
 class Allowance:
-    """How often something may be fetched before its time: `AGAIN_MAX` times at once, then once in `AGAIN_S`."""
+    """Rate limiter for early refetches: a burst of `AGAIN_MAX`, then one per `AGAIN_S`."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -124,7 +123,7 @@ class Allowance:
         self._left = float(AGAIN_MAX)
 
     def take(self) -> bool:
-        """Return whether it may be done now, and count that."""
+        """Return whether a fetch is allowed now, and count it if so."""
         now_s = self._clock()
         self._left = min(self._left + (now_s - self._counted_s) / AGAIN_S, AGAIN_MAX)
         self._counted_s = now_s
@@ -134,13 +133,13 @@ class Allowance:
         return True
 
     async def wait(self) -> None:
-        """Return when it may be done, and count that."""
+        """Wait until a fetch is allowed, and count it."""
         while not self.take():  # noqa: ASYNC110 - time alone gives more
             await asyncio.sleep((1 - self._left) * AGAIN_S)
 
 
 class Document:
-    """A document that is kept for `KEPT_S`. While its source is gone, the old one serves on."""
+    """A document that is cached for `KEPT_S`. While its source is unreachable, the cached copy stays in use."""
 
     def __init__(self, url: URL, tls: ssl.SSLContext, clock: Callable[[], float] = time.monotonic) -> None:
         self.url, self._tls, self._clock = url, tls, clock
@@ -152,8 +151,8 @@ class Document:
     async def get(self, instead_of: dict[str, Any] | None = None) -> dict[str, Any]:
         """Return the document. Raises Refused.
 
-        ``instead_of``: one that did not serve the caller. The document is fetched anew if it still is the one that is
-        held, and if that has not been done too often.
+        ``instead_of``: a copy that did not work for the caller. If it is still the cached one, the document is
+        refetched, subject to the rate limit.
         """
         async with self._lock:
             if self._held is not None and not self._is_due(self._held, instead_of):

@@ -1,4 +1,4 @@
-"""Identity providers: whose keys sign the bearers' tokens, and the logging in by browser (OpenID Connect).
+"""Identity providers: the keys that sign bearer tokens, and browser login (OpenID Connect).
 
 Source: OpenID Connect Core 1.0 and Discovery 1.0, RFC 7636 (PKCE).
 """
@@ -27,7 +27,7 @@ _CLIENT_AUTHENTICATION = "token_endpoint_auth_methods_supported"
 
 
 class Provider:
-    """What an auth method trusts. Made anew when the method changes."""
+    """The identity provider of an auth method. Recreated when the method changes."""
 
     def __init__(self, method: AuthMethod) -> None:
         self.method, self._config = method, method.config
@@ -43,12 +43,12 @@ class Provider:
             self._discovery = Document(address, self._tls)
 
     async def check(self) -> None:
-        """Fetch what tokens are checked with. Raises Refused."""
+        """Fetch the keys that tokens are verified with. Raises Refused."""
         if not self._pems:
             keys_of(await (await self._key_set()).get())
 
     async def claims(self, token: str) -> dict[str, Any]:
-        """Return the claims of a bearer's token. Raises Refused (403), or 502 when the provider cannot be asked."""
+        """Return the claims of a bearer's token. Raises Refused (403), or 502 if the provider is unreachable."""
         config = self._config
         if self._pems:
             key_id(token)
@@ -58,7 +58,7 @@ class Provider:
         try:
             return await self._claims(token, held)
         except UnknownKey:
-            newer = await document.get(held)  # the provider may have changed its keys, and need not name them anew
+            newer = await document.get(held)  # the provider may have rotated its keys without changing their IDs
             if newer is held:
                 raise
             return await self._claims(token, newer)
@@ -84,7 +84,7 @@ class Provider:
         )
 
     async def _found(self) -> dict[str, Any]:
-        """Return the provider's own description, which must be that of the issuer that was asked for."""
+        """Return the provider's discovery document, whose issuer must match the configured URL."""
         assert self._discovery is not None
         found = await self._discovery.get()
         if found.get("issuer") != self._config.oidc_discovery_url:
@@ -101,15 +101,15 @@ class Provider:
     async def _key_set(self) -> Document:
         if self._discovery is not None:
             url = await self._endpoint("jwks_uri")
-            if self._keys is None or self._keys.url != url:  # keys at the former address are withdrawn
+            if self._keys is None or self._keys.url != url:  # keys from the previous URL are dropped
                 self._keys = Document(url, self._tls)
         assert self._keys is not None
         return self._keys
 
-    # -- by browser ------------------------------------------------------------------------------------------------
+    # -- browser login ---------------------------------------------------------------------------------------------
 
     async def address(self, redirect_uri: str, state: str, nonce: str, verifier: str) -> str:
-        """Return where the browser goes to log in. Raises Refused."""
+        """Return the URL where the browser logs in. Raises Refused."""
         config = self._config
         if self.method.type != OIDC:
             raise Refused(f"auth method {self.method.name} is of type {self.method.type}: POST /v1/acl/login")
@@ -136,7 +136,7 @@ class Provider:
     async def claims_for(
         self, code: str, redirect_uri: str, nonce: str, verifier: str, secret: str
     ) -> dict[str, Any]:
-        """Return the claims of the user who logged in by browser and got this code. Raises Refused."""
+        """Return the claims of the user whose browser login produced this code. Raises Refused."""
         config = self._config
         form = {"grant_type": "authorization_code", "code": code, "redirect_uri": redirect_uri}
         if config.oidc_client_use_pkce is not False:
@@ -148,10 +148,10 @@ class Provider:
         return claims | await self._more(str(answer.get("access_token") or ""), claims)
 
     async def _exchanged(self, form: dict[str, str], secret: str) -> dict[str, Any]:
-        """Return what the provider gives for a code. Raises Refused.
+        """Exchange an authorization code for the provider's tokens. Raises Refused.
 
-        The client's secret goes by HTTP Basic, or in the form where the provider takes it only there. One that does
-        not say what it takes is tried with both.
+        The client secret is sent with HTTP Basic, or in the form if the provider accepts it only there. If the
+        provider does not list its methods, both are tried.
         """
         endpoint, client = await self._endpoint("token_endpoint"), (self._config.oidc_client_id, secret)
         in_form = form | {"client_id": client[0], "client_secret": secret}
@@ -166,7 +166,8 @@ class Provider:
             return await fetch_json(endpoint, self._tls, form=in_form)
 
     async def _more(self, access_token: str, claims: dict[str, Any]) -> dict[str, Any]:
-        """Return what the provider's userinfo endpoint adds. Without an answer the token's own claims suffice."""
+        """Return the extra claims from the provider's userinfo endpoint. If that fails, the token's own claims are
+        used."""
         if not access_token or not (await self._found()).get("userinfo_endpoint"):
             return {}
         try:

@@ -1,6 +1,6 @@
-"""Checking a token's signature, issuer, audience and time. Pure; the cryptography is PyJWT's.
+"""Verifies a token's signature, issuer, audience and validity period. Pure; PyJWT does the cryptography.
 
-Source: Consul's ``internal/go-sso/oidcauth`` for what must hold, RFC 7519 for the claims.
+Source: Consul's ``internal/go-sso/oidcauth`` for the rules, RFC 7519 for the claims.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from raftstate.model.auth_method import MethodConfig
 from raftstate.model.durations import stored_duration_s
 
 SIGNED_BY = ("RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512")
-"""Algorithms that ``JWTSupportedAlgs`` may name: signatures by a private key, never a shared secret."""
+"""The algorithms allowed in ``JWTSupportedAlgs``: asymmetric signatures only, never a shared secret."""
 _ANY = (*SIGNED_BY, "EdDSA")
 TOKEN_CHARS_MAX = 16 * 1024
 DEFAULT_LEEWAY_S = 150.0
-"""How long a token without ``exp`` holds after its beginning, and one without ``nbf`` before its end."""
+"""How long a token without ``exp`` is valid after its start, and one without ``nbf`` before its expiry."""
 DEFAULT_SKEW_S = 60.0
 
 
 class BadToken(Refused):
-    """The bearer's token does not hold; the text says why."""
+    """The bearer token is invalid; the message gives the reason."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"Permission denied: the bearer token was rejected: {reason}", http_status=403)
@@ -53,7 +53,7 @@ def pem_key(text: str) -> Any:
 
 
 def keys_of(document: dict[str, Any]) -> list[tuple[str, Any]]:
-    """Return the ids and public keys of a JSON Web Key Set. Raises Refused if it has none that signs."""
+    """Return the ids and public keys of a JSON Web Key Set. Raises Refused if it has no signing key."""
     try:
         return [(one.id, one.key) for one in signing_keys(document)]
     except BadKeySet as error:
@@ -61,7 +61,7 @@ def keys_of(document: dict[str, Any]) -> list[tuple[str, Any]]:
 
 
 def key_id(token: str) -> str:
-    """Return the id of the key that signed a token, or an empty text. Raises BadToken."""
+    """Return the ID of the key that signed a token, or "". Raises BadToken."""
     if len(token) > TOKEN_CHARS_MAX:
         raise BadToken(f"it is longer than {TOKEN_CHARS_MAX} characters")
     try:
@@ -83,8 +83,8 @@ def verified(
 ) -> dict[str, Any]:
     """Return the claims of a token that one of these public keys signed. Raises BadToken, UnknownKey.
 
-    ``algorithms``: those that the provider names, if any. ``client_id``: must be among its audiences. ``strict``:
-    without ``BoundAudiences`` a token that has an audience is refused.
+    ``algorithms``: those that the provider advertises, if any. ``client_id``: must be among its audiences.
+    ``strict``: without ``BoundAudiences`` a token that has an audience is rejected.
     """
     skew_s = _leeway_s(config.clock_skew_leeway, DEFAULT_SKEW_S)
     allowed = config.jwt_supported_algs or [one for one in algorithms if one in _ANY] or _ANY
@@ -102,7 +102,7 @@ def verified(
                 options={"verify_aud": bool(bound) or strict},
             )
         except (jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError, AttributeError):
-            continue  # another key's, perhaps of another kind
+            continue  # signed by another key, possibly of another type
         except jwt.PyJWTError as error:
             failure = error
             continue
@@ -119,7 +119,7 @@ def _check_audience(claims: dict[str, Any], client_id: str) -> None:
 
 
 def _check_time(claims: dict[str, Any], config: MethodConfig, skew_s: float, now_s: float) -> None:
-    """Bound a token that does not say when it begins or ends; PyJWT has checked the times that it says."""
+    """Limit the lifetime of a token without a start or an expiry; PyJWT has checked the times that it does have."""
     begin, end = claims.get("nbf") or claims.get("iat") or 0, claims.get("exp") or 0
     if not begin and not end:
         raise BadToken("it has no iat, nbf or exp claim")
@@ -132,6 +132,6 @@ def _check_time(claims: dict[str, Any], config: MethodConfig, skew_s: float, now
 
 
 def _leeway_s(given: str | int, default_s: float) -> float:
-    """Return seconds: 0 stands for the default, less for none. Raises ValueError."""
+    """Return the leeway in seconds: 0 means the default, and a negative value means none. Raises ValueError."""
     seconds = stored_duration_s(given)
     return default_s if seconds == 0 else max(seconds, 0.0)

@@ -1,1 +1,1 @@
-"""What the HTTP API and DNS share when they choose instances: prepared queries, and which instances are near."""
+"""Instance selection shared by the HTTP API and DNS: prepared queries, and sorting by distance."""

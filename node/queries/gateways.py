@@ -1,4 +1,4 @@
-"""Which gateways lead clients outside to a service, as the configuration entries say."""
+"""Finds the ingress gateways that route to a service, according to the configuration entries."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def entries_of(backend: Reads) -> Entries:
 
 
 async def gateways_to(backend: Reads, datacenter: str, service: str, entries: Entries) -> list[str]:
-    """Return the names of the gateways that lead to a service."""
+    """Return the names of the gateways that route to a service."""
     return [
         name
         for name in sorted({name for kind, name in entries if kind in GATEWAYS})
@@ -36,15 +36,15 @@ async def gateways_to(backend: Reads, datacenter: str, service: str, entries: En
 
 
 async def certificate_statuses_of(backend: Reads, entries: Entries) -> list[CertificateStatus]:
-    """Return the status of the certificates that servers order by ACME."""
+    """Return the status of the certificates that the servers order through ACME."""
     if not any(kind == ACME_CERTIFICATE.name for kind, _ in entries):
-        return []  # nor need the servers know of any
+        return []  # the servers may not even support the query
     rows = (await backend.query("public_certificates.list", {})).decode(list[PublicCertificate])
     return list(certificate_statuses(entries, rows, time.time()))
 
 
 async def led_to_all(backend: Reads, datacenter: str, gateway: str, entries: Entries) -> list[str]:
-    """Return the services to which a gateway leads by ``*``, as its plans say."""
+    """Return the services that a gateway routes to through ``*``, according to its plans."""
     entry = entries.get((INGRESS, gateway))
     found: set[str] = set()
     for port in ports_to_all(entry) if entry is not None else ():

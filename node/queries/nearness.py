@@ -1,4 +1,4 @@
-"""The distance between two places: same node, same zone, same region, or elsewhere. Pure.
+"""The distance between two locations: same node, same zone, same region, or elsewhere. Pure.
 
 Consul orders by round-trip times that its gossip measures (network coordinates). Lictor has no gossip: the order
 comes from a node's ``zone`` in cluster.toml (or ``zone`` and ``region`` in its metadata), and from the ``Locality``
@@ -16,7 +16,7 @@ SAME_NODE, SAME_ZONE, SAME_REGION, ELSEWHERE = range(4)
 
 
 class Place(NamedTuple):
-    """A node, with its zone and region; empty: not known, and equal to no other."""
+    """A node with its zone and region. An empty value is unknown, and matches nothing."""
 
     node: str
     zone: str = ""
@@ -24,19 +24,19 @@ class Place(NamedTuple):
 
 
 def place_of(node: str, meta: Mapping[str, str], locality: Mapping[str, str] | None = None) -> Place:
-    """Return the place of a node, or of a service on it that has a locality of its own."""
+    """Return the location of a node, or of a service on it that has its own locality."""
     own = locality or {}
     zone = own.get("Zone") or own.get("zone") or meta.get("zone", "")
     return Place(node, zone, own.get("Region") or own.get("region") or meta.get("region", ""))
 
 
 def place_of_node(node: Node) -> Place:
-    """Return a node's place."""
+    """Return a node's location."""
     return place_of(node.node, node.meta)
 
 
 def place_of_instance(row: InstanceHealth) -> Place:
-    """Return an instance's place."""
+    """Return an instance's location."""
     return place_of(row.node.node, row.node.meta, row.service.locality)
 
 
@@ -45,6 +45,6 @@ def distance(here: Place, there: Place) -> int:
     if here.node == there.node:
         return SAME_NODE
     apart = here.region and there.region and here.region != there.region
-    if here.zone and here.zone == there.zone and not apart:  # zones of two regions may have one name
+    if here.zone and here.zone == there.zone and not apart:  # two regions may have zones with the same name
         return SAME_ZONE
     return SAME_REGION if here.region and here.region == there.region else ELSEWHERE

@@ -17,14 +17,14 @@ from raftstate.model.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.model.query_template import BadTemplate, render
 
 AGENT, ADDRESS = "_agent", "_ip"
-"""Values of ``Near`` that stand for the node that is asked, and for the one that asks."""
+"""The values of ``Near`` for the responding agent's node, and for the client's node."""
 NOWHERE = Place("")
-"""As near to one instance as to another."""
+"""A location that is equally far from all instances."""
 NOT_FOUND = "Query not found"
 
 
 async def resolved(backend: Reads, name: str, mode: ReadMode) -> PreparedQuery:
-    """Return the query that answers for an id or name, rendered. Raises Refused."""
+    """Return the rendered query that matches an ID or name. Raises Refused."""
     found = await backend.query("prepared_query.resolve", {"name": name}, mode=mode)
     if found.raw is None:
         raise Refused(NOT_FOUND, http_status=404)
@@ -42,14 +42,14 @@ async def resolved(backend: Reads, name: str, mode: ReadMode) -> PreparedQuery:
 async def instances(
     backend: Reads, query: ServiceQuery, mode: ReadMode, *, connect: bool = False
 ) -> tuple[list[InstanceHealth], QueryResult]:
-    """Return the instances that a query asks for, in no order, and the answer that they come from."""
+    """Return the instances that match a query, unordered, and the query result that they come from."""
     name = "health.connect" if query.connect or connect else "health.service"
     found = await backend.query(name, {"service": query.service}, mode=mode)
     return [row for row in found.decode(list[InstanceHealth]) if is_wanted(row, query)], found
 
 
 def is_wanted(row: InstanceHealth, query: ServiceQuery) -> bool:
-    """Whether an instance is healthy enough, and has the tags and metadata that are asked for."""
+    """Whether an instance is healthy enough, and has the required tags and metadata."""
     tags = {tag.lower() for tag in row.service.tags}
     status = considered(row, query).status()
     return (
@@ -75,7 +75,7 @@ def _has(meta: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
 async def backend_for(
     whole: Reads, access: AccessControl, query: PreparedQuery, asker: Bearer
 ) -> tuple[Reads, Reader]:
-    """Return the state as a query may read it: by its own token's rights, else the asker's. Raises Refused (403)."""
+    """Return the state as a query may read it: with its own token, or else the caller's. Raises Refused (403)."""
 
     async def resolve() -> Bearer:
         return await access.tokens.resolve_hash(query.token_hash) if query.token_hash else asker
@@ -85,7 +85,7 @@ async def backend_for(
 
 
 async def place_near(backend: Reads, near: str, own: Node, address: str) -> Place | None:
-    """Return the place that ``Near`` means; None where it means none. ``address``: that of who asks."""
+    """Return the location that ``Near`` refers to, or None. ``address``: the client's address."""
     if near == ADDRESS:
         nodes = (await backend.query("catalog.nodes", mode="stale")).decode(list[Node])
         return next((place_of_node(node) for node in nodes if node.address == address), None)

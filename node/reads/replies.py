@@ -1,4 +1,4 @@
-"""Decoding of a server's RPC replies. Client agents load this module and none of the server's others."""
+"""Decodes a server's RPC replies. Client agents load this module without the server-side ones."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def as_applied(reply: ApplyReply) -> Applied:
 
 
 def as_result(reply: QueryReply, mode: ReadMode, name: str) -> QueryResult:
-    """Return a query's answer; rows are model types where `VALUE_TYPES` names one."""
+    """Return a query's result; rows are model types where `VALUE_TYPES` names one."""
     value = msgspec.msgpack.decode(reply.value, type=VALUE_TYPES.get(name, object))
     return QueryResult(
         reply.index, reply.known_leader, reply.last_contact_ms, value, mode, reply.applied_index, reply.filtered

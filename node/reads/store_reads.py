@@ -45,11 +45,11 @@ class StoreReads:
         return self.ask_internal(name, params)
 
     def mark(self) -> Mark:
-        """Return the present state, for `changed`."""
+        """Return a marker for the current state, for `changed`."""
         return self._machine.store.recent.mark()
 
     def changed(self, name: str, params: Mapping[str, Any], mark: Mark) -> ChangedInstances | None:
-        """Return what has changed since a mark; None: ask for the whole answer."""
+        """Return what has changed since a marker; None if the query must be rerun."""
         return changed_instances(self._machine.store, name, params, mark)
 
     def ask_internal(self, name: str, params: Mapping[str, Any]) -> Answer:
@@ -62,7 +62,7 @@ class StoreReads:
             raise BadRequest(f"query {name}: a parameter has the wrong type ({error})") from error
 
     async def park(self, name: str, params: Mapping[str, Any], min_index: int, timeout_s: float) -> None:
-        """Return once the query's index exceeds `min_index` here, or when the time is up."""
+        """Return once the query's index exceeds `min_index` on this node, or on timeout."""
         answer = self.ask(name, params)
         if answer.index <= min_index:
             await self._watches.wait(
@@ -72,5 +72,5 @@ class StoreReads:
     def subscribe(
         self, name: str, params: Mapping[str, Any] | None = None, *, from_index: int = 0
     ) -> AsyncIterator[ViewEvent]:
-        """Follow a query; see `ViewHub.subscribe`."""
+        """Subscribe to a query; see `ViewHub.subscribe`."""
         return self.hub.subscribe(name, params, from_index=from_index)

@@ -1,7 +1,7 @@
 """Views that subscribers share: a query with many subscribers is run, compared and encoded once for each change.
 
-A subscriber that was connected to another server names the index it holds. Rows are equal at equal indexes on every
-server, so it gets only later changes, or the whole view if these are not in the history here.
+A subscriber that was connected to another server sends the index that it has. Rows are equal at equal indexes on
+every server, so it gets only later changes, or the whole view if this server's history does not reach back that far.
 
 Changes for thousands of subscribers, or of thousands of views after a restore, are processed in slices of a few
 milliseconds, so that raft, heartbeats and requests are served in between.
@@ -31,11 +31,11 @@ log = logging.getLogger("lictor.views")
 
 HISTORY_EVENTS = 64
 LAG_WAIT_S = 2.0
-"""How long a server that is behind the subscriber may take to catch up before it sends it to another server."""
+"""How long a server that lags behind a subscriber may take to catch up, before it sends the subscriber elsewhere."""
 REFRESH_PAUSE_MAX_S = 0.05
 PATIENT_VIEWS = frozenset({"catalog.node_rows", "health.node"})
-"""Views of one node, which its agent compares with its own registrations. On a node with thousands of services a
-refresh takes tens of milliseconds, and each registration is a change: they are refreshed less often."""
+"""Per-node views, which an agent compares with its own registrations. They are refreshed less often: on a node with
+thousands of services, a refresh takes tens of milliseconds and every registration is a change."""
 PATIENT_PAUSE_FACTOR, PATIENT_PAUSE_MAX_S = 20, 1.0
 SLICE_S = 0.004
 SERVED_BETWEEN = 16
@@ -43,21 +43,21 @@ SERVED_BETWEEN = 16
 
 
 class Source(Protocol):
-    """Answers queries."""
+    """Runs queries."""
 
     def ask(self, name: str, params: Mapping[str, Any]) -> Answer:
         """Run a query."""
 
     def mark(self) -> Any:
-        """Return the present, for `changed`."""
+        """Return a marker for the current state, for `changed`."""
 
     def changed(self, name: str, params: Mapping[str, Any], mark: Any) -> ChangedInstances | None:
-        """Return what has changed since a mark; None: ask for the whole answer."""
+        """Return what has changed since a marker; None if the query must be rerun."""
 
 
 Stop = Callable[[], None]
 Listen = Callable[[Iterable["WatchKey"], Callable[[], None]], Stop]
-"""(keys, callback) -> how to stop: the callback is called whenever any of the keys is touched."""
+"""(keys, callback) -> an unsubscribe function. The callback is called whenever one of the keys changes."""
 
 
 class _FedSubscriber:
@@ -69,7 +69,7 @@ class _FedSubscriber:
         self.view, self._feed = view, feed
         self.step = 0
         self.behind = False
-        """Whether its peer does not read at the moment; when it reads again, it is served at once."""
+        """Whether its peer has stopped reading. It is served as soon as the peer resumes."""
         feed.on_writable = self._writable
 
     def _writable(self) -> None:
@@ -81,7 +81,7 @@ class _FedSubscriber:
         self._send(self.view.since(index) if index else None)
 
     def serve(self) -> None:
-        """Send the changes that the peer has not received, if it reads."""
+        """Send the changes that the peer has not received, if it is reading."""
         if self.step == self.view.step or self.behind:
             return
         if self._feed.writable:
@@ -103,7 +103,7 @@ def _failed(error: BaseException) -> Unreachable:
 
 
 class _View:
-    """One followed query. `rows`, `index`, `step` and `history` are changed only by `refresh`."""
+    """One subscribed query. Only `refresh` changes `rows`, `index`, `step` and `history`."""
 
     def __init__(self, key: str, name: str, params: Mapping[str, Any], source: Source) -> None:
         self.key, self.name, self.params = key, name, params
@@ -113,18 +113,18 @@ class _View:
         self.rows: Rows = rows_of(name, answer.value)
         self.index = answer.index
         self.step = 1
-        """Counts the changes seen here. Unlike the index it never goes back, not even when the state does."""
+        """Counts the changes seen here. Unlike the index, it never decreases, even after a restore."""
         self.history: deque[ViewEvent] = deque(maxlen=HISTORY_EVENTS)
         self.known_from = self.index
-        """The deltas in `history` lead from this index to `index`."""
+        """The deltas in `history` cover the range from this index to `index`."""
         self.readers = 0
         """Subscribers in this process."""
         self.fed: set[_FedSubscriber] = set()
         self.stop_listening: Stop = _nothing
         self.touched = False
-        """Whether a refresh is planned."""
+        """Whether a refresh is scheduled."""
         self.owed = 0
-        """How many RPC subscribers wait to be served."""
+        """The number of RPC subscribers waiting to be served."""
         self.rested_at = 0.0
         self._whole: ViewEvent | None = None
         self._news = asyncio.Event()
@@ -165,12 +165,12 @@ class _View:
         return None if missed > known else tuple(islice(self.history, known - missed, None))
 
     def refresh(self) -> bool:
-        """Take what changed, or run the query again; return whether its rows changed."""
+        """Apply the changes, or rerun the query; return whether its rows changed."""
         since, self._mark, before = self._mark, self._source.mark(), self.index
         changed = self._source.changed(self.name, self.params, since)
         if changed is not None and changed.watch == self.watch:
             if self._whole is not None:
-                self.rows = dict(self.rows)  # those of `_whole` stay as they are
+                self.rows = dict(self.rows)  # copy, so that the rows in `_whole` are not modified
             upserts, deletes = put_changed(self.rows, changed.rows)
             self.index = changed.index
         else:
@@ -180,7 +180,7 @@ class _View:
             self.rows, self.index, self.watch = after, answer.index, answer.watch
         self._whole = None
         if self.index < before:
-            # A restored backup had set the index back: earlier deltas belong to the state before it.
+            # A restore moved the index back, so earlier deltas belong to the previous state.
             self.history.clear()
             self.known_from = before + 1
             event = self.whole()
@@ -280,18 +280,18 @@ class ViewHub:
     # -- processing of changes -------------------------------------------------------------------------------------
 
     def _touched(self, view: _View) -> None:
-        """Plan a refresh. Called while a command is applied, so it does nothing else."""
+        """Schedule a refresh. Called while a command is being applied, so it does nothing else."""
         if not view.touched:
             view.touched = True
             self._plan(view)
 
     def _plan(self, view: _View) -> None:
-        """Schedule the refresh of a touched view, after the subscribers that still wait to be served.
+        """Schedule the refresh of a changed view, after the subscribers that are still waiting to be served.
 
-        A view that changes all the time pauses after each refresh for twice its cost, and coalesces the changes.
+        A view that keeps changing pauses after each refresh for twice its duration, and coalesces the changes.
         """
         if view.owed:
-            return  # planned again when the last of them is served
+            return  # rescheduled when the last of them has been served
         loop = asyncio.get_running_loop()
         if view.rested_at > loop.time():
             loop.call_at(view.rested_at, self._due, view)

@@ -27,7 +27,7 @@ WHOLE = ""
 
 
 def _of(*attributes: str) -> Callable[[Any], str]:
-    """Return the key function for rows that these fields together identify."""
+    """Return the key function for rows that are identified by these fields."""
     values = attrgetter(*attributes)
     return lambda row: SEPARATOR.join(values(row))
 
@@ -76,7 +76,7 @@ VALUE_TYPES: dict[str, Any] = {
     "gateway.services": list[GatewayLink],
     "gateway.trust": list[TrustRow],
 }
-"""Types of the answers that are decoded as model values when they come over RPC; others stay builtins."""
+"""The result types that are decoded as model values when they arrive over RPC; other results stay builtins."""
 
 
 def rows_of(name: str, value: Any) -> Rows:
@@ -107,7 +107,7 @@ def plan_rows(plan: Plan) -> Rows:
 
 
 def put_changed(rows: Rows, changed: Mapping[tuple[str, str], Any]) -> tuple[Rows, tuple[str, ...]]:
-    """Put instances that may have changed (None: gone) into a view's rows; return what `difference` would."""
+    """Apply possibly changed instances (None if removed) to a view's rows; return what `difference` would."""
     upserts: Rows = {}
     deletes = []
     for place, row in changed.items():
@@ -143,7 +143,7 @@ def merge(rows: Rows, event: ViewEvent) -> Rows:
 
 
 def as_delta(held: Rows, event: ViewEvent) -> ViewEvent | None:
-    """Turn a reset into what changes against `held`; None when nothing does. A delta is returned as it is."""
+    """Convert a reset to a delta against `held`; None if nothing changes. A delta is returned unchanged."""
     if not event.reset:
         return event
     upserts, deletes = difference(held, dict(event.upserts))
@@ -153,7 +153,7 @@ def as_delta(held: Rows, event: ViewEvent) -> ViewEvent | None:
 
 
 def canonical(name: str, params: Mapping[str, Any] | None) -> str:
-    """Return the same text for equal queries, whatever the order of their parameters: the key of a shared view."""
+    """Return the key of a shared view: the same string for equal queries, regardless of parameter order."""
 
     def plain(value: Any) -> Any:
         if isinstance(value, Mapping):

@@ -1,6 +1,6 @@
-"""RPC between nodes: requests, streams and their errors, multiplexed over one mutually authenticated TLS connection.
+"""RPC between nodes: requests, streams and their errors, multiplexed over one mTLS connection.
 
-A *call* is one request and its answer: a value, an error, or a *stream* of items that ends or is cancelled. An
-*upload* is a call whose body arrives in pieces. `frames` is the wire format; `server` and `client` are the two ends
-of a connection, and `connection` is what they share; `listener` is the port for RPC and raft.
+A *call* is one request and its response: a value, an error, or a *stream* of items that ends or is cancelled. An
+*upload* is a call whose body arrives in chunks. `frames` is the wire format; `server` and `client` are the two ends
+of a connection, and `connection` is what they share; `listener` is the port for RPC and Raft.
 """

@@ -1,9 +1,9 @@
 """TLS handshake queue: first in, first out, servers before agents. Pure: times are arguments.
 
 A handshake takes about a millisecond of the server's only thread. If thousands of agents connect at once and all
-handshakes start together, all of them end after the agents' timeouts, and raft waits meanwhile. So each turn of the
-event loop starts a few handshakes, connections that were closed meanwhile are skipped, and a connection that would
-wait too long is refused at once, which costs almost nothing.
+handshakes start together, all of them end after the agents' timeouts, and raft waits meanwhile. So each event loop
+iteration starts a few handshakes, connections that were closed meanwhile are skipped, and a connection that would
+wait too long is rejected immediately, which costs almost nothing.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from enum import Enum
 from typing import Generic, TypeVar
 
 AT_ONCE_MAX = 32
-"""Agents' handshakes in progress at the same time. All of them may need the same turn of the loop, which then takes
-some 30 ms; raft tolerates that."""
+"""Maximum concurrent agent handshakes. If all of them run in the same loop iteration, it takes about 30 ms, which
+Raft tolerates."""
 COUNTED_S = 1.0
 """A handshake that takes longer is waiting for its client; it no longer counts as in progress."""
 PEERS_WAITING_MAX = 64
 WAIT_S_MAX = 1.0
-"""No agent is added to the queue while the first in it has waited longer: half of an agent's dial timeout."""
+"""New agents are rejected while the head of the queue has waited longer than this: half an agent's dial timeout."""
 
 
 class Lane(Enum):
@@ -45,7 +45,7 @@ class Started:
 
 
 class HandshakeQueue(Generic[T]):
-    """Connections (`T`) that wait for their handshake, and the handshakes in progress."""
+    """Connections (`T`) that are waiting for their handshake, and the handshakes in progress."""
 
     def __init__(self, *, waiting_max: int) -> None:
         self._waiting_max = waiting_max
@@ -55,16 +55,16 @@ class HandshakeQueue(Generic[T]):
         self._in_progress = 0
 
     def __len__(self) -> int:
-        """The number of connections that wait."""
+        """The number of waiting connections."""
         return sum(map(len, self._queues.values()))
 
     def waited_s(self, now: float) -> float:
-        """Return how long the first agent in the queue has waited; 0 if none waits."""
+        """Return how long the first agent in the queue has waited; 0 if none is waiting."""
         queue = self._queues[Lane.AGENT]
         return now - queue[0][1] if queue else 0.0
 
     def offer(self, item: T, lane: Lane, now: float) -> str:
-        """Queue a connection. Return an empty text, or why it is refused."""
+        """Queue a connection. Return why it is rejected, or ""."""
         queue = self._queues[lane]
         if lane is Lane.PEER:
             if len(queue) >= PEERS_WAITING_MAX:
@@ -77,7 +77,7 @@ class HandshakeQueue(Generic[T]):
         return ""
 
     def next(self, now: float) -> tuple[T, Started] | None:
-        """Return the next connection and the ticket for `ended`; None if none waits or enough are in progress."""
+        """Return the next connection and a ticket for `ended`; None if none is waiting or at the limit."""
         while self._started and (not self._started[0].counted or now - self._started[0].at >= COUNTED_S):
             self._release(self._started.popleft())
         for lane, queue in self._queues.items():
@@ -90,7 +90,7 @@ class HandshakeQueue(Generic[T]):
         return None
 
     def ended(self, ticket: Started) -> None:
-        """Note that a handshake has succeeded or failed."""
+        """Record that a handshake has succeeded or failed."""
         self._release(ticket)
 
     def clear(self) -> list[T]:

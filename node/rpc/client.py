@@ -36,7 +36,7 @@ OTHER_CLUSTER_ALERT = "TLSV1_UNRECOGNIZED_NAME"
 UPLOAD_PIECE_BYTES = 256 * 1024
 
 OnAnswer = Callable[[bytes | NodeError], None]
-"""Called with a call's answer or error."""
+"""Called with a call's response or error."""
 
 
 class _Stream:
@@ -66,9 +66,9 @@ class ClientConnection(FrameConnection):
         self._leaving = False
 
     def leave(self) -> None:
-        """Take no more calls, and close the connection once those under way have ended.
+        """Stop accepting calls, and close the connection once those in flight have finished.
 
-        Streams whose readers resume them elsewhere end now, with Unreachable.
+        Streams that can be resumed on another connection end immediately, with Unreachable.
         """
         self._leaving = True
         for stream in self._streams.values():
@@ -81,7 +81,7 @@ class ClientConnection(FrameConnection):
             self.close()
 
     async def call(self, method: str, body: bytes, timeout_s: float) -> bytes:
-        """Return the answer. Raises TimedOut, Unreachable, and the server's errors.
+        """Return the response. Raises TimedOut, Unreachable, and the server's errors.
 
         After Unreachable and TimedOut it is unknown whether the server acted on the request.
         """
@@ -106,7 +106,7 @@ class ClientConnection(FrameConnection):
             self._close_if_left()
 
     def begin(self, method: str, body: bytes, timeout_s: float, on_answer: OnAnswer) -> None:
-        """Send a call without waiting: ``on_answer`` is called once, later, with the result or error of `call`.
+        """Start a call without waiting: ``on_answer`` is called once, later, with the result or error of `call`.
 
         ``on_answer`` must not raise. Raises Unreachable or BadRequest if nothing was sent.
         """
@@ -128,7 +128,7 @@ class ClientConnection(FrameConnection):
     async def stream(self, method: str, body: bytes, *, resumed: bool = False) -> AsyncIterator[bytes]:
         """Yield the items of a stream; closing the generator cancels the call.
 
-        ``resumed``: the reader continues it on another connection if this one ends.
+        ``resumed``: the reader resumes it on another connection if this one ends.
         """
         number = self._open(method, body)
         stream = self._streams[number] = _Stream(resumed=resumed)
@@ -150,7 +150,7 @@ class ClientConnection(FrameConnection):
             self._close_if_left()
 
     async def upload(self, method: str, body: bytes, pieces: AsyncIterator[bytes], timeout_s: float) -> bytes:
-        """Make a call whose body is sent in pieces; return the answer. Raises as `call`."""
+        """Make a call whose body is sent in chunks; return the response. Raises the same errors as `call`."""
         number = self._open(method, body)
         waiting: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._waiting[number] = waiting
@@ -184,7 +184,7 @@ class ClientConnection(FrameConnection):
         return self._next
 
     def frame_received(self, frame: Frame) -> None:
-        """Pass an answer to its caller. Answers to cancelled calls are ignored."""
+        """Pass a response to its caller. Responses to cancelled calls are ignored."""
         if isinstance(frame, Response):
             self._settle(frame.call, frame.body, None)
         elif isinstance(frame, Failure):
@@ -256,10 +256,10 @@ async def dial(
     on_end: Callable[[ClientConnection], None] = lambda connection: None,
     on_reached: Callable[[], None] = lambda: None,
 ) -> ClientConnection:
-    """Connect to a server, and check by its certificate that it is one (and named `expect_node`, if given).
+    """Connect to a server, and verify that its certificate has the server role and, if given, the name `expect_node`.
 
-    `on_reached` is called when the TCP connection stands and the handshake begins. Raises Unreachable, also for a
-    wrong certificate; the text says which.
+    `on_reached` is called when TCP is connected and the handshake starts. Raises Unreachable, including for a wrong
+    certificate; the message gives the cause.
     """
     loop = asyncio.get_running_loop()
     where = f"{expect_node or 'server'} at {host_port(*address)}"

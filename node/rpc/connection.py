@@ -90,12 +90,12 @@ class FrameConnection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._end(error)
-        self._transport = None  # a reference cycle would keep 30 KiB of TLS state until the next collection
+        self._transport = None  # a reference cycle would hold 30 KiB of TLS state until the next collection
 
     # -- use -------------------------------------------------------------------------------------------------------
 
     def send(self, frame: Frame) -> None:
-        """Send a frame: at once if it is the first in this turn of the loop, else together with the others."""
+        """Send a frame: immediately if it is the first in this loop iteration, otherwise batched with the rest."""
         if self.closed or self._dropped():
             return
         if self._flushing or self._transport is None:
@@ -127,17 +127,17 @@ class FrameConnection(asyncio.Protocol):
             self._pings.pop(number, None)
 
     def pause_reading(self) -> None:
-        """Stop reading; TCP then stops the peer's sending."""
+        """Stop reading, so that TCP flow control stops the peer."""
         if self._transport is not None and not self.closed:
             self._transport.pause_reading()
 
     def resume_reading(self) -> None:
-        """Read again."""
+        """Resume reading."""
         if self._transport is not None and not self.closed:
             self._transport.resume_reading()
 
     def abort(self, error: BaseException | None = None) -> None:
-        """Close at once; unsent data is lost."""
+        """Close immediately, discarding unsent data."""
         if self._transport is not None:
             self._transport.abort()
         self._end(error)

@@ -24,7 +24,7 @@ Short = Annotated[str, msgspec.Meta(max_length=64)]
 
 
 class BadFrame(NodeError):
-    """The peer sent something that is no frame of this protocol; the connection is closed."""
+    """The peer sent an invalid frame; the connection is closed."""
 
     code = "bad-frame"
 
@@ -43,13 +43,13 @@ class Request(_Frame, frozen=True, tag=1):
 
 
 class Response(_Frame, frozen=True, tag=2):
-    """The value of a call; the call ends."""
+    """The result of a call; ends the call."""
 
     body: bytes
 
 
 class Failure(_Frame, frozen=True, tag=3):
-    """The error of a call, by its code in `node.errors`; the call ends."""
+    """The error of a call, by its code in `node.errors`; ends the call."""
 
     code: Short
     text: str
@@ -58,7 +58,7 @@ class Failure(_Frame, frozen=True, tag=3):
 
 
 class Item(_Frame, frozen=True, tag=4):
-    """One item of a stream, or one piece of an upload."""
+    """One item of a stream, or one chunk of an upload."""
 
     body: bytes
 
@@ -76,7 +76,7 @@ class Ping(_Frame, frozen=True, tag=7):
 
 
 class Pong(_Frame, frozen=True, tag=8):
-    """The answer to a Ping."""
+    """The response to a Ping."""
 
 
 Frame = Request | Response | Failure | Item | End | Cancel | Ping | Pong
@@ -87,7 +87,7 @@ _length = struct.Struct(">I")
 
 
 def encode_frame(frame: Frame) -> bytes:
-    """Return a frame's bytes, led by their length."""
+    """Return a frame's bytes, prefixed with their length."""
     body = _encoder.encode(frame)
     return _length.pack(len(body)) + body
 

@@ -1,7 +1,7 @@
-"""The joining host's side: with a join token it gets its first certificate from a server. The key is made here.
+"""The joining host's side of a join: it generates a key, and trades a join token for its first certificate.
 
-The server's certificate cannot be verified yet. So the server first proves that it knows the token, by a proof that
-holds for its certificate alone (`node.tls.join_tokens`); only then does the host send its own.
+The server's certificate cannot be verified yet. So the server first proves that it knows the token, with a proof that
+is bound to its certificate (`node.tls.join_tokens`). Only then does the host send its own proof.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ HEADER = "# Written by `lictor agent -join`. The sample cluster.toml explains ev
 
 
 class Joined(msgspec.Struct, frozen=True):
-    """The server's answer, the key made for it, and this host's address as the server sees it."""
+    """The server's response, the generated key, and this host's address as the server sees it."""
 
     reply: JoinReply
     key: bytes
@@ -51,7 +51,7 @@ async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
     where = f"{address[0]}:{address[1]}"
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the token's proof takes their place
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the token proof replaces these checks
     context.set_alpn_protocols([ALPN_JOIN])
     early = EarlyData()
     try:
@@ -83,7 +83,7 @@ async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
 async def _join_in_place(
     address: tuple[str, int], token: JoinToken, node: str, report: Callable[[str], object]
 ) -> Joined:
-    """Join; while another node of that name counts as alive, try again: it may be the dead one that this replaces."""
+    """Join, retrying while a node with this name counts as alive: it may be the dead node that this one replaces."""
     loop = asyncio.get_running_loop()
     deadline, reported = loop.time() + REPLACE_S, False
     while True:
@@ -106,10 +106,10 @@ async def join_cluster(
     settings: Mapping[str, int],
     report: Callable[[str], object] = log.warning,
 ) -> Path:
-    """Join, and write certificate and configuration below `directory`; return the path of its ``cluster.toml``.
+    """Join, write the certificate and configuration to `directory`, and return the path of its ``cluster.toml``.
 
-    ``settings`` go into the node's own section; ``report`` gets what a user waits for. Raises as `join`, and
-    ConfigErrors, OSError.
+    ``settings`` go into the node's own section; ``report`` receives progress messages. Raises the errors of `join`,
+    ConfigErrors and OSError.
     """
     joined = await _join_in_place(address, token, node, report)
     own: dict[str, object] = {"role": token.role, "advertise_address": joined.address, **settings}

@@ -1,5 +1,5 @@
-"""A server's port for RPC and raft: mutual TLS, and ALPN chooses the protocol. Each refused connection is logged with
-its address and the reason."""
+"""A server's port for RPC and Raft. It uses mTLS, and ALPN selects the protocol. Each rejected connection is logged
+with its address and the reason."""
 
 from __future__ import annotations
 
@@ -33,16 +33,16 @@ ACCEPTS_AT_ONCE = 64
 SILENT_MAX = 256
 """Connections that have sent nothing yet; beyond this number the oldest is closed."""
 WAITING_MAX = 1024
-"""Connections that wait for their handshake; fewer if they would wait too long."""
+"""Maximum connections waiting for their handshake; fewer if they would wait too long."""
 STARTS_A_TURN = 4
 CROWDED_WAIT_S, CROWDED_FOR_S = 0.1, 1.0
 FULL_PAUSE_S = 0.05
 HANDSHAKE_S_MIN = 0.5
-"""A handshake's minimum timeout, however long the connection waited for its turn."""
+"""The minimum handshake timeout, however long the connection was queued."""
 
 EXPIRED = "its certificate has expired"
 JOINING_MAX, JOINING_BYTES_MAX, JOINING_S = 32, 64 * 1024, 20.0
-"""Connections of hosts that join, their largest frame, and how long they may last."""
+"""Limits for joining hosts: the number of connections, the frame size, and the connection's lifetime."""
 
 
 @dataclass
@@ -54,7 +54,7 @@ class Joining:
 
 
 RaftAccept = Callable[[Peer, str], asyncio.Protocol]
-"""(server, application protocol) -> the protocol of its link. Raises PkiError to refuse it."""
+"""(server, application protocol) -> the protocol of its link. Raises PkiError to reject it."""
 
 
 def _cause(error: BaseException) -> str:
@@ -91,7 +91,7 @@ class _PendingConnection:
     deadline: float
     """Loop time at which the handshake must be complete."""
     joins: bool = False
-    """Whether it asks to join the cluster, and so has no certificate."""
+    """Whether this is a join request, which has no certificate."""
 
     def hung_up(self) -> bool:
         """Whether the client has closed the connection."""
@@ -101,10 +101,10 @@ class _PendingConnection:
 
 
 class Listener:
-    """Accepts connections on one address. `accept_raft` returns the protocol for a raft connection of a server.
+    """Accepts connections on one address. `accept_raft` returns the protocol for a server's Raft connection.
 
-    Connections without a verified certificate have limits of their own, in number and time, so that they cannot take
-    the agents' places: silent ones, those that wait for their handshake (`admission`), and those in a handshake.
+    Connections without a verified certificate have their own count and time limits, so that they cannot crowd out
+    agents. These are idle connections, those queued for a handshake (`admission`), and those in a handshake.
     """
 
     def __init__(
@@ -121,7 +121,7 @@ class Listener:
     ) -> None:
         self._cluster_id = cluster_id
         self.context = context
-        """Replaced when the certificate is renewed; used from the next handshake on."""
+        """Replaced when the certificate is renewed; applies to new handshakes."""
         self.joining = joining
         self._datacenter, self._methods, self._limits = datacenter, methods, limits
         self._accept_raft, self._blocked = accept_raft, blocked
@@ -155,7 +155,8 @@ class Listener:
 
     @property
     def crowded(self) -> bool:
-        """Whether agents wait long for a handshake, were refused just now, or many will soon reconnect."""
+        """Whether the port is overloaded: handshakes are slow, agents were just rejected, or many are about to
+        reconnect."""
         now = asyncio.get_running_loop().time()
         if self._queue.waited_s(now) > CROWDED_WAIT_S or now - self._refused_at < CROWDED_FOR_S:
             return True
@@ -205,8 +206,8 @@ class Listener:
         asyncio.get_running_loop().add_reader(self._socket, self._accept, self._socket)
 
     def _accept(self, listening: socket.socket) -> None:
-        # Accepted by hand, since only `connect_accepted_socket` reports why a handshake failed; and not in a task,
-        # since a connection that `sock_accept` has accepted is lost if its task is cancelled at that moment.
+        # Accept manually, because only `connect_accepted_socket` reports why a handshake failed. Do not use a task: a
+        # connection accepted by `sock_accept` is lost if its task is cancelled at that moment.
         try:
             for _ in range(ACCEPTS_AT_ONCE):
                 self._accepted(*listening.accept())
@@ -248,14 +249,14 @@ class Listener:
 
     @staticmethod
     def _first_data(pending: _PendingConnection) -> bytes | None:
-        """Return a connection's whole ClientHello, or what else it has sent first.
+        """Return a connection's complete ClientHello, or whatever else it sent first.
 
-        Nothing when it is closed, and None while there is more to come.
+        Returns empty bytes if it is closed, and None if more data is needed.
         """
         try:
             data = pending.sock.recv(HELLO_BYTES_MAX, socket.MSG_PEEK)
             if len(data) < (wanted := bytes_wanted(data)) and data and not pending.hung_up():
-                pending.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, wanted)  # readable from then on
+                pending.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, wanted)  # wait for the rest
                 return None
             pending.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
         except BlockingIOError:
@@ -290,7 +291,7 @@ class Listener:
         with contextlib.suppress(OSError):  # the client may have closed it
             pending.sock.send(alert)
             pending.sock.shutdown(socket.SHUT_WR)
-            pending.sock.recv(HELLO_BYTES_MAX)  # with unread data the kernel would reset, and the alert be lost
+            pending.sock.recv(HELLO_BYTES_MAX)  # unread data would make the kernel send a reset and lose the alert
 
     def _full(self) -> str:
         bound = self._limits.rpc_connections_max
@@ -302,7 +303,7 @@ class Listener:
 
     def _log_refusal(self, address: str, cause: str, *, lasting: bool = False) -> None:
         text = f"rpc: rejected a connection from {address}: {cause}"
-        if lasting or cause == EXPIRED:  # its node will try for as long as it runs
+        if lasting or cause == EXPIRED:  # its node will keep retrying
             self._lasting.warning(f"{address.rpartition(':')[0]} {cause}", text)
         else:
             self._refusals.warning(text)
@@ -316,7 +317,7 @@ class Listener:
             self._scheduled = loop.call_later(after_s, start) if after_s else loop.call_soon(start)
 
     def _start_handshakes(self) -> None:
-        """Start a few handshakes, so that other work of the loop waits for a few milliseconds at most."""
+        """Start a few handshakes, so that the loop's other work is delayed by a few milliseconds at most."""
         self._scheduled = None
         now = asyncio.get_running_loop().time()
         for _ in range(STARTS_A_TURN):

@@ -1,5 +1,5 @@
-"""Detection of mass disconnects: many connections that break within seconds point at the network or a server, not at
-their agents. Pure: times are arguments."""
+"""Detects mass disconnects. Many connections breaking within seconds indicate a problem with the network or a server,
+not with their agents. Pure: times are arguments."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The server's end of an RPC connection: runs methods by name, with the caller's deadline and a limit of calls."""
+"""The server's end of an RPC connection: dispatches methods by name, with deadlines and a concurrency limit."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from raftstate.metrics import counter
 log = logging.getLogger("lictor.rpc")
 
 UPLOAD_BYTES_HIGH, UPLOAD_BYTES_LOW = 8 * 1024 * 1024, 2 * 1024 * 1024
-"""Bytes of one upload that may be buffered: above the first the connection is not read until below the second."""
+"""Watermarks for an upload's buffer: reading pauses above the first and resumes below the second."""
 PIECE_BYTES_MIN = 128
 FAILURE_TEXT_MAX = 4096
 
@@ -47,7 +47,7 @@ _ERRORS = counter(
 
 
 class Upload:
-    """A body that arrives in pieces. `pause` and `resume` stop and start the reading of its connection."""
+    """A body that arrives in chunks. `pause` and `resume` control reading from its connection."""
 
     def __init__(self, pause: Callable[[], None], resume: Callable[[], None]) -> None:
         self._pieces: asyncio.Queue[bytes | None] = asyncio.Queue()
@@ -56,16 +56,16 @@ class Upload:
         self._paused = False
 
     def put(self, piece: bytes | None) -> None:
-        """Add the next piece; None ends the upload."""
+        """Add the next chunk; None ends the upload."""
         self._pieces.put_nowait(piece)
-        # Each piece has a minimum weight: many empty ones take memory as well.
+        # Each chunk counts as a minimum size, because many empty ones use memory too.
         self._bytes += _weight(piece)
         if not self._paused and self._bytes > UPLOAD_BYTES_HIGH:
             self._paused = True
             self._pause()
 
     async def read(self) -> AsyncIterator[bytes]:
-        """Yield the pieces."""
+        """Yield the chunks."""
         while (piece := await self._pieces.get()) is not None:
             self._bytes -= _weight(piece)
             if self._paused and self._bytes < UPLOAD_BYTES_LOW:
@@ -73,7 +73,7 @@ class Upload:
             yield piece
 
     def release(self) -> None:
-        """Resume the reading of the connection, if it was paused."""
+        """Resume reading from the connection, if it was paused."""
         if self._paused:
             self._paused = False
             self._resume()
@@ -85,7 +85,7 @@ def _weight(piece: bytes | None) -> int:
 
 @dataclass
 class Call:
-    """A request in the form that methods take."""
+    """A request, as passed to a method handler."""
 
     peer: Peer
     body: bytes
@@ -98,7 +98,7 @@ class Call:
         return max(0.0, self.deadline - asyncio.get_running_loop().time())
 
     def upload(self) -> AsyncIterator[bytes]:
-        """Yield the pieces of an upload. Raises BadRequest if the call is not an upload."""
+        """Yield the chunks of an upload. Raises BadRequest if the call is not an upload."""
         if self.pieces is None:
             raise BadRequest("this call must be an upload")
         return self.pieces.read()
@@ -137,7 +137,7 @@ class Feed:
 
 
 class Reply:
-    """The way to answer a call that has no task. Answers to cancelled calls are dropped."""
+    """Sends the response to a call that has no task. Responses to cancelled calls are dropped."""
 
     __slots__ = ("_connection", "_number")
 
@@ -145,7 +145,7 @@ class Reply:
         self._connection, self._number = connection, number
 
     def send(self, outcome: bytes | NodeError) -> None:
-        """Send the answer; call it once."""
+        """Send the response; call this only once."""
         self._connection.end_direct(self._number, outcome)
 
 
@@ -154,11 +154,11 @@ def _nothing() -> None:
 
 
 Direct = Callable[["Call", Reply], bool]
-"""Starts a call that is answered through its Reply; False: nothing was started, run the unary method."""
+"""Starts a call that responds through its Reply. If it returns False, the unary method runs instead."""
 Feeding = Callable[["Call", Feed], bool]
-"""Starts to push items; False: nothing was started, run the streaming method."""
+"""Starts pushing items. If it returns False, the streaming method runs instead."""
 Immediate = Callable[["Call"], bytes]
-"""Answers without waiting."""
+"""Responds without waiting."""
 Unary = Callable[[Call], Awaitable[bytes]]
 Streaming = Callable[[Call], AsyncGenerator[bytes, None]]
 
@@ -174,11 +174,11 @@ class Methods:
         self.direct: dict[str, Direct] = {}
 
     def add(self, name: str, method: Unary) -> None:
-        """Add a method with one answer."""
+        """Add a unary method."""
         self.unary[name] = method
 
     def add_immediate(self, name: str, method: Immediate) -> None:
-        """Add a method that answers at once, without a task or timer."""
+        """Add a method that responds immediately, without a task or timer."""
         self.immediate[name] = method
 
     def add_direct(self, name: str, method: Direct) -> None:
@@ -190,7 +190,7 @@ class Methods:
         self.feeding[name] = method
 
     def add_stream(self, name: str, method: Streaming) -> None:
-        """Add a method that answers with a stream."""
+        """Add a streaming method."""
         self.streaming[name] = method
 
 
@@ -214,14 +214,14 @@ class ServerConnection(FrameConnection):
         self._uploads: dict[int, Upload] = {}
         self._feeds: dict[int, Feed] = {}
         self._direct: set[int] = set()
-        """Calls without a task that are not answered yet."""
+        """Calls without a task that have no response yet."""
 
     def __len__(self) -> int:
         """The number of calls in progress."""
         return len(self._calls) + len(self._feeds) + len(self._direct)
 
     def frame_received(self, frame: Frame) -> None:
-        """Start or cancel a call, or add a piece to its upload."""
+        """Start or cancel a call, or add a chunk to its upload."""
         LOOP.requests += 1
         if isinstance(frame, Request):
             self._begin(frame)
@@ -231,7 +231,7 @@ class ServerConnection(FrameConnection):
             elif (feed := self._feeds.pop(frame.call, None)) is not None:
                 feed.closed()
             else:
-                self._direct.discard(frame.call)  # its work goes on; the answer is dropped
+                self._direct.discard(frame.call)  # its work continues; the response is dropped
         elif isinstance(frame, (Item, End)):
             self._piece(frame)
         else:
@@ -278,7 +278,7 @@ class ServerConnection(FrameConnection):
         self.send(Response(request.call, body))
 
     def _as_node_error(self, error: Exception) -> NodeError:
-        """Return the error to answer with: an unexpected failure of one call must not affect the others."""
+        """Return the error to respond with; one call's unexpected failure must not affect the others."""
         if isinstance(error, NodeError):
             return error
         log.error("rpc: a call to %s failed", self.peer.node, exc_info=error)
@@ -307,7 +307,7 @@ class ServerConnection(FrameConnection):
         return begun
 
     def end_direct(self, number: int, outcome: bytes | NodeError) -> None:
-        """Answer a call without a task, unless it was cancelled."""
+        """Respond to a call without a task, unless it was cancelled."""
         if number in self._direct:
             self._direct.remove(number)
             if isinstance(outcome, NodeError):
@@ -322,7 +322,7 @@ class ServerConnection(FrameConnection):
             self._fail(number, error)
 
     def resume_writing(self) -> None:
-        """Let the sources of pushed streams go on."""
+        """Resume the sources of pushed streams."""
         super().resume_writing()
         for feed in tuple(self._feeds.values()):
             if not self.can_write:

@@ -1,1 +1,1 @@
-"""A server: a replica of the cluster's state with RPC for the agents, and the duties of the leader."""
+"""The server role: a replica of the cluster's state, RPC for the agents, and the leader's duties."""

@@ -1,8 +1,8 @@
-"""Writes to access control, and the secrets of tokens, for which the server checks the caller's token itself.
+"""ACL writes and reads of token secrets, for which the server itself checks the caller's token.
 
-An agent's certificate is not enough: with it alone, one stolen host could make a token that opens every API. So the
-caller's secret travels with the command, over the servers' own port, and the server looks at it again. The secret of
-a token that is made travels too, since only servers can seal it.
+An agent's certificate is not enough: one compromised host could then create a token with full access. So the caller's
+secret is sent with the command over RPC, and the server checks it again. The secret of a new token is sent too,
+because only servers can encrypt it.
 """
 
 from __future__ import annotations
@@ -30,25 +30,25 @@ from raftstate.state import commands as c
 log = logging.getLogger("lictor.acl")
 
 RESET_FILE = "acl-bootstrap-reset"
-"""In a server's data directory: the index in it lets the first token be made again, once (Consul's file)."""
+"""Consul's reset file, in a server's data directory. The index in it allows one more ACL bootstrap."""
 
 AclCommand = (
     c.UpsertToken | c.DeleteToken | c.BootstrapACL | c.UpsertPolicy | c.DeletePolicy | c.UpsertRole | c.DeleteRole
     | c.UpsertPreparedQuery | c.UpsertAuthMethod | c.DeleteAuthMethod | c.UpsertBindingRule | c.DeleteBindingRule
 )  # fmt: skip
-"""Commands of access control, and prepared queries that have a token of their own."""
+"""ACL commands, and prepared queries that have their own token."""
 Check = Callable[[c.UpsertAuthMethod | c.UpsertBindingRule], Awaitable[None]]
 _decoder = msgspec.msgpack.Decoder(AclCommand)
 _encoder = msgspec.msgpack.Encoder()
 
 
 def encode_write(token: str, command: AclCommand, request_id: str, secret: str = "") -> WriteAcl:
-    """Return the verb that writes a command. ``secret``: that of the token which the command writes."""
+    """Return the verb that writes a command. ``secret``: the secret of the token that the command writes."""
     return WriteAcl(token, _encoder.encode(command), request_id, secret)
 
 
 def decode_write(asked: WriteAcl, secrets: TokenSecrets) -> AclCommand:
-    """Return the command that is to be written. Raises BadRequest."""
+    """Return the command to write. Raises BadRequest."""
     try:
         command: AclCommand = _decoder.decode(asked.command)
     except (msgspec.MsgspecError, RecursionError) as error:
@@ -70,14 +70,14 @@ def _with_secret(command: AclCommand, secret: str, secrets: TokenSecrets) -> Acl
 
 
 def outcome(applied: Applied) -> Outcome:
-    """Return an outcome in the form in which a verb gives it."""
+    """Convert an outcome to a verb's result."""
     refusal = applied.refusal
     shown = None if refusal is None else (refusal.code, refusal.message, refusal.http_status)
     return {"index": applied.index, "value": applied.value, "refusal": shown}
 
 
 def value_of(reply: Outcome) -> Any:
-    """Return the value in what `outcome` made. Raises Refused if the command was refused."""
+    """Return the value from a result of `outcome`. Raises Refused if the command was rejected."""
     if reply["refusal"] is not None:
         code, message, http_status = reply["refusal"]
         raise Refused(message, reason=code, http_status=http_status)
@@ -96,13 +96,13 @@ class AclWrites:
         ask: Ask,
         check: Check | None = None,
     ) -> None:
-        """``ask`` reads this server's state. ``check`` refuses auth methods and binding rules that cannot work."""
+        """``ask`` reads this server's state. ``check`` rejects auth methods and binding rules that cannot work."""
         self._apply, self._tokens, self._secrets, self._ask = apply, tokens, secrets, ask
         self._reset_file = data_dir / RESET_FILE
         self._check = check
 
     async def run(self, asked: WriteAcl) -> Outcome:
-        """Check and write. Raises Refused (403)."""
+        """Authorize and apply the write. Raises Refused (403)."""
         token, command = asked.token, decode_write(asked, self._secrets)
         if isinstance(command, c.BootstrapACL):
             reset_index = await asyncio.to_thread(self._reset_index)
@@ -121,7 +121,7 @@ class AclWrites:
         return outcome(applied)
 
     async def secrets(self, asked: OpenSecrets) -> dict[str, str]:
-        """Open sealed secrets, by name, for a caller who may write tokens; others get none."""
+        """Decrypt secrets, by name, for a caller who may write tokens; other callers get none."""
         return self._secrets.open(asked.sealed) if await self._may_write(asked.token) else {}
 
     async def _may_write(self, token: str) -> bool:
@@ -152,8 +152,8 @@ async def open_secrets(backend: Backend, token: str, sealed: Mapping[str, bytes]
 async def write_acl(
     backend: Backend, token: str, command: AclCommand, request_id: str | None = None, secret: str = ""
 ) -> Any:
-    """Write a command of access control from any node; return its value. Raises Refused.
+    """Write an ACL command from any node; return its value. Raises Refused.
 
-    ``secret``: that of the token which the command writes.
+    ``secret``: the secret of the token that the command writes.
     """
     return value_of(await ask(backend, encode_write(token, command, request_id or "", secret)))

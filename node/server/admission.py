@@ -45,8 +45,8 @@ class Admission:
         """Set once the server has its cluster key, which is before it accepts any write."""
 
     def turn(self, command: msgspec.Raw) -> AbstractAsyncContextManager[Any]:
-        """Return what to hold from a command's admission until it is applied. Entries are checked against the stored
-        ones, so each write must see the one before it."""
+        """Return the lock to hold from a command's admission until it is applied. Entries are checked against the
+        stored ones, so each write must see the one before it."""
         return self._entry_write if command_name(command) in _ENTRY_WRITES else nullcontext()
 
     async def admit(self, encoded: msgspec.Raw) -> msgspec.Raw:

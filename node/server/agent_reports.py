@@ -1,6 +1,6 @@
-"""Reports about nodes that do not follow a change of the cluster yet. Servers gather them, the leader combines them.
+"""Reports on nodes that have not picked up a cluster-wide change yet. Servers collect them; the leader merges them.
 
-Two changes wait for all nodes: that the servers require tokens, and each step of a rotation of the node CA.
+Two kinds of change wait for all nodes: requiring tokens on RPC calls, and each step of a node CA rotation.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ REPORT_EVERY_S = 1.0
 
 
 class NodesBehind:
-    """The nodes that are behind in one respect, as all servers report them. Pure: times are arguments."""
+    """The nodes that lag behind one change, according to all servers. Pure: times are arguments."""
 
     def __init__(self, quiet_s: float) -> None:
         self._quiet_s = quiet_s
         self._clean_since: dict[str, float] = {}
-        """By server: the first of its reports without such a node, in an unbroken row."""
+        """By server: when its current run of reports without lagging nodes began."""
         self._reported_at: dict[str, float] = {}
         self._seen_at: dict[str, float] = {}
 
     def report(self, server: str, nodes: Collection[str], now: float) -> None:
-        """Take a server's report."""
+        """Record a server's report."""
         if nodes or now - self._reported_at.get(server, now) > self._quiet_s:
             self._clean_since.pop(server, None)
         self._reported_at[server] = now
@@ -37,14 +37,14 @@ class NodesBehind:
         return sorted(node for node, at in self._seen_at.items() if now - at < self._quiet_s)
 
     def none_left(self, servers: Iterable[str], now: float) -> bool:
-        """Whether each of these servers has reported no such node for the whole quiet period."""
+        """Whether all of these servers have reported no lagging node for the whole quiet period."""
         return all(now - self._clean_since.get(server, now) >= self._quiet_s for server in servers)
 
 
 class AgentReports:
-    """The reports of one server about its nodes, and on the leader those of all servers.
+    """One server's reports on its nodes; on the leader, the reports of all servers.
 
-    ``trust`` returns the version of the trusted node CAs; empty: the servers issue no node certificates.
+    ``trust`` returns the version of the trusted node CAs, or "" if the servers issue no node certificates.
     """
 
     def __init__(self, quiet_s: float, trust: Callable[[], str] = lambda: "") -> None:
@@ -57,14 +57,14 @@ class AgentReports:
         self._trust = ""
 
     def note(self, node: str, beat: Heartbeat) -> None:
-        """Note what a node's heartbeat says of it."""
+        """Record the status in a node's heartbeat."""
         if not beat.sends_tokens:
             self._without_tokens.add(node)
         if beat.trust != self.trust():
             self._without_trust.add(node)
 
     def due(self, now: float) -> AgentsReport | None:
-        """Return this server's next report to the leader, if it is time."""
+        """Return this server's next report to the leader, if one is due."""
         if now < self._due_at:
             return None
         self._due_at = now + REPORT_EVERY_S
@@ -83,7 +83,7 @@ class AgentReports:
 
 
 def heartbeat_of(body: bytes) -> Heartbeat:
-    """Parse a heartbeat. Agents of older releases send a mere `true`."""
+    """Parse a heartbeat. Agents of older releases send just `true`."""
     try:
         return decode(body, Heartbeat)
     except BadRequest:

@@ -1,7 +1,7 @@
-"""Autopilot: the health of the servers in Consul's form, and which failed ones may be removed. Pure.
+"""Autopilot: server health in Consul's format, and which failed servers may be removed. Pure.
 
-`AutopilotConfig`, which is replicated, has what an operator may set. The other fields of Consul's configuration are
-read-only: `shown` has their fixed values.
+The replicated `AutopilotConfig` holds what an operator can set. The other fields of Consul's configuration are
+read-only; `shown` returns their fixed values.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.durations import format_duration
 
 if TYPE_CHECKING:
-    from raftstate.replica.types import RaftStatus  # an agent shows the report, and does not load a replica for it
+    from raftstate.replica.types import RaftStatus  # a client agent shows the report without loading the replica
 
 DEFAULTS = AutopilotConfig()
 
 
 def shown(config: AutopilotConfig, liveness: Liveness) -> AutopilotSettings:
-    """Return Consul's ``/v1/operator/autopilot/configuration``, and since when a server counts as dead for good."""
+    """Return Consul's ``/v1/operator/autopilot/configuration``, plus the delay before removing dead servers."""
     return {
         "CleanupDeadServers": config.cleanup_dead_servers,
         "LastContactThreshold": format_duration(liveness.node_ttl_s),
         "MaxTrailingLogs": config.max_trailing_logs,
         "MinQuorum": config.min_quorum,
-        "ServerStabilizationTime": "0s",  # a vote comes with having caught up
+        "ServerStabilizationTime": "0s",  # a server votes as soon as it has caught up
         "RedundancyZoneTag": "",
         "DisableUpgradeMigration": True,
         "UpgradeVersionTag": "",
@@ -117,8 +117,8 @@ def removable(
 ) -> str | None:
     """Return one server to remove from the membership, or None.
 
-    One at a time, only when dead for `after_s`, never the leader, never so that fewer voters than `min_quorum` stay,
-    and only while a majority of what is left is alive and follows the log.
+    Servers are removed one at a time, after being dead for `after_s`. The leader is never removed, at least
+    `min_quorum` voters must remain, and a majority of the remaining ones must be alive and replicating.
     """
     if not config.cleanup_dead_servers:
         return None

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from raftstate.state.commands import Command
 
 SEEN_WAIT_S = 2.0
-"""How long a read waits for this server to catch up with what its client has seen elsewhere."""
+"""How long a read waits for this server to catch up with the index that its client has already seen."""
 
 
 class ServerBackend:
@@ -50,15 +50,15 @@ class ServerBackend:
         self.verbs: OperatorVerbs | None = None
         self.writes = ServerWrites(replica, route)
         self._read_index = 0
-        """Greatest index of what other servers have answered to this one's reads."""
+        """The highest index that other servers have returned for this server's reads."""
 
     @property
     def applied_index(self) -> int:
-        """Index up to which this server has applied, as rows carry it."""
+        """This server's applied index, in the form stored in rows."""
         return self.replica.applied_index
 
     def _seen_index(self, query: str) -> int:
-        """Return how far this server must have applied, so that no stale answer is older than what was seen here."""
+        """Return the index that this server must have applied, so that stale reads never go back in time."""
         writes = self.writes
         own = writes.newest_grant_index if query == "acl.resolve" else writes.newest_index
         return max(self._read_index, own)
@@ -84,7 +84,7 @@ class ServerBackend:
         min_index: int = 0,
         wait_s: float = 0.0,
     ) -> QueryResult:
-        """See Backend.query. A blocking query is parked here, so a leader change neither wakes nor loses it."""
+        """See Backend.query. A blocking query waits on this server, so a leader change neither wakes nor loses it."""
         params = params or {}
         loop = asyncio.get_running_loop()
         deadline = loop.time() + min(wait_s, WAIT_S_MAX)
@@ -106,7 +106,7 @@ class ServerBackend:
             try:
                 return await self._read_here(name, params, mode, QUERY_TIMEOUT_S)
             except RaftError:
-                pass  # leadership is in question: take the way that waits for it
+                pass  # leadership is uncertain: use the slow path, which waits for it
         body = await self.query_leader(QueryRequest(name, dict(params), mode, forwarded=True), forwarded=False)
         result = as_result(decode(body, QueryReply), mode, name)
         self._read_index = max(self._read_index, result.index)
@@ -120,7 +120,7 @@ class ServerBackend:
         return Contact(status.leader is not None, status.last_contact_ms)
 
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
-        """See Backend.query_now. A stale barrier never waits: its one step gives the stamp."""
+        """See Backend.query_now. A stale barrier never waits, so a single step of it returns the stamp."""
         if self.replica.applied_index < self._seen_index(name):
             return None
         barrier = self.replica.reads.barrier("stale")
@@ -155,7 +155,7 @@ class ServerBackend:
             ) from None
 
     async def query_leader(self, request: QueryRequest, *, forwarded: bool) -> bytes:
-        """Read what the leader knows; return an encoded QueryReply."""
+        """Run a query on the leader; return an encoded QueryReply."""
         mode = protocol.read_mode(request.mode)
         forward = encode(request)
 
@@ -171,7 +171,7 @@ class ServerBackend:
         )
 
     def reply_of(self, result: QueryResult) -> bytes:
-        """Encode a result of this server."""
+        """Encode a local query result."""
         return encode(
             QueryReply(
                 result.index,
@@ -216,7 +216,7 @@ class ServerBackend:
         )
 
     async def _await_registration(self, request: SignRequest) -> None:
-        """An agent asks for a leaf as soon as an instance is registered with it: its write may be on the way."""
+        """Wait for the instance's registration: an agent requests a leaf while that write may still be in flight."""
         store = self.replica.machine.store
         key = (request.node, request.instance)
         if request.instance and key not in store.services.rows:

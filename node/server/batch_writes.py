@@ -1,4 +1,4 @@
-"""Batches from any node, which a server checks itself, as they may hold changes of access control.
+"""Batch writes from any node. The server authorizes them itself, because they may contain ACL changes.
 
 See `node.server.acl_writes` for the reason.
 """
@@ -25,7 +25,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def decode_batch(asked: WriteBatch) -> c.Batch:
-    """Return the batch that is to be written. Raises BadRequest."""
+    """Return the batch to write. Raises BadRequest."""
     try:
         return _decoder.decode(asked.command)
     except (msgspec.MsgspecError, RecursionError) as error:
@@ -33,13 +33,13 @@ def decode_batch(asked: WriteBatch) -> c.Batch:
 
 
 class BatchWrites:
-    """The verb ``batch.write`` of a server. ``tokens``: None without access control."""
+    """The verb ``batch.write`` of a server. ``tokens`` is None if ACLs are disabled."""
 
     def __init__(self, apply: Callable[..., Awaitable[Applied]], tokens: Tokens | None, ask: Ask) -> None:
         self._apply, self._tokens, self._ask = apply, tokens, ask
 
     async def run(self, asked: WriteBatch) -> Outcome:
-        """Check and write. Raises Refused (403), BadRequest."""
+        """Authorize and apply the batch. Raises Refused (403), BadRequest."""
         command = decode_batch(asked)
         if self._tokens is not None:
             bearer = await self._tokens.resolve(asked.token)

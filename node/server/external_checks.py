@@ -1,6 +1,6 @@
-"""External nodes as one server sees them: which agent makes which of their checks, and the results that it writes.
+"""Assigns the health checks of external nodes to agents, and writes their results.
 
-An agent may write nothing but the results of the checks that are its own, so its certificate is all that it shows.
+An agent can write only the results of the checks assigned to it, so its certificate is sufficient authorization.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from raftstate.state.store import Store
 log = logging.getLogger("lictor.external")
 
 MONITOR = "consul-esm"
-"""While a service of this name, or with this ``external-source``, is healthy, it makes the checks."""
+"""While a service with this name or ``external-source`` is healthy, it runs the checks instead."""
 PAUSE_FACTOR, PAUSE_S_MAX = 200, 3.0
 """As for `node.server.monitored_nodes.Roster`."""
 NO_PING = "no agent may send ICMP: allow it with the sysctl net.ipv4.ping_group_range"
@@ -57,7 +57,7 @@ _PING = frozenset((PING,))
 
 
 class _Assignment(NamedTuple):
-    """A check of an external node, and the agent that makes it; empty if none does, and then why."""
+    """A check of an external node and the agent that runs it, or the reason why no agent does."""
 
     check: Check
     by: str = ""
@@ -81,17 +81,17 @@ class ExternalChecks:
         self._nodes: dict[str, _NodeChecks] = {}
         self._sharing = Sharing(())
         self._versions: dict[str, str] = {}
-        """By agent; those that check nothing have none."""
+        """By agent; agents without checks have no entry."""
 
     def version(self, agent: str) -> str:
-        """Return what changes with the checks that an agent makes; empty while it makes none."""
+        """Return the version of an agent's assigned checks; empty if it has none."""
         self._refresh()
         return self._versions.get(agent, "")
 
     # -- verbs -----------------------------------------------------------------------------------------------------
 
     async def assigned(self, asked: AskAssignedChecks) -> AssignedChecks:
-        """Return the checks that an agent makes."""
+        """Return the checks assigned to an agent."""
         if not (version := self.version(asked.by)):
             return AssignedChecks()
         made = ((one.node.address, check) for one in self._nodes.values() for check in one.checks.values())
@@ -100,7 +100,7 @@ class ExternalChecks:
         )
 
     async def result(self, asked: TellResult) -> bool:
-        """Write a result, if it is news. Raises Refused if the check is not the agent's."""
+        """Write a result if it has changed. Raises Refused if the check is not assigned to the agent."""
         if asked.status not in STATUSES:
             raise BadRequest(f"{asked.verb}: status must be one of {', '.join(STATUSES)}")
         check = self._assigned_to(asked.node, asked.check_id, asked.by)
@@ -130,7 +130,7 @@ class ExternalChecks:
         ]
 
     def _assigned_to(self, node: str, check_id: str, by: str) -> Check:
-        """Return a check as it is now. Raises Refused if another agent makes it."""
+        """Return the current state of a check. Raises Refused if it is assigned to another agent."""
         self._refresh()
         made = self._nodes[node].checks.get(check_id) if node in self._nodes else None
         if made is None or not by or made.by != by:
@@ -138,10 +138,10 @@ class ExternalChecks:
         held: Check | None = self._store().checks.rows.get((node, check_id))
         return held or made.check
 
-    # -- what the catalog says -------------------------------------------------------------------------------------
+    # -- reading the catalog ---------------------------------------------------------------------------------------
 
     def _refresh(self) -> None:
-        """Read the catalog, if it has changed and the last reading is old enough."""
+        """Reread the catalog if it has changed and the last read is old enough."""
         now, store = time.monotonic(), self._store()
         changed = [store.changed_at((family,)) for family in ("nodes", "checks", "service-places")]
         read = (id(store), *changed)
@@ -172,7 +172,7 @@ class ExternalChecks:
 
 
 def _shared(node: Node, held: dict[str, Check], sharing: Sharing, monitor: str) -> Iterator[_Assignment]:
-    """Yield the checks of an external node, each with the agent that makes it."""
+    """Yield the checks of an external node, each with its assigned agent."""
     usual = sharing.checker_of(node.node)
     nobody = f"the service {monitor} runs it" if monitor else NO_AGENT
     if is_set(node.meta, EXTERNAL_PROBE) and node.address:
@@ -189,7 +189,7 @@ def _shared(node: Node, held: dict[str, Check], sharing: Sharing, monitor: str) 
 
 
 def _checkers(store: Store) -> Iterator[Checker]:
-    """Yield the agents that are alive and check external nodes."""
+    """Yield the live agents that run external checks."""
     servers = {row.node for row in store.services.by_name.get(SERVER_SERVICE, {}).values()}
     for row in store.nodes.rows.values():
         if offers := offers_of(row.meta):
@@ -211,7 +211,7 @@ def _healthy_esm(store: Store) -> str:
 
 
 def _versions(nodes: Iterable[_NodeChecks]) -> dict[str, str]:
-    """Return a version of each agent's share. Another server has another one, so an agent asks anew when it moves."""
+    """Return a version of each agent's assignment. Versions differ by server, so an agent refetches after a move."""
     totals: dict[str, int] = {}
     for node, checks in nodes:
         for check_id, one in checks.items():

@@ -1,6 +1,6 @@
-"""The cluster's feature level on its servers: raised by the leader, asked for by writes, required of who joins.
+"""The cluster's feature level: the leader raises it, writes depend on it, and joining servers must support it.
 
-`raftstate.model.levels` says what a level is.
+See `raftstate.model.levels` for what a level is.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ ASK_TIMEOUT_S = 2.0
 
 
 class FeatureLevel:
-    """The level as one server knows it."""
+    """One server's view of the feature level."""
 
     def __init__(
         self,
@@ -41,10 +41,10 @@ class FeatureLevel:
         apply: Callable[[Command], Awaitable[Any]],
         operator: Callable[[str, dict[str, Any]], Awaitable[Any]],
     ) -> None:
-        """``apply`` and ``operator`` are those of the server's backend."""
+        """``apply`` and ``operator`` are the methods of the server's backend."""
         self._replica, self._peers, self._apply, self._operator = replica, peers, apply, operator
         self._newest = False
-        """Whether the cluster was seen at this server's level. It never goes back."""
+        """Whether the cluster has reached this server's level. The level never decreases."""
 
     @property
     def _store(self) -> Store:
@@ -67,7 +67,7 @@ class FeatureLevel:
         return needed if needed.level > reached else None
 
     async def require(self, needed: Needed) -> None:
-        """Return once the cluster has a level. Raises Refused, which names the servers that do not know it."""
+        """Return once the cluster has reached a level. Raises Refused, naming the servers that do not support it."""
         try:
             check_leader(needed, await self._operator(ReachLevel.verb, {"level": needed.level, "by": needed.by}))
         except BadRequest:  # the leader is older and does not know the verb
@@ -76,7 +76,7 @@ class FeatureLevel:
     # -- older servers ---------------------------------------------------------------------------------------------
 
     def refusal(self, server: str, known: int) -> str:
-        """Return why a server that knows this level may not take part, or ""."""
+        """Return why a server that supports only this level may not take part, or ""."""
         if known >= self.reached:
             return ""
         return (
@@ -85,9 +85,10 @@ class FeatureLevel:
         )
 
     async def admit(self, server: str, address: str) -> None:
-        """Refuse a server that wants to join and is too old. Raises Refused.
+        """Reject a joining server that is too old. Raises Refused.
 
-        One that does not answer may be added before it runs; its links are judged as well.
+        A server that does not respond is allowed, because it may be added before it starts. Its Raft connections are
+        checked too.
         """
         if self.reached and server != self._replica.id:
             known = await self._ask(server, address)
@@ -95,13 +96,13 @@ class FeatureLevel:
                 raise Refused(why, reason="level", http_status=409)
 
     async def ready(self) -> list[str]:
-        """Raise the level if all servers know the next one; describe those that do not. The leader calls it."""
+        """Raise the level if all servers support the next one; describe those that do not. Runs on the leader."""
         return _behind(await self._raise(), LEVEL) if self.reached < LEVEL else []
 
     def admit_backup(self, store: Store, behind: list[str]) -> None:
-        """Refuse a backup of a level that this cluster has not reached. Raises Refused.
+        """Reject a backup from a level that this cluster has not reached. Raises Refused.
 
-        ``behind``: what `ready` has returned.
+        ``behind``: the result of `ready`.
         """
         if level_of(store) > LEVEL:
             raise Refused(
@@ -115,9 +116,9 @@ class FeatureLevel:
     # -- the leader ------------------------------------------------------------------------------------------------
 
     async def keep_current(self, on_raised: Callable[[], None]) -> None:
-        """Have the level raised as soon as all servers know the next one. Runs for ever.
+        """Raise the level as soon as all servers support the next one. Runs forever.
 
-        ``on_raised`` is called when this server learns of another level than 0, also from its disk.
+        ``on_raised`` is called when this server sees a level above 0, including one loaded from disk.
         """
         seen = 0
         while True:
@@ -132,13 +133,13 @@ class FeatureLevel:
             await asyncio.sleep(CHECK_S * random.uniform(0.5, 1.5))
 
     async def reach(self, asked: ReachLevel) -> int:
-        """Raise the level now if the other servers know it, and return this server's own. Raises Refused."""
+        """Raise the level now if the other servers support it, and return this server's own. Raises Refused."""
         if self.reached < asked.level and (behind := _behind(await self._raise(), asked.level)):
             raise too_new(asked.by, behind)
         return LEVEL
 
     async def _raise(self) -> dict[str, int | None]:
-        """Raise the level to the highest that all servers know; return the answers of the others."""
+        """Raise the level to the highest that all servers support; return the other servers' responses."""
         answers = await self._ask_all()
         level = min([LEVEL, *(known or 0 for known in answers.values())])
         if level > self.reached:
@@ -147,20 +148,20 @@ class FeatureLevel:
             log.info("server: raised the cluster to feature level %d, which all servers support", level)
         return answers
 
-    # -- the question ----------------------------------------------------------------------------------------------
+    # -- supported levels ------------------------------------------------------------------------------------------
 
     async def known(self, asked: AskLevel) -> int:
-        """Return the level that this server knows."""
+        """Return the level that this server supports."""
         return LEVEL
 
     async def _ask_all(self) -> dict[str, int | None]:
-        """Return the levels that the other servers know, by name."""
+        """Return the levels that the other servers support, by name."""
         others = [member for member in self._replica.members() if member.id != self._replica.id]
         answers = await asyncio.gather(*(self._ask(member.id, member.address) for member in others))
         return {member.id: known for member, known in zip(others, answers, strict=True)}
 
     async def _ask(self, server: str, address: str) -> int | None:
-        """Return the level that a server knows, 0 for an older release; None without an answer."""
+        """Return the level that a server supports: 0 for an older release, None if it does not respond."""
         try:
             connection = await self._peers.get(server, address)
             answer = await connection.call(OPERATOR, encode(OperatorRequest(AskLevel.verb)), ASK_TIMEOUT_S)
@@ -172,7 +173,7 @@ class FeatureLevel:
 
 
 def _behind(answers: dict[str, int | None], level: int) -> list[str]:
-    """Describe the servers that do not know a level."""
+    """Describe the servers that do not support a level."""
     return [
         f"{server} {'does not answer' if known is None else 'runs an older release'}"
         for server, known in sorted(answers.items())

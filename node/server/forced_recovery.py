@@ -1,5 +1,5 @@
-"""Recovery without a quorum: a stopped server goes on with the state on its disk, and with members that an operator
-names. `lictor operator raft recover -peers` does this."""
+"""Recovery from a lost quorum (`lictor operator raft recover -peers`): a stopped server continues from the state on
+its disk, with a membership that the operator specifies."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class _Peer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True)
 class Recovered:
-    """What was found on the disk, and what was forced."""
+    """The state found on disk, and the forced membership."""
 
     state: StoredState
     recovery: Recovery
@@ -53,13 +53,13 @@ def read_recovery(disk: Disk, directory: Path) -> Recovery | None:
 
 
 def parse_peers(text: str, config: ClusterConfig) -> Members:
-    """Return the members that ``-peers`` names: servers of the cluster file, or a file like Consul's ``peers.json``.
+    """Return the members given by ``-peers``: servers from the cluster file, or a Consul-style ``peers.json``.
 
     Raises Refused.
     """
     servers = {server.name: server for server in config.servers()}
     path = Path(text)
-    if os.path.isfile(path):  # also where this directory may not be read, as by the user `lictor` in root's home
+    if os.path.isfile(path):  # never raises, even if the working directory is unreadable (`lictor` user in /root)
         try:
             peers = msgspec.json.decode(path.read_bytes(), type=list[_Peer])
         except (msgspec.MsgspecError, OSError) as error:
@@ -80,10 +80,10 @@ def parse_peers(text: str, config: ClusterConfig) -> Members:
 
 
 def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> Recovered:
-    """Have the stopped server go on with its own state and these members from its next start on.
+    """Make the stopped server use its own state and these members from its next start.
 
-    The cluster gets a new id, the same on all servers that are given the same members: servers of the lost majority
-    that come back with their old data are refused. Raises NodeError, and then nothing has changed.
+    The cluster gets a new ID, which is the same on all servers given the same members. Servers of the lost majority
+    that return with their old data are therefore rejected. Raises NodeError, without changing anything.
     """
     if not node.is_server:
         raise Refused(f"{node.name} is a client and has no raft data")
@@ -108,7 +108,7 @@ def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> 
 
 
 def _by_ids(members: Members, stored: Members) -> Members:
-    """Return members under their ids in raft, which servers keep that the file calls by other names."""
+    """Return the members by Raft ID, which stays the same when a server is renamed in the file."""
     ids, at = {one.id for one in stored.all}, {one.address: one.id for one in stored.all}
     return Members.of(
         one if one.id in ids else msgspec.structs.replace(one, id=at.get(one.address, one.id)) for one in members.all
@@ -116,7 +116,7 @@ def _by_ids(members: Members, stored: Members) -> Members:
 
 
 def stored_state_of(data_dir: Path) -> StoredState:
-    """Read the state of a stopped server, whose data directory this is. Raises NodeError."""
+    """Read a stopped server's state from its data directory. Raises NodeError."""
     if not data_dir.is_dir():
         raise NodeError(f"{data_dir} is not a directory: specify the data directory of a server")
     lock = DataDir(data_dir)

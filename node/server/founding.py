@@ -1,15 +1,14 @@
-"""Founding a cluster: once, by all its founders together, and only while each of them has an empty disk.
+"""Cluster bootstrap. It happens once, needs all initial servers (*founders*), and requires their disks to be empty.
 
-A server without raft data asks the other servers how they stand and acts on their answers (`decide`):
+A server without Raft data asks the other servers for their bootstrap status, and acts on it (`decide`):
 
-- A server that has the state of a cluster answers: this server's disk was lost or replaced, or it is new. It comes
-  in without a vote.
-- A founder does not answer: wait, because it may have the state.
-- All founders are empty: the first by name makes the cluster's id and writes the first entries of the log.
+- A server has cluster state: this server is new or lost its disk, and joins as a non-voter.
+- A founder does not respond: wait, because it may have the state.
+- All founders are empty: the first by name generates the cluster ID and writes the initial log entries.
 - A founder has written them: the others copy them.
 
-No server holds an election before all founders have these entries. So a server that is empty while another has taken
-part in an election has lost its disk, and perhaps a vote with it.
+No server starts an election before all founders have these entries. So if a server is empty while another has taken
+part in an election, the empty one has lost its disk, and possibly a recorded vote.
 """
 
 from __future__ import annotations
@@ -27,35 +26,35 @@ EMPTY, FOUNDED, JOINING, MEMBER = "empty", "founded", "joining", "member"
 
 
 class Standing(msgspec.Struct, frozen=True):
-    """How a server stands towards its cluster, as it answers other servers.
+    """A server's bootstrap status, as reported to other servers.
 
-    `stage`: EMPTY (no raft data), FOUNDED (the first entries, and no election yet), JOINING (on its way in, without
-    the state) or MEMBER (it has the state).
+    `stage`: EMPTY (no Raft data), FOUNDED (initial entries, no election yet), JOINING (joining, no state yet) or
+    MEMBER (has the state).
     """
 
     stage: str
     cluster_id: str = ""
     members: tuple[Member, ...] = ()
     founders: tuple[str, ...] = ()
-    """The founders that this server's cluster file names."""
+    """The initial servers in this server's cluster file."""
 
     def has_voter(self, server: str) -> bool:
-        """Whether that server votes in its membership. One that was added and has no vote yet never had any."""
+        """Whether that server is a voter in this membership. A server added as a non-voter has never voted."""
         return any(member.id == server and member.voter for member in self.members)
 
 
 class AskStanding(Verb[Standing], frozen=True):
-    """How a server stands; servers ask each other before they found a cluster or join it."""
+    """Return a server's bootstrap status. Servers request it from each other before they bootstrap or join."""
 
     verb = "raft.standing"
 
 
 @dataclass(frozen=True)
 class Step:
-    """What a server does next. `why` says it to the operator; `by` is the server whose answer decided it.
+    """A server's next action. `why` explains it to the operator; `by` is the server whose status decided it.
 
-    `found`: make the cluster's id and write the first entries. `adopt`: copy those of `by`. `start`: start raft.
-    `rejoin`: have the others remove this server, then join. `join`: ask to be added. `wait`: ask again.
+    `found`: generate the cluster ID and write the initial entries. `adopt`: copy them from `by`. `start`: start Raft.
+    `rejoin`: ask to be removed, then join. `join`: ask to be added. `wait`: poll again.
     """
 
     action: Literal["found", "adopt", "start", "rejoin", "join", "wait"]
@@ -68,7 +67,8 @@ def decide(
 ) -> Step:
     """Return the next step of the server `name`, which is EMPTY or FOUNDED.
 
-    `answers` and `failures` cover the other servers that were asked: how each stands, or why it did not say.
+    `answers` and `failures` cover the other servers that were contacted: each one's status, or why it did not
+    respond.
     """
     states = {server: answer for server, answer in sorted(answers.items()) if answer.stage == MEMBER}
     cluster_ids = {answer.cluster_id: server for server, answer in states.items() if answer.cluster_id}
@@ -97,7 +97,7 @@ def decide(
 def _found(
     name: str, own: Standing, answers: Mapping[str, Standing], failures: Mapping[str, str], founders: frozenset[str]
 ) -> Step:
-    """Return the next step while no server has a cluster's state."""
+    """Return the next step when no server has cluster state."""
     others = sorted(founders - {name})
     missing = {server: failures.get(server, "not contacted") for server in others if server not in answers}
     if missing:

@@ -1,4 +1,4 @@
-"""Private keys of gateways' certificates: sealed under the cluster key, and opened for gateways that serve them."""
+"""Private keys of gateway certificates: encrypted with the cluster key, and decrypted for the gateways using them."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ class GatewayKeys:
         self._store, self._secrets = store, secrets
 
     async def seal(self, asked: SealKey) -> str:
-        """Return the sealed key of a certificate or an account; the same key is always sealed alike.
+        """Return the encrypted key of a certificate or an account. The same key always gives the same ciphertext.
 
-        Raises BadRequest for a pair that a gateway could not serve, unless exactly this pair is stored already.
+        Raises BadRequest for a pair that a gateway could not serve, unless exactly this pair is already stored.
         """
         name, key = asked.name, asked.key
         kind = (ACME_CERTIFICATE if asked.account else INLINE_CERTIFICATE).name
@@ -48,7 +48,7 @@ class GatewayKeys:
         return self.sealed(kind, name, key)
 
     def sealed(self, kind: str, name: str, key: str) -> str:
-        """Return the value of an entry's secret field, sealed and not validated."""
+        """Return the encrypted value of an entry's secret field, without validating it."""
         if kind == ACME_CERTIFICATE.name:
             data = self._secrets.seal(account_name(name), key)
         else:
@@ -65,7 +65,7 @@ class GatewayKeys:
         return sealed[0] == sealed[1]
 
     def opened(self, bound: str, key: str) -> str:
-        """Return a key that was sealed under a name. Raises ValueError."""
+        """Decrypt a key that was encrypted under a name. Raises ValueError."""
         return self._secrets.opened(bound, base64.b64decode(key.removeprefix(SEALED), validate=True))
 
     def account_key(self, name: str, sealed: str) -> str:
@@ -76,7 +76,7 @@ class GatewayKeys:
             raise Refused(f"{ACCOUNT_KEY} was stored by another cluster: write it again") from None
 
     async def open(self, asked: OpenKeys) -> dict[str, str]:
-        """Return the keys of the certificates that a gateway's listeners name, by certificate. It must run on the
+        """Return the keys of the certificates that a gateway's listeners use. The gateway must run on the calling
         node."""
         store, gateway, node = self._store(), asked.gateway, asked.node
         instances = store.services.by_name.get(gateway, {})
@@ -93,7 +93,7 @@ class GatewayKeys:
 
 
 def _stored(store: Store, one: CertificateRef) -> Iterator[tuple[str, str, bytes]]:
-    """Yield the name under which a certificate's key is sealed, the certificate and that key, if they are stored."""
+    """Yield the encryption name, the certificate and the encrypted key, if they are stored."""
     if one.kind == ACME_CERTIFICATE.name:
         issued = store.of(PublicCertificates).rows.get(one.name)
         if issued is not None and issued.certificate:
@@ -106,7 +106,7 @@ def _stored(store: Store, one: CertificateRef) -> Iterator[tuple[str, str, bytes
 
 
 def account_name(name: str) -> str:
-    """Return under which name the key of an ``acme-certificate``'s external account is sealed."""
+    """Return the name under which the key of an ``acme-certificate``'s external account is encrypted."""
     return f"external-account/{name}"
 
 

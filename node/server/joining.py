@@ -1,7 +1,7 @@
-"""Joining: a server that is not a member asks the others to add it.
+"""Joining: a server that is not a member asks the other servers to add it.
 
-That is a new server of a running cluster, and one that was removed while it was down. A server that lost its raft
-data has itself removed first (`node.server.rejoin`).
+This applies to a new server in a running cluster, and to one that was removed while it was down. A server that lost
+its Raft data asks to be removed first (`node.server.rejoin`).
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ from raftstate.replica.replica import Replica
 log = logging.getLogger("lictor.server")
 
 PATIENCE_S = 3.0
-"""A member hears of a leader within this time, unless there is none."""
+"""A member hears from the leader within this time, if there is one."""
 ASK_TIMEOUT_S = 5.0
 ADD_TIMEOUT_S = 60.0
 REMOVE_TIMEOUT_S = 4.0
 VOTE_WAIT_S = 30.0
 PAUSE_S = 1.0
 STUCK_AFTER_S, SAY_EVERY_S = 5.0, 60.0
-"""When a server that cannot rejoin says what to do, and how often again."""
+"""When a server that cannot rejoin first logs advice, and how often it repeats it."""
 
 
 async def leave_first(node: NodeConfig, others: Sequence[NodeConfig], peers: PeerConnections) -> None:
-    """Return once the committed membership is without this server; until then it must not take part in raft.
+    """Return once this server's removal is committed; until then it must not take part in Raft.
 
-    It retries for ever: the others may be down, holding an election, or without a quorum.
+    Retries forever, because the other servers may be down, holding an election, or without a quorum.
     """
     request = encode(OperatorRequest("raft.leave", {"id": node.name}))
     loop = asyncio.get_running_loop()
@@ -69,7 +69,7 @@ async def leave_first(node: NodeConfig, others: Sequence[NodeConfig], peers: Pee
 async def ask_members(
     node: NodeConfig, others: Sequence[NodeConfig], peers: PeerConnections
 ) -> tuple[list[dict[str, Any]], list[str]]:
-    """Return the members as a leader confirms them with a quorum, and the failures of the servers asked before."""
+    """Return the membership as confirmed by a quorum, and the errors from the servers tried before that."""
     failures: list[str] = []
     for other in others:
         try:
@@ -80,7 +80,7 @@ async def ask_members(
 
 
 async def _members(connection: ClientConnection) -> list[dict[str, Any]]:
-    request = OperatorRequest("raft.configuration", {"consistent": True})  # a lease may outlive its quorum a little
+    request = OperatorRequest("raft.configuration", {"consistent": True})  # a lease can briefly outlive its quorum
     body = await connection.call(OPERATOR, encode(request), ASK_TIMEOUT_S)
     servers: list[dict[str, Any]] = msgspec.msgpack.decode(body)["Servers"]
     return servers
@@ -121,10 +121,10 @@ async def join_if_unknown(
 
 
 async def wait_vote(node: NodeConfig, others: Sequence[NodeConfig], replica: Replica, peers: PeerConnections) -> None:
-    """Return once the cluster counts this server among its voters.
+    """Return once this server is a voter.
 
-    Its own log does not tell while it is being filled: it begins with old memberships, in which the server that had
-    this name may have a vote.
+    Its own log is not reliable while it catches up: it starts with old memberships, in which a previous server with
+    this name may be a voter.
     """
     while True:
         if await replica.membership.wait_vote(VOTE_WAIT_S):

@@ -35,7 +35,7 @@ _INTENTIONS_PER_TURN = 200
 
 
 class KeyRepair:
-    """The repairs of one server."""
+    """Runs the repairs on one server."""
 
     def __init__(
         self, store: Callable[[], Store], apply: Callable[[c.Command], Awaitable[Applied]], keys: GatewayKeys
@@ -45,7 +45,7 @@ class KeyRepair:
         """The store's identity and feature level when its intentions were last found to hold no key."""
 
     async def run(self, is_current: Callable[[], bool]) -> None:
-        """Repair whatever needs it, for ever. ``is_current``: whether this server has caught up with a leader."""
+        """Repair whatever needs it; runs forever. ``is_current``: whether this server has caught up with a leader."""
         while True:
             await asyncio.sleep(CHECK_S)
             if is_current() and not await self.repair():

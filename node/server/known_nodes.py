@@ -1,4 +1,4 @@
-"""What a server's own state says of the cluster's servers and agents."""
+"""The cluster's servers and agents, according to this server's state."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from raftstate.state.machine import StateMachine
 
 
 def names_in(store: Any, members: Iterable[Member]) -> dict[str, str]:
-    """Return the name of each server's node by its id in raft, as a state has it."""
+    """Return each server's node name by Raft ID, from a state."""
     registered = {}
     for row in store.services.by_name.get(SERVER_SERVICE, {}).values():
         registered[row.node] = host_port(row.address or store.nodes.rows[row.node].address, row.port)
@@ -28,7 +28,7 @@ def names_in(store: Any, members: Iterable[Member]) -> dict[str, str]:
 
 
 class KnownNodes:
-    """The nodes that one server knows, with their health as the catalog has it."""
+    """The nodes known to one server, with their health from the catalog."""
 
     def __init__(self, replica: Replica, liveness: Liveness) -> None:
         self._replica, self._liveness = replica, liveness
@@ -49,7 +49,7 @@ class KnownNodes:
         return shown(self._autopilot(), self._liveness)
 
     def server_names(self) -> dict[str, str]:
-        """Return the name of each server's node by its id in raft."""
+        """Return each server's node name by Raft ID."""
         try:
             return names_in(self.store, self._replica.members())
         except RaftError:
@@ -61,7 +61,7 @@ class KnownNodes:
         return check is not None and check.status == PASSING
 
     def is_taken(self, name: str) -> bool:
-        """Whether a living node has this name, or a server that was renamed still has it in its certificate."""
+        """Whether a live node has this name, or a renamed server still has it in its certificate."""
         return self.is_alive(name) or self.is_alive(self.server_names().get(name, name))
 
     def version_of(self, name: str) -> str:

@@ -48,13 +48,13 @@ SLOW_TICK_S = 60.0
 CLEANUP_TICK_S = 1.0
 PROPOSE_TIMEOUT_S = 10.0
 PROPOSALS_MAX = 64
-"""Status changes proposed at once: a failed rack is many nodes."""
+"""Maximum concurrent status changes: a rack failure affects many nodes at once."""
 SESSION_GRACE = 2.0
-"""Consul ends a session between its TTL and twice its TTL; this is the later end, in favour of its holder."""
+"""Consul invalidates a session after one to two times its TTL. This is the upper end, which favors the holder."""
 
 
 class LeaderDuties:
-    """Runs while this server leads. `beats` may be called at any time."""
+    """Runs while this server is the leader. `beats` may be called at any time."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class LeaderDuties:
         *,
         first_token: Token | None = None,
     ) -> None:
-        """``first_token``: written when access control has none yet."""
+        """``first_token``: the token to create if there is no ACL token yet."""
         self._backend, self._replica, self._authority, self._liveness = backend, replica, authority, liveness
         self._first_token = first_token
         self.node_ttl_s = liveness.node_ttl_s
@@ -75,7 +75,7 @@ class LeaderDuties:
         self._roster = Roster()
         self._dead_since: dict[str, float] = {}
         self._servers: dict[str, tuple[bool, float, str]] = {}
-        """(well, loop time, RFC 3339) of each server's last change."""
+        """(healthy, loop time, RFC 3339 time) of each server's last health change."""
         self._tasks = Tasks("leader")
         self._room = asyncio.Semaphore(PROPOSALS_MAX)
         self._wake = asyncio.Event()
@@ -86,7 +86,7 @@ class LeaderDuties:
         backend.writes.on_session_renewed = self._session_renewed
 
     def start(self) -> None:
-        """Begin to wait for leadership."""
+        """Start waiting for leadership."""
         self._tasks.spawn(self._run())
 
     async def stop(self) -> None:
@@ -96,7 +96,7 @@ class LeaderDuties:
     # -- heartbeats --------------------------------------------------------------------------------------------------
 
     def beats(self, nodes: Iterable[str]) -> None:
-        """Record heartbeats; the check of a node that was critical passes again."""
+        """Record heartbeats, and mark nodes that were critical as passing again."""
         if not self.leading:
             return
         now = asyncio.get_running_loop().time()
@@ -108,7 +108,7 @@ class LeaderDuties:
                 self._judge(node, PASSING, ALIVE_OUTPUT)
 
     def excuse(self) -> None:
-        """Note that a server is overloaded: agents without a heartbeat may be waiting to connect to it."""
+        """Record that a server is overloaded: agents with missing heartbeats may be waiting to connect to it."""
         self._excuse.note(asyncio.get_running_loop().time())
 
     def _judge(self, node: str, status: str, output: str) -> None:
@@ -183,7 +183,7 @@ class LeaderDuties:
         if roster.look(self._store, now):
             self._nodes.keep_only(roster.living, now)
         if now - self._ticked_at > STALL_S:
-            # This process did not run for a while: heartbeats of that time are still unread in sockets.
+            # This process was paused, so heartbeats from that time are still unread in the sockets.
             self._nodes.begin(roster.living, now)
         self._ticked_at = now
         for node in self._nodes.expired(now):
@@ -191,7 +191,7 @@ class LeaderDuties:
                 self._nodes.beat(node, now)
                 continue
             self._judge(node, CRITICAL, DEAD_OUTPUT)
-            roster.forget()  # if the status is not written, the node gets a full deadline again
+            roster.forget()  # if the status write fails, the node gets a full deadline again
         self._reap_nodes(roster.critical, now)
         self._end_sessions(now)
         self._note_servers(now)
@@ -210,7 +210,7 @@ class LeaderDuties:
     # -- servers -----------------------------------------------------------------------------------------------------
 
     def _note_servers(self, now: float) -> None:
-        """Record since when each server has been healthy or failed, for operators and for the clean-up."""
+        """Record since when each server has been healthy or failed, for operators and for dead server cleanup."""
         names = names_in(self._store, self._replica.members())
         for member in self._replica.members():
             check = self._store.checks.rows.get((names[member.id], SERF_HEALTH))
@@ -220,7 +220,7 @@ class LeaderDuties:
                 self._servers[member.id] = (well, now, rfc3339(utc_now()))
 
     def stable_since(self) -> dict[str, str]:
-        """Return since when (RFC 3339) each server has been as it is, as far as this leader has seen."""
+        """Return when (RFC 3339) each server's health last changed, as seen by this leader."""
         return {server: since for server, (_, _, since) in self._servers.items()}
 
     async def _remove_dead_server(self, now: float) -> None:
@@ -261,7 +261,7 @@ class LeaderDuties:
             self._judging.discard(session)
 
     async def _delete_expired_tokens(self) -> None:
-        """Delete the rows of expired tokens; each node refuses them from their expiry on, by its own clock."""
+        """Delete expired tokens. Each node already rejects them after their expiry, using its own clock."""
         now = utc_now()
         rows = self._store.tokens.rows.values()
         for row in [one for one in rows if one.expiration_time and expired(one.expiration_time, now)]:
@@ -269,7 +269,7 @@ class LeaderDuties:
             await self._propose(DeleteToken(row.accessor_id))
 
     async def write(self, command: Command) -> ApplyReply:
-        """Write on this server only: its decision is void once another server leads. Raises NodeError, RaftError."""
+        """Write without forwarding: the decision is void once the leader changes. Raises NodeError, RaftError."""
         request = ApplyRequest("", msgspec.Raw(to_msgpack(command)), forwarded=True)
         async with self._room:
             return decode(await self._backend.writes.apply_raw(request, PROPOSE_TIMEOUT_S), ApplyReply)

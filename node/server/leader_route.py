@@ -1,6 +1,6 @@
-"""Routing of requests to the leader: run here if this server leads, else forward, and wait for elections to end.
+"""Routes requests to the leader: runs them locally on the leader, forwards them otherwise, and waits out elections.
 
-The rules for retries are here, for reads, writes and operator verbs alike.
+The retry rules for reads, writes and operator verbs are all here.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from raftstate.replica.replica import Replica
 RETRY_S_MIN, RETRY_S_MAX = 0.01, 0.15
 BUSY_TRIES = 4
 SILENT_S = 3.0
-"""A server that could not be reached for so long counts as down."""
+"""A server that has been unreachable for this long counts as down."""
 HOPELESS_S = 0.7
-"""How long a request waits where too many servers are down to elect a leader."""
+"""How long a request waits when too many servers are down to elect a leader."""
 
 T = TypeVar("T")
 Here = Callable[[float], Awaitable[T]]
-"""Do it on this server, the leader, within so many seconds."""
+"""Runs the request on this server, the leader, with a timeout in seconds."""
 There = Callable[[ClientConnection, float], Awaitable[T]]
-"""Ask the leader over this connection."""
+"""Sends the request to the leader over a connection."""
 
 
 class LeaderRoute:
@@ -41,7 +41,7 @@ class LeaderRoute:
         *,
         silent: Callable[[float], Collection[str]] = lambda for_s: (),
     ) -> None:
-        """``silent``: the other servers that could not be reached for so many seconds."""
+        """``silent``: returns the other servers that have been unreachable for a number of seconds."""
         self._replica, self._peers, self._silent = replica, peers, silent
         self._changed = asyncio.Event()
         replica.on_leader(self._on_leader)
@@ -49,7 +49,7 @@ class LeaderRoute:
     def _on_leader(self, leader: str | None) -> None:
         self._changed.set()
         if leader is not None:
-            # The old leader may be paused or cut off: end the calls to it, so that they go to the new one.
+            # The old leader may be paused or partitioned: abort the calls to it, so that they go to the new one.
             self._peers.drop_all_but(leader)
 
     def address_of(self, server: str) -> str | None:
@@ -57,11 +57,11 @@ class LeaderRoute:
         return next((member.address for member in self._replica.members() if member.id == server), None)
 
     def lost_quorum(self) -> str:
-        """Return which servers are down if the others can elect no leader, or an empty text."""
+        """Describe the servers that are down if the rest cannot elect a leader; otherwise return ""."""
         try:
             voters = {member.id for member in self._replica.members() if member.voter}
         except RaftError:
-            return ""  # this server takes no part in raft now
+            return ""  # this server is not taking part in Raft
         down = sorted(voters.intersection(self._silent(SILENT_S)))
         if not voters or len(voters) - len(down) > len(voters) // 2:
             return ""
@@ -77,11 +77,11 @@ class LeaderRoute:
         forwarded: bool = False,
         begun: bool = False,
     ) -> T:
-        """Run until it succeeded or the time is up.
+        """Retry the request until it succeeds or times out.
 
-        `forwarded`: the request has been forwarded already; then this server answers or says that it does not lead.
-        `begun`: an attempt before this call may have reached the log.
-        For a `write` an attempt that may have reached the log turns a final failure into UnknownOutcome.
+        `forwarded`: the request was already forwarded, so this server handles it or reports that it is not the
+        leader. `begun`: an earlier attempt may have reached the log. If any attempt of a `write` may have reached the
+        log, a final failure becomes UnknownOutcome.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
@@ -117,7 +117,7 @@ class LeaderRoute:
         raise UnknownOutcome() if open_outcome else NoLeader(f"No cluster leader: {why}" if why else "")
 
     async def _attempt(self, here: Here[T], there: There[T], left_s: float) -> T:
-        """Do it here or ask the leader. Raises NoLeader where nothing was sent."""
+        """Run the request locally or forward it to the leader. Raises NoLeader if nothing was sent."""
         if self._replica.is_leader:
             return await here(left_s)
         leader = self._replica.leader
@@ -130,7 +130,7 @@ class LeaderRoute:
         return await there(connection, left_s)
 
     def connection_now(self) -> ClientConnection | None:
-        """Return the connection to the leader, another server, if both are known at this moment."""
+        """Return the open connection to the leader, if the leader is known and is another server."""
         leader = self._replica.leader
         if leader is None or leader == self._replica.id or (address := self.address_of(leader)) is None:
             return None

@@ -1,7 +1,7 @@
-"""The setting `leaf_ttl`: a change of it in the configuration file is taken over into the replicated configuration.
+"""Applies a changed `leaf_ttl` in the configuration file to the replicated CA configuration.
 
-That one can also be changed by API, so the file alone does not decide. Each server remembers which value it has taken
-over, and applies another one after the restart that brings it.
+The API can change that configuration too, so the file cannot simply win. Each server remembers the value that it last
+applied, and applies the file's value only if it differs after a restart.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ RETRY_S = 2.0
 
 
 async def follow_leaf_ttl(authority: Authority, ttl_s: float, data_dir: Path) -> None:
-    """Return once the configured lifetime has been taken over."""
+    """Return once the configured lifetime has been applied."""
     file, wanted = data_dir / "leaf-ttl", format_duration(ttl_s)
     try:
         known = await asyncio.to_thread(_read, file)

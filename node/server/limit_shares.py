@@ -1,4 +1,4 @@
-"""The leader's part in limits that several sidecars or gateways share: it knows what is asked for at each of them."""
+"""The leader's part in rate limits shared by several sidecars or gateways: it tracks the demand at each of them."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from raftstate.model.request_limits import LimitShare
 
 EVERY_S = 0.5
 AGENTS_PER_S = 500
-"""With more agents than this number reports in a second, each reports less often."""
+"""The total rate of reports; with more agents, each reports less often."""
 FORGETS_EVERY_S = 5.0
 
 
 class SharedLimits:
-    """The shares of all limits, in memory: a new leader knows them after the next reports."""
+    """The shares of all limits, in memory only. A new leader rebuilds them from the next reports."""
 
     def __init__(self) -> None:
         self._shares = LimitShares()
         self._agents: dict[str, float] = {}
-        """When each agent has reported last."""
+        """The time of each agent's last report."""
         self._forgot_at = 0.0
 
     async def run(self, asked: ShareLimits) -> SharedOut:
-        """Take an agent's report; return the shares of its sidecars."""
+        """Record an agent's report; return the shares of its sidecars."""
         now = asyncio.get_running_loop().time()
         if now >= self._forgot_at + FORGETS_EVERY_S:
             self._forgot_at = now

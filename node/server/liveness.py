@@ -1,7 +1,7 @@
 """Node failure detection: finds agents that missed their deadline. Pure: times are passed in.
 
-An agent sends a heartbeat to any server, which passes it to the leader; only the leader keeps deadlines. A new
-leader gives every agent a full deadline once, so that an election fails no one.
+An agent sends a heartbeat to any server, which forwards it to the leader; only the leader keeps deadlines. A new
+leader gives every agent a full deadline once, so that an election does not mark nodes as failed.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ ALIVE_OUTPUT = "Agent alive and reachable"
 DEAD_OUTPUT = "Agent not live or unreachable"
 
 BEATS_PER_S = 1000.0
-"""Heartbeats that one server takes per second; with more agents each sends them less often."""
+"""Heartbeats per second that one server handles; with more agents, each sends them less often."""
 BEATS_IN_TTL = 2.5
-"""But so often that one may be lost."""
+"""The minimum number of heartbeats per TTL, so that one can be lost."""
 
 
 def beat_every_s(agents: int, servers: int, ttl_s: float) -> float:
-    """Return the heartbeat interval of an agent, seconds, for that many agents and servers."""
+    """Return an agent's heartbeat interval in seconds, given the number of agents and servers."""
     return min(agents / max(1, servers) / BEATS_PER_S, ttl_s / BEATS_IN_TTL)
 
 
@@ -38,25 +38,25 @@ class Excuse:
         self._since = self._until = float("-inf")
 
     def note(self, now: float) -> None:
-        """A server is overloaded; agents that it turned away may take a while to come back."""
+        """Record that a server is overloaded; the agents that it rejected may take a while to reconnect."""
         if now >= self._until + EXCUSE_S_MAX:
             self._since = now
         if now - self._since <= EXCUSE_S_MAX:
             self._until = now + self._ttl_s
 
     def holds(self, now: float) -> bool:
-        """Whether an agent that missed its deadline has to be given another."""
+        """Whether an agent that missed its deadline gets an extension."""
         return now < self._until
 
 
 class Deadlines:
-    """Deadlines by name. `ttl_s` is how long a beat lasts."""
+    """Deadlines by name. A heartbeat is valid for `ttl_s`."""
 
     def __init__(self, ttl_s: float) -> None:
         self._ttl_s = ttl_s
         self._due: dict[str, float] = {}
         self._heap: list[tuple[float, str]] = []
-        """May hold older deadlines of a name; only the one that equals `_due` counts."""
+        """May contain outdated deadlines for a name; only the one that matches `_due` counts."""
 
     def __len__(self) -> int:
         return len(self._due)
@@ -74,14 +74,14 @@ class Deadlines:
             heapq.heapify(self._heap)
 
     def begin(self, names: Iterable[str], now: float) -> None:
-        """Reset all deadlines on becoming leader: each of these names gets a full one."""
+        """Give each of these names a full deadline, and drop all others. Called on becoming leader."""
         self._due.clear()
         self._heap.clear()
         for name in names:
             self.beat(name, now)
 
     def keep_only(self, names: set[str], now: float) -> None:
-        """Follow the catalog: drop names that are gone, give new ones a full deadline."""
+        """Sync with the catalog: drop names that are gone, and give new ones a full deadline."""
         for name in [known for known in self._due if known not in names]:
             del self._due[name]
         for name in names:
@@ -93,7 +93,7 @@ class Deadlines:
         self._due.pop(name, None)
 
     def expired(self, now: float) -> list[str]:
-        """Return those whose deadline has passed, each once; a later beat tracks it again."""
+        """Return the names whose deadline has passed, each once; a later heartbeat resumes tracking."""
         gone = []
         while self._heap and self._heap[0][0] <= now:
             due, name = heapq.heappop(self._heap)

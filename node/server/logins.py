@@ -1,8 +1,8 @@
-"""The verbs ``acl.login``, ``acl.logout``, ``acl.oidc_url`` and ``acl.oidc_callback`` of a server, and the checks of
-auth methods and binding rules before they are written.
+"""The verbs ``acl.login``, ``acl.logout``, ``acl.oidc_url`` and ``acl.oidc_callback``, and validation of auth methods
+and binding rules before they are written.
 
-Any server runs them. What has to be remembered between the two steps of a login by browser travels in its ``state``
-parameter, sealed under the cluster key, so that another server can finish what one has begun.
+Any server can run them. The data needed between the two steps of a browser login is carried in its ``state``
+parameter, encrypted with the cluster key, so one server can finish a login that another started.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from raftstate.state import commands as c
 log = logging.getLogger("lictor.acl")
 
 STATE_S = 600.0
-"""Time to log in at the provider."""
+"""How long the user has to log in at the provider."""
 META_PAIRS_MAX = 64
 _STATE = "oidc-state"
 
@@ -54,7 +54,7 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Logins:
-    """Logs bearers in and out. ``backend`` reads what the leader knows, so that a rule counts once it is written."""
+    """Handles login and logout. ``backend`` reads from the leader, so a rule takes effect immediately."""
 
     def __init__(self, backend: Backend, secrets: TokenSecrets, datacenter: str) -> None:
         self._backend, self._secrets, self._datacenter = backend, secrets, datacenter
@@ -63,7 +63,7 @@ class Logins:
     # -- before a write --------------------------------------------------------------------------------------------
 
     async def check(self, command: c.UpsertAuthMethod | c.UpsertBindingRule) -> None:
-        """Raise BadRequest for a method or rule that could not work. A provider is asked for its keys."""
+        """Raise BadRequest for a method or rule that cannot work. This fetches the provider's keys."""
         if isinstance(command, c.UpsertBindingRule):
             check_rule(command.rule, await self._method(command.rule.auth_method, http_status=400))
             return
@@ -81,7 +81,7 @@ class Logins:
     # -- verbs -----------------------------------------------------------------------------------------------------
 
     async def login(self, request: Login) -> NewToken:
-        """Give a token for another system's one. Raises Refused (403)."""
+        """Exchange another system's token for an ACL token. Raises Refused (403)."""
         _bounded(request.meta)
         method = await self._method(request.method)
         if method.type == OIDC:
@@ -93,7 +93,7 @@ class Logins:
         return await self._token(method, claims, "token created via login", request.meta)
 
     async def url(self, request: LoginUrl) -> str:
-        """Return the provider's address for a login by browser."""
+        """Return the provider's URL for a browser login."""
         _bounded(request.meta)
         method = await self._method(request.method)
         nonce, verifier = random.token_urlsafe(24), random.token_urlsafe(48)
@@ -106,7 +106,7 @@ class Logins:
         return await self._provider(method).address(request.redirect_uri, text, nonce, verifier)
 
     async def callback(self, request: LoginCallback) -> NewToken:
-        """Finish a login by browser. Raises Refused (403)."""
+        """Finish a browser login. Raises Refused (403)."""
         state = self._opened(request.state)
         if state is None or state.until < time.time() or state.method != request.method:
             raise Refused(

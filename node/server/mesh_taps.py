@@ -1,7 +1,7 @@
-"""Taps on a server: calls that somebody wants to see as they happen, kept until they are read.
+"""Taps on a server: live calls that a user is watching, buffered until they are read.
 
-A tap is in force as long as somebody asks for its calls; every question renews it on all servers. Agents learn of it
-with the answer to their report, which comes at once when taps change.
+A tap stays active while a client polls it; each poll renews it on all servers. Agents learn about taps from the
+response to their traffic report, which is sent immediately when taps change.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from node.mesh.reports import CALLS_MAX
 from raftstate.model.traffic import Tap, TappedCall, matches
 
 LASTS_S = 10.0
-"""How long a tap is in force after the last question."""
+"""How long a tap stays active after the last poll."""
 TAPS_MAX = 100
 
 
 @dataclass(slots=True)
 class _Held:
-    """A tap with its calls, numbered from the first on."""
+    """A tap and its buffered calls, numbered consecutively."""
 
     tap: Tap
     expiry: asyncio.TimerHandle
@@ -42,7 +42,7 @@ class Taps:
         return tuple(held.tap for held in self._held.values())
 
     def take(self, calls: Sequence[TappedCall]) -> None:
-        """Keep calls for those who want to see them."""
+        """Buffer calls for the taps that requested them."""
         for held in self._held.values():
             for call in calls:
                 if matches(held.tap, call):
@@ -50,7 +50,7 @@ class Taps:
                     held.last += 1
 
     def read(self, tap: Tap, after: int) -> tuple[tuple[TappedCall, ...], int]:
-        """Return the calls after a number, and the number of the last one. Begins or renews the tap. Raises Busy."""
+        """Return the calls after a sequence number, and the last number. Starts or renews the tap. Raises Busy."""
         held = self._held.get(tap.id)
         expiry = asyncio.get_running_loop().call_later(LASTS_S, self._end, tap.id)
         if held is None:

@@ -1,7 +1,8 @@
-"""A server's part in the live traffic: it keeps the last report of each of its agents, in memory only, and gathers
-those of all servers for whoever asks.
+"""A server's part in live traffic: it keeps the last report of each of its agents in memory, and collects the reports
+of all servers on request.
 
-An agent's report is answered when the next one is due. As soon as somebody looks, all waiting ones are answered.
+The response to an agent's report is held until the next report is due. When a client starts watching, all held
+responses are sent immediately.
 """
 
 from __future__ import annotations
@@ -39,35 +40,35 @@ from raftstate.model.wire import to_msgpack
 log = logging.getLogger("lictor.server")
 
 LOOKED_AT_S, UNSEEN_S = 2.0, 15.0
-"""Time between an agent's reports while somebody looks, and otherwise."""
+"""An agent's report interval while a client is watching, and otherwise."""
 AGENTS_PER_S = 500
-"""With more agents than this number reports in a second, each reports less often."""
+"""The total rate of reports; with more agents, each reports less often."""
 LOOKS_S = 15.0
-"""How long after a question somebody counts as looking."""
+"""How long a client counts as watching after its last request."""
 SILENT_S = 3 * UNSEEN_S
-"""An agent that has not reported for so long is silent; its sidecars are no longer shown."""
+"""An agent that has not reported for this long counts as silent, and its sidecars are no longer shown."""
 KEEP_S = 24 * 3600.0
-"""How long the pairs of an agent that is gone are remembered."""
+"""How long the service pairs of a departed agent are remembered."""
 AGENTS_MAX = 20_000
 PEER_TIMEOUT_S = 2.0
 FRESH_S = 0.8
-"""How long a gathered answer serves everybody who asks."""
+"""How long a collected result is reused for all clients."""
 COST_SHARE = 0.05
-"""Share of its time that a server may spend on gathering; a large mesh is gathered less often."""
+"""The fraction of its time that a server may spend collecting; a large mesh is collected less often."""
 
 T = TypeVar("T")
 
 
 @dataclass(slots=True)
 class _Held:
-    """An agent's last report, by the loop's clock."""
+    """An agent's last report, with its event loop time."""
 
     at: float
     report: AgentTraffic
 
 
 class _Row(msgspec.Struct, frozen=True, array_like=True):
-    """A report as servers pass it to each other."""
+    """A report in the form that servers exchange."""
 
     node: str
     age_s: float
@@ -84,7 +85,7 @@ class MeshTraffic:
         servers: Callable[[], Iterable[tuple[str, str]]],
         agents: Callable[[], Iterable[str]],
     ) -> None:
-        """``ask`` runs a verb on another server, by its name, address, request and time limit.
+        """``ask`` runs a verb on another server, given its name, its address, the request and a timeout.
 
         ``servers``: names and addresses of the other servers; ``agents``: the nodes that run an agent.
         """
@@ -92,23 +93,23 @@ class MeshTraffic:
         self._reports: dict[str, _Held] = {}
         self._looked_until = 0.0
         self._waiting: dict[str, asyncio.Event] = {}
-        """By node: set when its waiting report is to be answered."""
+        """By node: set to release the held response to its report."""
         self.taps = Taps(self._tell)
         self.trials = Trials(self._tell_one)
         self._gathering: asyncio.Task[dict[str, Any]] | None = None
         self._gathered: dict[str, Any] = {}
         self._latest: tuple[list[tuple[str, AgentTraffic]], set[str]] = [], set()
-        """The reports that ``_gathered`` was made of, and the silent nodes."""
+        """The reports that ``_gathered`` was built from, and the silent nodes."""
         self._fresh_until = 0.0
         self._tasks = Tasks("mesh traffic")
 
     async def close(self) -> None:
-        """End what is being gathered."""
+        """Cancel any collection in progress."""
         self.taps.close()
         await self._tasks.close()
 
     async def report(self, params: dict[str, Any]) -> Wanted:
-        """Take an agent's report; return when its next one is due."""
+        """Record an agent's report; return when its next one is due."""
         node = str(params.get("node") or self._node)
         if node not in self._reports and len(self._reports) >= AGENTS_MAX:
             raise BadRequest(f"this server already holds the reports of {AGENTS_MAX} agents")
@@ -131,12 +132,12 @@ class MeshTraffic:
         return max(LOOKED_AT_S, len(self._reports) / AGENTS_PER_S)
 
     def _tell(self) -> None:
-        """Answer all reports that wait."""
+        """Release all held responses."""
         for news in self._waiting.values():
             news.set()
 
     def _tell_one(self, node: str) -> None:
-        """Answer the report of one agent."""
+        """Release the held response of one agent."""
         if (news := self._waiting.get(node)) is not None:
             news.set()
 
@@ -171,7 +172,7 @@ class MeshTraffic:
         began = self._now()
         latest: dict[str, _Row] = {}
         for row in (*self._own(), *(row for rows in found for row in rows or ())):
-            # An agent that has moved to another server has left its last report behind.
+            # An agent that moved to another server leaves its last report here.
             if row.node not in latest or row.age_s < latest[row.node].age_s:
                 latest[row.node] = row
         recent = {node for node, row in latest.items() if row.age_s < SILENT_S}
@@ -183,7 +184,7 @@ class MeshTraffic:
         return self._gathered
 
     async def calls(self, params: dict[str, Any]) -> None:
-        """Take calls that somebody wants to see."""
+        """Record tapped calls from an agent."""
         self.taps.take(read(params.get("calls"), tuple[TappedCall, ...]))
 
     async def tap(self, params: dict[str, Any]) -> TapReply:
@@ -197,13 +198,13 @@ class MeshTraffic:
             for reply in await asyncio.gather(*asked):
                 calls += reply.calls if reply is not None else ()
                 after |= reply.after if reply is not None else {}
-        # A server that is away for a moment goes on where it was.
+        # If a server is briefly unreachable, its position in the tap is kept.
         return TapReply(
             tuple(sorted(calls, key=lambda call: call.time)), after if request.own else request.after | after
         )
 
     async def trial(self, params: dict[str, Any]) -> TrialReply:
-        """Have the agent of any node make trial calls. The reply is empty if no server can ask it."""
+        """Ask the agent of any node to send probes. The reply is empty if no server can reach it."""
         request = read(params.get("request"), TrialRequest)
         held = self._reports.get(request.node)
         asked: list[asyncio.Task[TrialReply | None]] = []
@@ -237,7 +238,7 @@ class MeshTraffic:
         kind: type[T],
         wait_s: float = PEER_TIMEOUT_S,
     ) -> T | None:
-        """Return another server's answer; None if it cannot be reached: its agents go to others."""
+        """Return another server's response, or None if it is unreachable; its agents then move to other servers."""
         try:
             body = encode(OperatorRequest(verb, params, forwarded=True))
             return msgspec.msgpack.decode(await self._ask_server(node, address, body, wait_s), type=kind)
@@ -251,7 +252,7 @@ class MeshTraffic:
 
 
 def _past(report: AgentTraffic) -> AgentTraffic:
-    """Return what remains of the report of an agent that is silent: the pairs that were seen."""
+    """Return what is kept from a silent agent's report: the service pairs that it saw."""
     pairs = (
         msgspec.structs.replace(
             pair,

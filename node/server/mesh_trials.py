@@ -1,6 +1,7 @@
-"""Trial calls that a server passes on to its agents with the answer to their report, and their outcome.
+"""Probes that a server sends to its agents in the response to their traffic report, and their results.
 
-The agent has them made (`node.agent.trials`). It looks the callees up itself, so that nobody can point it elsewhere.
+The agent runs them (`node.agent.trials`). It resolves the destinations itself, so that it cannot be pointed at
+arbitrary addresses.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ import msgspec
 from node.mesh.reports import TrialReply, TrialRequest, read
 
 WAIT_S = 10.0
-"""How long an agent may take; its trial calls end sooner."""
+"""How long to wait for an agent; its probes time out sooner."""
 TRIALS_MAX = 100
 
 
 class Trials:
-    """The trials of one server's agents. ``tell`` is called with the node whose agent is to be given one."""
+    """The probes of one server's agents. ``tell`` is called with the node that has a probe pending."""
 
     def __init__(self, tell: Callable[[str], None]) -> None:
         self._tell = tell
@@ -29,16 +30,16 @@ class Trials:
         self._asked: dict[str, asyncio.Future[TrialReply]] = {}
 
     def wanted(self, node: str) -> tuple[TrialRequest, ...]:
-        """Return what an agent is to try, once."""
+        """Return and clear an agent's pending probes."""
         return tuple(self._due.pop(node, ()))
 
     def due(self, node: str) -> bool:
-        """Whether an agent is to be given a trial."""
+        """Whether an agent has a probe pending."""
         return node in self._due
 
     async def run(self, request: TrialRequest) -> TrialReply:
-        """Have an agent of this server try. The reply is empty if the agent does not answer in time, or if too many
-        trials are under way."""
+        """Run a probe on one of this server's agents. The reply is empty if the agent does not respond in time, or if
+        too many probes are in flight."""
         if len(self._asked) >= TRIALS_MAX:
             return TrialReply()
         request = msgspec.structs.replace(request, id=uuid.uuid4().hex)
@@ -58,7 +59,7 @@ class Trials:
                 self._due[request.node] = left
 
     async def take(self, params: dict[str, Any]) -> None:
-        """Take an agent's outcome."""
+        """Record an agent's probe result."""
         reply = read(params.get("reply"), TrialReply)
         answer = self._asked.get(reply.id)
         if answer is not None and not answer.done():

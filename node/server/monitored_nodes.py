@@ -8,14 +8,14 @@ from raftstate.model.catalog import CRITICAL, SERF_HEALTH
 from raftstate.state.store import Store
 
 PAUSE_FACTOR, PAUSE_S_MAX = 200, 1.0
-"""A pause of so many times what the last reading took: half a percent of a core, even if it is always due."""
+"""The pause between reads, as a multiple of the last read's duration: at most half a percent of a core."""
 
 
 class Roster:
-    """Nodes that are monitored by heartbeats, by the status of their check.
+    """The nodes monitored by heartbeats, grouped by check status.
 
-    Reading thousands of nodes takes milliseconds, so while the catalog changes all the time it is read less often the
-    longer it takes.
+    Reading thousands of nodes takes milliseconds, so while the catalog keeps changing, slower reads are done less
+    often.
     """
 
     def __init__(self) -> None:
@@ -25,11 +25,11 @@ class Roster:
         self._again_at = 0.0
 
     def forget(self) -> None:
-        """Have the catalog read at the next `look`."""
+        """Force the next `look` to read the catalog."""
         self._read, self._again_at = None, 0.0
 
     def look(self, store: Store, now: float) -> bool:
-        """Read the catalog if it has changed and the last reading is old enough; return whether it was read."""
+        """Read the catalog if it has changed and the last read is old enough; return whether it was read."""
         read = (store, store.changed_at(("nodes",)), store.changed_at(("checks",)))
         if now < self._again_at or (self._read is not None and self._read[0] is store and self._read == read):
             return False

@@ -1,4 +1,4 @@
-"""Composition of a server, in order of its start: disk, replica, RPC port, backend, leader duties."""
+"""Assembles a server, in startup order: disk, replica, RPC port, backend, leader duties."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ log = logging.getLogger("lictor.server")
 WARM_EVERY_S = 1.0
 COLLECT_EVERY_S = 1800.0
 QUIET_TTLS = 3
-"""Agents of older releases count as gone when none was heard of for so many times `node_ttl`."""
+"""Agents of older releases count as gone after this many `node_ttl` periods without a heartbeat from one."""
 
 
 class ServerNode:
@@ -117,24 +117,24 @@ class ServerNode:
         silent_since: float | None = None,
         shared_key: bytes = b"",
     ) -> None:
-        """`silent_since`: see `RaftCore`, by `boot_clock`. `shared_key`: see `NodeCertificates`."""
+        """`silent_since`: see `RaftCore`; on `boot_clock`. `shared_key`: see `NodeCertificates`."""
         self._shared_key = shared_key
         self.config, self.node = config, node
         self._member = node
-        """This server under its id in raft, which its certificate names, and which stays when the node is renamed."""
+        """This server's configuration under its Raft ID: the name in its certificate, which survives a rename."""
         self._on_failure, self._silent_since = on_failure, silent_since
         self.faults = FaultFilter(enabled=config.fault_injection)
         self._tasks = Tasks("server")
         self.tokens_required: TokenRequirement | None = None
-        """Set with access control."""
+        """Set if ACLs are enabled."""
         self.on_assigned_checks: Callable[[str], None] = lambda version: None
-        """Called with the version of the checks of external nodes that this host's agent is to make."""
+        """Called with the version of the external node checks assigned to this host's agent."""
         self._files = TlsFiles(config.tls_dir)
         self._listening = self._running = False
-        """Whether there is something to stop, and whether all of it runs."""
+        """Whether there is anything to stop, and whether startup has completed."""
 
     async def start(self) -> None:
-        """Open disk, port and replica. Raises NodeError, RaftError (damaged data), OSError (port taken)."""
+        """Open disk, port and replica. Raises NodeError, RaftError (damaged data), OSError (port in use)."""
         config, node, files = self.config, self.node, self._files
         cluster_key = load_cluster_key(files.cluster_key)
         disk, directory = RealDisk(), node.data_dir / "raft"
@@ -202,7 +202,7 @@ class ServerNode:
             await asyncio.to_thread(journal.close)
             raise
         self._listening = True
-        # Until its log names the members, a server that joins answers those that the file names.
+        # Until its log has the membership, a joining server accepts the servers in the cluster file.
         self.transport.set_peers(servers)
         await self.transport.start()
         await startup.begin(marker, journal, snapshots)
@@ -236,7 +236,7 @@ class ServerNode:
             peer_name=self._server_name,
             on_frame=self._deliver,
             on_read=self._delivered,
-            on_connected=self._peer_lost,  # what was sent before there was a link is lost as well
+            on_connected=self._peer_lost,  # messages sent before the link was up are lost too
             on_disconnected=self._peer_lost,
             refuses=lambda peer, protocol: self.level.refusal(peer, level_spoken(protocol)),
             fault_filter=self.faults.blocks if config.fault_injection else None,
@@ -313,7 +313,7 @@ class ServerNode:
         return external
 
     def _make_access(self, verbs: OperatorVerbs, secrets: TokenSecrets) -> AgentCalls | None:
-        """Add the verbs that write what tokens guard; return what checks agents' calls, if access control is on."""
+        """Add the verbs for ACL-protected writes. Return the authorizer for agents' calls, if ACLs are enabled."""
         config, apply = self.config, self.backend.apply
         tokens = tokens_of(config, self.backend) if config.acl_enabled else None
         verbs.add(WriteBatch, BatchWrites(apply, tokens, self._ask).run)
@@ -369,7 +369,7 @@ class ServerNode:
     # -- end -------------------------------------------------------------------------------------------------------
 
     async def hand_over(self, timeout_s: float) -> None:
-        """Transfer leadership to another server, if this one leads; requests are still answered."""
+        """Transfer leadership to another server if this one is the leader. Requests are still served."""
         if not self._running or self.replica.failure is not None or not self.replica.is_leader:
             return
         try:
@@ -380,7 +380,7 @@ class ServerNode:
             log.warning("server: stopping without a transfer of leadership: %s", error)
 
     async def stop(self) -> None:
-        """Transfer leadership, then close everything, also after a start that failed half-way."""
+        """Transfer leadership, then close everything. Also works after a partial start."""
         if not self._listening:
             return
         self._listening = self._running = False
@@ -395,11 +395,11 @@ class ServerNode:
         await self.peers.close()
 
     def _cluster_named(self, cluster_id: str) -> None:
-        """Have servers of other clusters refuse this one, and this one refuse them."""
+        """Start using the cluster ID, so that this server and those of other clusters reject each other."""
         self.peers.set_cluster_id(cluster_id)
         offer_protocols(self.transport.context, RAFT_PROTOCOLS, cluster_id)
 
-    # -- what the transport asks -----------------------------------------------------------------------------------
+    # -- transport callbacks ---------------------------------------------------------------------------------------
 
     def _server_name(self, ssl_object: Any) -> str | None:
         try:
@@ -428,7 +428,7 @@ class ServerNode:
         return self.certificates.issue(csr_pem, self._member.name, SERVER)
 
     def _use_new(self) -> None:
-        """Use the new certificate for all connections from now on."""
+        """Use the renewed certificate for new connections."""
         name = self._member.name
         self.transport.context = client_context(self._files, name, *RAFT_PROTOCOLS)
         self.peers.use(client_context(self._files, name, ALPN_RPC))
@@ -443,7 +443,7 @@ class ServerNode:
         return Joining(joining_context(self._files, self._member.name), self.certificates.joining)
 
     async def _follow_changes(self) -> None:
-        """Take part in the changes that wait for all nodes; on the leader, complete them."""
+        """Report on the changes that wait for all nodes; on the leader, also complete them."""
         reports = self.reports
         while True:
             await asyncio.sleep(REPORT_EVERY_S)
@@ -465,7 +465,7 @@ class ServerNode:
     # -- liveness --------------------------------------------------------------------------------------------------
 
     async def _ask_server(self, name: str, address: str, request: bytes, timeout_s: float) -> bytes:
-        """Run an operator's verb on another server."""
+        """Run a verb on another server."""
         connection = await self.peers.get(name, address)
         return await connection.call(OPERATOR, request, timeout_s)
 
@@ -481,7 +481,7 @@ class ServerNode:
         return msgspec.to_builtins(found.value, builtin_types=(bytes,))
 
     async def _collect(self) -> None:
-        """Run a full garbage collection now and then. It takes half a second with a large state, so not as leader."""
+        """Run an occasional full garbage collection. It takes 0.5 s with a large state, so the leader skips it."""
         while True:
             await asyncio.sleep(COLLECT_EVERY_S * random.uniform(0.8, 1.2))
             if not self.replica.is_leader:
@@ -489,7 +489,7 @@ class ServerNode:
 
     async def _own_heartbeat(self, own_id: str) -> None:
         while True:
-            # Until the catalog knows this node's new name, it is alive under the old one.
+            # Until the catalog has this node's new name, keep it alive under the old one.
             self.rpc.beat(self.nodes.store.nodes.name_by_id.get(own_id, self.node.name), own_id)
             self.reports.note(self.node.name, Heartbeat(trust=self.renewal.version))
             self.on_assigned_checks(self.external.version(self.node.name))

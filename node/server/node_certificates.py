@@ -1,7 +1,7 @@
-"""Node certificates issued by the servers: for renewals and joining hosts; and the rotation of the node CA.
+"""Issues node certificates for renewals and joining hosts, and rotates the node CA.
 
-The first server that finds the CA's key in its ``tls_dir`` shares it with the others through the replicated state,
-encrypted. If no server has the key, nothing is issued here, and `lictor tls` makes all certificates.
+The first server that finds the CA's key in its ``tls_dir`` shares it, encrypted, through the replicated state. If no
+server has the key, nothing is issued here, and all certificates must be created with `lictor tls`.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ NO_KEY = (
 
 
 class NodeCertificates:
-    """The node CA as one server knows it."""
+    """One server's view of the node CA."""
 
     def __init__(
         self,
@@ -54,8 +54,8 @@ class NodeCertificates:
         alive: Callable[[str], bool],
         shared_key: bytes = b"",
     ) -> None:
-        """``alive``: whether a node of that name is part of the cluster and healthy. ``shared_key``: of join tokens
-        that hosts make themselves, by the secret that they share."""
+        """``alive``: whether the named node is a healthy cluster member. ``shared_key``: the key for join tokens that
+        hosts derive from their shared secret."""
         self._config, self._cluster_key, self._shared_key = config, cluster_key, shared_key
         self._files = TlsFiles(config.tls_dir)
         self._store, self._apply, self._alive = store, apply, alive
@@ -69,7 +69,7 @@ class NodeCertificates:
         self._behind: list[str] = []
         """On the leader: the nodes that a rotation waits for."""
         self.certificate_hash = b""
-        """SHA-256 of the certificate that this server shows to joining hosts."""
+        """SHA-256 of the certificate that this server presents to joining hosts."""
 
     def ca(self) -> NodeCa | None:
         """Return the CA; None if the servers issue no certificates."""
@@ -91,7 +91,7 @@ class NodeCertificates:
         return self._version
 
     def _trusts(self, ca: NodeCa) -> bool:
-        """Whether this server's own files know one of the CA's certificates; else an operator has replaced the CA."""
+        """Whether this server's files contain one of the CA's certificates. If not, an operator replaced the CA."""
         own = set(read_certificates(self._files.ca))
         return any(certificate in own for certificate in ca.certificates)
 
@@ -101,16 +101,16 @@ class NodeCertificates:
             return
         replaced = self._row
         ca = await asyncio.to_thread(NodeCa.from_files, self._files)
-        if await self._write(ca, replaced):  # else another server was first
+        if await self._write(ca, replaced):  # otherwise another server was first
             log.info("node CA: the servers now issue and renew node certificates")
 
     async def _write(self, ca: NodeCa, replaced: KVEntry | None) -> bool:
-        """Replace the state; return False if it is no longer the one in `replaced`."""
+        """Compare and set the state; return False if it no longer equals `replaced`."""
         index = replaced.modify_index if replaced is not None else 0
         return bool((await self._apply(KVCas(KEY, ca.sealed(self._cluster_key), index))).unwrap())
 
     def keep_key(self) -> None:
-        """Write the signing key to this server's files, if they have one: it changes with a rotation."""
+        """Update the signing key in this server's files, if they contain one; a rotation changes it."""
         ca = self.ca()
         if ca is not None and self._files.ca_key.exists():
             write_private(self._files.ca_key, ca.key.encode())
@@ -130,7 +130,7 @@ class NodeCertificates:
     async def renew(self, call: Call) -> bytes:
         """Renew the certificate of the calling node. Raises Refused.
 
-        A client may change its name to one that nobody has, and so take nobody's place.
+        A client may change its name only to an unused one, so it cannot impersonate another node.
         """
         request = decode(call.body, CertificateRequest)
         name = request.node or call.peer.node
@@ -139,7 +139,7 @@ class NodeCertificates:
                 raise Refused("the name in a server's certificate cannot be changed", http_status=409)
             if name in self._store().nodes.rows or self._alive(name):
                 raise Refused(f"there is another node called {name}: if it is gone, remove it first", http_status=409)
-            await self.share_key()  # as for a token
+            await self.share_key()  # see `make_join_token`
         return encode(self.issue(request.csr_pem, name, call.peer.role))
 
     # -- joining ---------------------------------------------------------------------------------------------------
@@ -151,7 +151,7 @@ class NodeCertificates:
             raise BadRequest(f"the role must be one of {', '.join(ROLES)}")
         if not 1 <= ttl_s <= JOIN_TTL_S_MAX:
             raise BadRequest("the lifetime of a join token must be between 1s and 168h")
-        await self.share_key()  # a server that has just started may not have come to it
+        await self.share_key()  # a server that has just started may not have shared it yet
         if self.ca() is None:
             raise Refused(NO_KEY, http_status=409)
         expires_at = int(time.time() + ttl_s)
@@ -165,7 +165,7 @@ class NodeCertificates:
         return self._token(request.token).server_proof(self.certificate_hash, request.nonce)
 
     async def join(self, call: Call) -> bytes:
-        """Give a joining host its certificate. Raises Refused (403)."""
+        """Issue a certificate to a joining host. Raises Refused (403)."""
         request = decode(call.body, JoinRequest)
         token = self._token(request.token)
         if not token.proves_host(self.certificate_hash, request.node, request.csr_pem, request.proof):
@@ -176,7 +176,7 @@ class NodeCertificates:
                 "first",
                 http_status=409,
             )
-        await self.share_key()  # as for a token
+        await self.share_key()  # see `make_join_token`
         issued = self.issue(request.csr_pem, request.node, token.role)
         log.warning("node CA: %s has joined as a %s with a join token", request.node, token.role)
         settings, key = join_settings(self._config), self._cluster_key if token.role == SERVER else b""
@@ -191,7 +191,7 @@ class NodeCertificates:
     # -- rotation --------------------------------------------------------------------------------------------------
 
     async def rotate(self, asked: RotateNodeCa) -> RotationAnswer:
-        """Begin to replace the node CA. Raises Refused."""
+        """Start a rotation of the node CA. Raises Refused."""
         ca = self.ca()
         if ca is None or self._row is None:
             raise Refused(NO_KEY, http_status=409)
@@ -205,7 +205,7 @@ class NodeCertificates:
         return {"Trusted": len(begun.trusted)}
 
     async def status(self, asked: AskNodeCa) -> RotationStatus:
-        """Return how far a rotation is, and the nodes that it waits for."""
+        """Return the current rotation step, and the nodes that it is waiting for."""
         ca = self.ca()
         if ca is None:
             raise Refused(NO_KEY, http_status=409)
@@ -217,14 +217,14 @@ class NodeCertificates:
         }
 
     def _old_trusted_until(self, ca: NodeCa) -> datetime.datetime | None:
-        """Return until when nodes that are down may come back with a certificate of the old CA."""
+        """Return the deadline for nodes that are down to come back with a certificate from the old CA."""
         if not ca.rotating or ca.next_key:
             return None
         keep = datetime.timedelta(seconds=self._config.liveness.deregister_after_s)
         return datetime.datetime.fromisoformat(ca.signs_since) + keep
 
     async def proceed(self, behind: NodesBehind, servers: Collection[str], now: float) -> None:
-        """Take the next step of a rotation once every living node has followed the last. The leader calls it."""
+        """Advance the rotation once every live node has completed the current step. Runs on the leader."""
         ca = self.ca()
         if ca is None or not ca.rotating or self._row is None:
             return

@@ -1,4 +1,4 @@
-"""Operator verbs of a server, and which of them the leader runs. `node.backend` documents them."""
+"""The verbs that a server implements, and which of them run on the leader. `node.verbs` documents them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ OPERATOR_TIMEOUT_S = 30.0
 ADD_TIMEOUT_S = 60.0
 SNAPSHOT_TIMEOUT_S = 600.0
 READING = frozenset({v.AskConfiguration.verb, v.AskHealth.verb, v.AskSettings.verb})
-"""The leader's verbs that change nothing."""
+"""The leader's read-only verbs."""
 _COUNTED_TABLES = ("nodes", "services", "checks", "intentions", "kv", "sessions", "config_entries", "tokens")
 
 Run = Callable[[dict[str, Any]], Awaitable[Any]]
@@ -42,7 +42,7 @@ Run = Callable[[dict[str, Any]], Awaitable[Any]]
 
 
 class OperatorVerbs:
-    """Runs verbs on this server or, where they are the leader's, there."""
+    """Runs verbs on this server, or on the leader if they require it."""
 
     def __init__(
         self,
@@ -55,11 +55,11 @@ class OperatorVerbs:
         autopilot: Callable[[], v.AutopilotSettings],
         names: Callable[[], dict[str, str]] = dict,
     ) -> None:
-        """``names`` returns the names of the servers' nodes by their ids."""
+        """``names`` returns the servers' node names by Raft ID."""
         self._replica, self._route, self._authority, self._faults = replica, route, authority, faults
         self._health, self._autopilot, self._names = health, autopilot, names
         self.level: FeatureLevel | None = None
-        """What the cluster's servers can apply."""
+        """The cluster's feature level."""
         self._leaders: dict[str, Run] = {}
         self._own: dict[str, Run] = {}
         self.add(v.AskConfiguration, self._configuration, on_leader=True)
@@ -78,11 +78,11 @@ class OperatorVerbs:
         self.add(v.AskRows, self._state_rows)
 
     def add(self, kind: type[v.V], run: Callable[[v.V], Awaitable[Any]], *, on_leader: bool = False) -> None:
-        """Add a verb that any server runs by itself, or with ``on_leader`` the leader alone."""
+        """Add a verb that runs on any server, or with ``on_leader`` only on the leader."""
         self.add_raw(kind.verb, lambda params: run(v.asked_as(kind, params)), on_leader=on_leader)
 
     def add_raw(self, name: str, run: Run, *, on_leader: bool = False) -> None:
-        """Add a verb that reads its parameters itself."""
+        """Add a verb that decodes its own parameters."""
         (self._leaders if on_leader else self._own)[name] = run
 
     async def run(self, request: OperatorRequest) -> bytes:
@@ -121,11 +121,11 @@ class OperatorVerbs:
         )
 
     def _id_of(self, server: str) -> str:
-        """Return the id of a server that is named by its id or by its node."""
+        """Return the Raft ID of a server, given its ID or node name."""
         names = self._names()
         return server if server in names else next((id for id, name in names.items() if name == server), server)
 
-    # -- the leader's ----------------------------------------------------------------------------------------------
+    # -- leader verbs ----------------------------------------------------------------------------------------------
 
     async def _configuration(self, asked: v.AskConfiguration) -> v.RaftConfiguration:
         await self._replica.reads.barrier("consistent" if asked.consistent else "default")
@@ -147,14 +147,14 @@ class OperatorVerbs:
         else:
             found = [member for member in members if member.address == asked.address]
         if not found and asked.asked:
-            return  # the attempt before this one, whose answer got lost, took it out
+            return  # an earlier attempt, whose response was lost, already removed it
         if not found:
             known = ", ".join(f"{member.id} ({member.address})" for member in members)
             raise Refused(f"no such server in the raft configuration, which has {known}", http_status=404)
         await self._replica.membership.remove(found[0].id)
 
     async def _leave(self, asked: v.Leave) -> None:
-        """Return only when the committed membership, as a quorum knows it now, is without this server."""
+        """Return only once a quorum confirms that this server's removal is committed."""
         await self._replica.reads.barrier("consistent")
         await self._replica.membership.remove(asked.id)
 
@@ -163,8 +163,8 @@ class OperatorVerbs:
         known = [member.id for member in self._replica.members() if member.voter]
         if to is not None and to not in known:
             raise Refused(f"{to!r} is not a voter; the voters are: {', '.join(known)}", http_status=400)
-        # An attempt whose answer got lost, as the connection to the old leader ends with its leadership, may have
-        # been the one that moved it: made again at the new leader it would move leadership back.
+        # The connection to the old leader closes when it steps down, so an attempt whose response was lost may have
+        # succeeded. Repeating it on the new leader would move leadership back.
         moved = to is None and asked.asked not in ("", self._replica.id)
         if not moved and to != self._replica.leader:
             await self._replica.membership.transfer_leadership(to)
@@ -180,13 +180,13 @@ class OperatorVerbs:
     async def _rotate_root(self, asked: v.RotateRoot) -> Any:
         return await self._authority.rotate(request_id=asked.request_id)
 
-    # -- any server's ----------------------------------------------------------------------------------------------
+    # -- local verbs -----------------------------------------------------------------------------------------------
 
     async def _raft_status(self, asked: v.AskStatus) -> v.RaftStatus:
         replica, names = self._replica, self._names()
         if replica.started:
             status = replica.status()
-        else:  # it has no cluster's state yet
+        else:  # it has no cluster state yet
             status = RaftStatus(replica.id, "waiting", failure=replica.waits_for)
         return {
             "id": status.id,
@@ -220,7 +220,7 @@ class OperatorVerbs:
         return {"Blocked": self._faults.block(list(map(self._id_of, asked.peers)), one_way=asked.one_way)}
 
     async def _state_rows(self, asked: v.AskRows) -> dict[str, int]:
-        """Return how many rows the larger tables of the state have."""
+        """Return the row counts of the state's larger tables."""
         machine = self._replica.machine
         assert isinstance(machine, StateMachine)
         return {table: len(getattr(machine.store, table).rows) for table in _COUNTED_TABLES}
@@ -251,10 +251,10 @@ class OperatorVerbs:
             yield piece
 
     async def snapshot_restore(self, pieces: AsyncIterator[bytes], *, forwarded: bool, foreign: bool = False) -> None:
-        """Hand a snapshot to the leader, which replaces the cluster's state by it.
+        """Send a snapshot to the leader, which replaces the cluster's state with it.
 
-        Raises Refused for another cluster's, unless ``foreign`` consents to it, for one whose authority could sign
-        nothing here, and for one that holds what a server of this cluster is too old for.
+        Raises Refused if the snapshot is from another cluster and ``foreign`` is not set, if its CA key cannot be
+        used here, or if one of this cluster's servers is too old for its contents.
         """
         if self._replica.is_leader:
             behind = await self.level.ready() if self.level is not None else []
@@ -284,7 +284,7 @@ class OperatorVerbs:
         )
 
     def _refuse_foreign(self, store: Store) -> None:
-        """Raise Refused for another cluster's state: its roots would make every sidecar's certificate invalid."""
+        """Raise Refused for another cluster's state: its roots would invalidate every sidecar's certificate."""
         machine = self._replica.machine
         assert isinstance(machine, StateMachine)
         ours, theirs = trust_domain_of(machine.store), trust_domain_of(store)

@@ -15,7 +15,7 @@ DIAL_TIMEOUT_S = 1.0
 
 
 class PeerConnections:
-    """One RPC connection per server. Callers that need the same one at once share the dialling."""
+    """One RPC connection per server. Concurrent callers share one connection attempt."""
 
     def __init__(
         self,
@@ -26,24 +26,24 @@ class PeerConnections:
         blocked: Callable[[str], bool] = lambda node: False,
         by_address: bool = False,
     ) -> None:
-        """``by_address``: take any server at an address for the one that is asked for: it may have been renamed."""
+        """``by_address``: accept any server at the requested address, because it may have been renamed."""
         self._cluster_id = ""
         self.use(context)
         self._datacenter, self._blocked = datacenter, blocked
         self._by_address = by_address
         self._configured = configured or {}
-        """Addresses by the cluster file: a server may have moved there since the log was written."""
+        """Addresses from the cluster file. A server may have moved there since the log was written."""
         self._open: dict[str, tuple[str, ClientConnection]] = {}
         self._dialling: dict[tuple[str, str], asyncio.Task[ClientConnection]] = {}
         self._closed = False
 
     def use(self, context: ssl.SSLContext) -> None:
-        """Use this TLS context from the next connection on."""
+        """Use this TLS context for new connections."""
         self._context = context
         self.set_cluster_id(self._cluster_id)
 
     def set_cluster_id(self, cluster_id: str) -> None:
-        """Name this cluster in new connections, so that servers of others refuse them."""
+        """Send this cluster ID on new connections, so that servers of other clusters reject them."""
         self._cluster_id = cluster_id
         offer_protocols(self._context, (ALPN_RPC, ALPN_PEER), cluster_id)
 
@@ -98,7 +98,7 @@ class PeerConnections:
             task.exception()  # marks the exception as retrieved, since nobody may be waiting
 
     async def warm(self, servers: Iterable[tuple[str, str]]) -> None:
-        """See that there is a connection to each of these (node, address); those that can't be reached are left."""
+        """Connect to each of these (node, address) pairs, skipping those that are unreachable."""
         await asyncio.gather(*(self.get(node, address) for node, address in servers), return_exceptions=True)
 
     def drop_all_but(self, node: str) -> None:
@@ -107,7 +107,7 @@ class PeerConnections:
             self._open.pop(other)[1].abort()
 
     async def close(self) -> None:
-        """Close all."""
+        """Close all connections."""
         self._closed = True
         tasks = list(self._dialling.values())
         for task in tasks:

@@ -1,7 +1,7 @@
-"""The names by which raft knows the servers of a cluster file.
+"""Maps the servers in a cluster file to their Raft IDs.
 
-A server keeps its id in raft, which its certificate names, when the file gives it another name. So the file's
-sections are read under the ids that the membership on the disk has for their addresses.
+A server's Raft ID is the name in its certificate, and does not change when the file renames the server. So the file's
+sections are matched by address to the IDs in the membership on disk.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def stored_members(journal: Journal, snapshots: SnapshotStore) -> tuple[Member, 
 
 
 def own_id(node: NodeConfig, members: Iterable[Member]) -> str:
-    """Return the id under which raft knows this server, and keep it in its data directory. Raises OSError."""
+    """Return this server's Raft ID, and save it in its data directory. Raises OSError."""
     found = certified_name(node.data_dir)
     if not found:
         ids = {member.id: member.address for member in members}
@@ -40,7 +40,7 @@ def own_id(node: NodeConfig, members: Iterable[Member]) -> str:
 
 
 def as_raft_knows(config: ClusterConfig, node: NodeConfig, own: str, members: Iterable[Member]) -> ClusterConfig:
-    """Return the configuration with its servers under their ids. ``own``: that of `node`."""
+    """Return the configuration with its servers named by Raft ID. ``own``: the ID of `node`."""
     ids = {member.id: member.address for member in members}
     at = {address: id for id, address in ids.items()}
 

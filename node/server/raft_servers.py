@@ -1,4 +1,4 @@
-"""Servers of the raft cluster in Consul's form. Pure."""
+"""The Raft servers in Consul's API format. Pure."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from node.verbs import RaftServer
 
 RAFT_PROTOCOL = "3"
-"""What Consul shows; clients only print it."""
+"""The value that Consul reports; clients only print it."""
 
 
 def raft_servers(
@@ -15,7 +15,7 @@ def raft_servers(
 ) -> list[RaftServer]:
     """Return ``Servers`` of ``/v1/operator/raft/configuration``.
 
-    ``members``: id, address and whether it votes. ``names``: of the servers' nodes, by id.
+    ``members``: each server's ID, address and voter flag. ``names``: node names by ID.
     """
     return [
         {

@@ -24,10 +24,9 @@ _BACKUP = (
 
 
 def recover(config: ClusterConfig, node: NodeConfig) -> Path | None:
-    """Set the server's raft data aside so that its next start rejoins; return where it is now, if there was any.
+    """Move the server's Raft data aside so that it rejoins on its next start; return the data's new path, if any.
 
-    Raises NodeError: DataDirBusy while the node runs, Refused when its peers could not take it back, and then
-    nothing has changed.
+    Raises DataDirBusy while the node is running, and Refused if it could not rejoin. In both cases nothing changes.
     """
     if not node.is_server:
         raise Refused(f"{node.name} is a client and has no raft data")
@@ -43,9 +42,10 @@ def recover(config: ClusterConfig, node: NodeConfig) -> Path | None:
 
 
 async def _refuse_if_hopeless(config: ClusterConfig, node: NodeConfig, *, own: str) -> None:
-    """Its peers must have a leader and a quorum without it: otherwise its data may be needed yet.
+    """Check that the other servers have a leader and a quorum without this one; otherwise its data may still be
+    needed.
 
-    ``node`` has the server's id in raft as its name, and ``own`` is the name in the file.
+    ``node`` is named by the server's Raft ID, and ``own`` is its name in the file.
     """
     others = [server for server in config.servers() if server.name != own]
     if not others:
@@ -58,7 +58,7 @@ async def _refuse_if_hopeless(config: ClusterConfig, node: NodeConfig, *, own: s
     finally:
         peers.drop_all_but("")
         await peers.close()
-        await asyncio.sleep(0.01)  # the loop closes sockets in its next turns, and it ends with this coroutine
+        await asyncio.sleep(0.01)  # let the loop close the sockets before it exits with this coroutine
     voters = [member["ID"] for member in members if member["Voter"] and member["ID"] != node.name]
     if not members:
         few = (

@@ -1,13 +1,13 @@
 """Rejoining: a server whose raft data is damaged or lost comes back under its own name, and never votes twice.
 
-It may have voted and acknowledged entries without knowing it any more. Until the others have removed it from the
+It may have voted and acknowledged entries that it no longer remembers. Until the others have removed it from the
 committed membership it therefore takes no part in raft: it grants no vote and acknowledges nothing. After that it
-joins like a new server, without a vote until it has caught up (Raft thesis, chapter 4: one voter at a time, each step
+joins like a new server, as a non-voter until it has caught up (Raft thesis, chapter 4: one voter at a time, each step
 committed before the next).
 
-A marker beside the raft directory records the progress, so that the next start continues after a crash at any moment:
+A marker next to the raft directory records the progress, so that the next start can resume after any crash:
 
-    SET_ASIDE  the damaged directory is to be renamed; it may have been, or not
+    SET_ASIDE  the damaged directory must be renamed, which may or may not have happened yet
     LEAVE      there is no raft data; the others must remove this server before its raft starts
     JOIN       they have removed it; raft may start, and the server asks to be added
 """
@@ -27,7 +27,7 @@ STAGES = (SET_ASIDE, LEAVE, JOIN)
 
 
 class MarkerDamaged(NodeError):
-    """The marker can't be read, so it is unknown whether this server may vote."""
+    """The marker is unreadable, so it is unknown whether this server may vote."""
 
     code = "rejoin-marker"
 
@@ -39,7 +39,7 @@ class MarkerDamaged(NodeError):
 
 
 class Marker(msgspec.Struct, frozen=True, rename="pascal"):
-    """`aside`: the name that the damaged directory gets, beside the raft directory; empty if there was none."""
+    """`aside`: the new name of the damaged directory, next to the Raft directory; empty if there was none."""
 
     stage: str
     aside: str = ""
@@ -67,13 +67,13 @@ class RejoinMarker:
         return marker
 
     def write(self, marker: Marker) -> None:
-        """Put the marker in place, durably. Raises OSError."""
+        """Write the marker durably. Raises OSError."""
         write_durably(self._disk, self.path, msgspec.json.encode(marker) + b"\n")
 
     def begin(self) -> Path | None:
-        """Set the raft directory aside and ask for a rejoin; return what it is called now, if there was one.
+        """Move the Raft directory aside and schedule a rejoin; return its new name, if it existed.
 
-        May be called again after a crash, and for a server that has been through this before.
+        Safe to call again after a crash, and for a server that has rejoined before.
         """
         names = self._disk.listdir(self._data_dir)
         aside = ""
@@ -81,7 +81,7 @@ class RejoinMarker:
             number = 1
             while (aside := f"raft.damaged-{number}") in names:
                 number += 1
-        # The intent first: a directory that is gone without a marker would look like a founder's that begins.
+        # Record the intent first: a missing directory without a marker would look like a server about to bootstrap.
         self.write(Marker(SET_ASIDE, aside))
         self.resume()
         return Path(self._data_dir, aside) if aside else None
@@ -90,7 +90,7 @@ class RejoinMarker:
         """Finish what a crash interrupted; return the marker for this start, if there is one: LEAVE or JOIN."""
         marker = self.read()
         if marker is not None:
-            # A process that was killed may have left it in the cache only: it must be there before its word is taken.
+            # A killed process may have left the marker only in the page cache: sync it before relying on it.
             self._disk.sync_dir(self._data_dir)
         if marker is None or marker.stage != SET_ASIDE:
             return marker
@@ -103,6 +103,6 @@ class RejoinMarker:
         return marker
 
     def left(self) -> None:
-        """The others have removed this server, and that is committed: raft may start here."""
+        """Record that this server's removal is committed, so Raft may start."""
         marker = self.read()
         self.write(Marker(JOIN, marker.aside if marker else ""))

@@ -48,15 +48,15 @@ from raftstate.errors import RaftError
 from raftstate.state.envelope import any_command
 
 BATCH_S = 0.1
-"""How long heartbeats are gathered before they go to the leader together."""
+"""How long heartbeats are batched before they are forwarded to the leader."""
 REPLY_S = 0.02
-"""How long one encoded answer serves all heartbeats: there may be thousands in a second."""
+"""How long one encoded heartbeat response is reused; there may be thousands of heartbeats per second."""
 T = TypeVar("T")
 _commands = msgspec.msgpack.Decoder(any_command())
 
 
 class ServerRpc:
-    """The methods. `start` also begins to pass heartbeats on."""
+    """The RPC method handlers. `start` also starts forwarding heartbeats."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class ServerRpc:
         reports: AgentReports,
         access: AgentCalls | None = None,
     ) -> None:
-        """``access``: checks the calls of client agents; None without access control."""
+        """``access``: authorizes the calls of client agents; None if ACLs are disabled."""
         self._backend, self._verbs, self._duties, self._reports, self._access = (
             backend,
             verbs,
@@ -79,9 +79,9 @@ class ServerRpc:
         self._reply, self._packed_reply, self._reply_until = HeartbeatReply(False, 2**31 - 1, ()), b"", 0.0
         self.clock = HostClock()
         self.crowded: Callable[[], bool] = lambda: False
-        """Whether more agents connect than this server can handle."""
+        """Whether more agents are connecting than this server can handle."""
         self.external: Callable[[str], str] = lambda node: ""
-        """Returns the version of the checks of external nodes that an agent makes; see `ExternalChecks`."""
+        """Returns the version of the external node checks assigned to an agent; see `ExternalChecks`."""
         self._tasks = Tasks("server rpc")
         self.methods = Methods()
         for name, unary in (
@@ -102,15 +102,15 @@ class ServerRpc:
         self.methods.add_stream(protocol.SNAPSHOT_SAVE, self.snapshot_save)
 
     def start(self) -> None:
-        """Begin to pass heartbeats on to the leader."""
+        """Start forwarding heartbeats to the leader."""
         self._tasks.spawn(self._pass_on())
 
     async def stop(self) -> None:
-        """Stop passing heartbeats on."""
+        """Stop forwarding heartbeats."""
         await self._tasks.close()
 
     async def apply(self, call: Call) -> bytes:
-        """Write."""
+        """Handle a write."""
         request = decode(call.body, ApplyRequest)
         _for_agents_too(call, command_name(request.command), SERVERS_ONLY)
         if (access := self._access_of(call)) is not None:
@@ -118,7 +118,7 @@ class ServerRpc:
         return await self._backend.writes.apply_raw(request, call.left_s())
 
     def apply_directly(self, call: Call, reply: Reply) -> bool:
-        """Write, if this server leads: a quorum's disks are all that is waited for."""
+        """Handle a write without a task if this server is the leader. It waits only for a quorum's disks."""
         if not self._backend.replica.is_leader:
             return False
         request = decode(call.body, ApplyRequest)
@@ -130,7 +130,7 @@ class ServerRpc:
         return self._backend.writes.submit_raw(request, call.left_s(), reply.send)
 
     async def query(self, call: Call) -> bytes:
-        """Read; a forwarded read is answered by the leader only."""
+        """Handle a read; only the leader serves a forwarded read."""
         request = decode(call.body, QueryRequest)
         _for_agents_too(call, request.name, QUERIES_SERVERS_ONLY)
         if request.forwarded:
@@ -148,26 +148,25 @@ class ServerRpc:
         result: QueryResult = await self._backend.query(
             request.name, request.params, mode=mode, min_index=request.min_index, wait_s=request.wait_s
         )
-        if access is not None and request.min_index > 0:  # the token may have lost its rights during the wait
+        if access is not None and request.min_index > 0:  # the token may have lost permissions during the wait
             await access.read(call.peer.node, request.token, request.name, request.params)
         return self._backend.reply_of(result)
 
     async def _query_filtered(self, access: AgentCalls, node: str, request: QueryRequest, mode: ReadMode) -> bytes:
-        """Answer a query without the rows that its token may not read."""
+        """Run a query, and remove the rows that its token may not read."""
         if mode == READ_MODES[1]:
             await self._backend.catch_up(request.seen_index)
         result = await self._backend.query(
             request.name, request.params, mode=mode, min_index=request.min_index, wait_s=request.wait_s
         )
-        readable = await access.read(node, request.token, request.name, request.params)  # as it is after the wait
+        readable = await access.read(node, request.token, request.name, request.params)  # check again after the wait
         if readable is not None:
             rows = readable(result.raw)
             result = replace(result, raw=rows, filtered=len(rows) < len(result.raw or ()), _builtins=msgspec.UNSET)
         return self._backend.reply_of(result)
 
     def _access_of(self, call: Call) -> AgentCalls | None:
-        """Return the checks for a call; None if it comes from a server, which has checked it, or nothing is
-        checked."""
+        """Return the authorizer for a call; None if ACLs are off, or if a server has already checked it."""
         return None if call.peer.role == SERVER else self._access
 
     def _subscription(self, call: Call) -> SubscribeRequest:
@@ -178,12 +177,12 @@ class ServerRpc:
         return request
 
     def feed(self, call: Call, feed: Feed) -> bool:
-        """Follow a query on this server, pushed as it changes."""
+        """Subscribe to a query without a task; changes are pushed to the stream."""
         request = self._subscription(call)
         return self._backend.reads.hub.feed(request.name, request.params, request.from_index, feed)
 
     async def subscribe(self, call: Call) -> AsyncGenerator[bytes, None]:
-        """Follow a query on this server."""
+        """Subscribe to a query on this server."""
         request = self._subscription(call)
         events = self._backend.reads.subscribe(request.name, request.params, from_index=request.from_index)
         async with aclosing(cast(Any, events)):
@@ -191,7 +190,7 @@ class ServerRpc:
                 yield event.packed
 
     async def sign(self, call: Call) -> bytes:
-        """Sign a leaf for the asking node, as its certificate names it; a server speaks for its agents."""
+        """Sign a leaf for the node named in the caller's certificate. A server may forward its agents' requests."""
         request = decode(call.body, SignRequest)
         if call.peer.role == SERVER:
             return await self._backend.sign_raw(request, forwarded=True)
@@ -201,7 +200,7 @@ class ServerRpc:
         return await self._backend.sign_raw(request, forwarded=False)
 
     async def operator(self, call: Call) -> bytes:
-        """Run an operator's verb."""
+        """Run a verb."""
         request = decode(call.body, OperatorRequest)
         _for_agents_too(call, request.verb, VERBS_SERVERS_ONLY)
         if request.verb == Block.verb:
@@ -209,7 +208,7 @@ class ServerRpc:
         access = self._access_of(call)
         checked = call.peer.role == SERVER or (access is not None and access.checked(request.token))
         if request.verb == MakeJoinToken.verb and request.params.get("role") == SERVER and not checked:
-            # Else one agent's certificate could become a server's, and get the cluster key.
+            # Otherwise an agent's certificate could be traded for a server's, and for the cluster key.
             raise Refused(
                 "without ACLs, a join token for a server must be created on a server: point -http-addr at one",
                 http_status=403,
@@ -220,8 +219,8 @@ class ServerRpc:
             await access.operate(call.peer.node, request.token, request.verb)
         if access is not None and request.verb == OpenKeys.verb:
             await access.sign(call.peer.node, request.token, str(request.params.get("gateway", "")), "")
-        spoken = request.verb == ShareLimits.verb and call.peer.role != SERVER  # servers pass it on to the leader
-        if spoken or request.verb in (REPORT, OpenKeys.verb):  # an agent speaks for itself alone
+        spoken = request.verb == ShareLimits.verb and call.peer.role != SERVER  # servers forward it to the leader
+        if spoken or request.verb in (REPORT, OpenKeys.verb):  # an agent may act only for itself
             request = msgspec.structs.replace(request, params={**request.params, "node": call.peer.node})
         if request.verb in OF_AN_AGENT:
             request = msgspec.structs.replace(request, params={**request.params, "by": call.peer.node})
@@ -235,7 +234,7 @@ class ServerRpc:
             yield piece
 
     async def snapshot_restore(self, call: Call) -> bytes:
-        """Take a snapshot in."""
+        """Restore an uploaded snapshot."""
         request = _body(call, RestoreRequest)
         if (access := self._access_of(call)) is not None:
             await access.snapshot(call.peer.node, request.token)
@@ -246,7 +245,7 @@ class ServerRpc:
     # -- heartbeats ------------------------------------------------------------------------------------------------
 
     def heartbeat(self, call: Call) -> bytes:
-        """Record an agent's heartbeat; answer with the servers there are and this one's contact with the leader."""
+        """Record an agent's heartbeat; respond with the server list and this server's contact with the leader."""
         heartbeat = heartbeat_of(call.body)
         self.beat(call.peer.node, heartbeat.node_id)
         self._reports.note(call.peer.node, heartbeat)
@@ -274,21 +273,21 @@ class ServerRpc:
         return self._packed_reply
 
     def heartbeats(self, call: Call) -> bytes:
-        """Record heartbeats that another server has gathered."""
+        """Record heartbeats forwarded by another server."""
         if call.peer.role != SERVER:
             raise BadRequest("only a server may forward heartbeats")
         self._duties.beats(decode(call.body, list[str]))
         return encode(time.time())
 
     def crowded_server(self, call: Call) -> bytes:
-        """Note that another server is overloaded."""
+        """Record that another server is overloaded."""
         if call.peer.role != SERVER:
             raise BadRequest("only a server may report that it is overloaded")
         self._duties.excuse()
         return encode(True)
 
     def agents_report(self, call: Call) -> bytes:
-        """Take another server's report about its nodes."""
+        """Record another server's report on its nodes."""
         if call.peer.role != SERVER:
             raise BadRequest("only a server may report on nodes")
         self._reports.take(call.peer.node, decode(call.body, AgentsReport), asyncio.get_running_loop().time())
@@ -297,8 +296,8 @@ class ServerRpc:
     def beat(self, node: str, node_id: str) -> None:
         """Record the heartbeat of one node.
 
-        While the name belongs to another host, whose node id the catalog has, only that host's heartbeats count. Once
-        it has failed it turns critical, and this host can take the name.
+        If the catalog has another host's node ID under this name, only that host's heartbeats count. Once that host
+        fails and becomes critical, this one can take over the name.
         """
         row = self._backend.replica.machine.store.nodes.rows.get(node)
         if row is not None and row.id and node_id and row.id != node_id:
@@ -325,14 +324,14 @@ class ServerRpc:
                 connection = await self._backend.route.connection(1.0)
                 sent_s = time.time()
                 leader_s = msgspec.msgpack.decode(await connection.call(protocol.HEARTBEATS, encode(beats), 1.0))
-                if isinstance(leader_s, float):  # a leader of an older release answers `true`
+                if isinstance(leader_s, float):  # a leader of an older release responds with `true`
                     self.clock.compare(leader_s, sent_s, time.time())
                 if crowded:
                     await connection.call(protocol.CROWDED, encode(True), 1.0)
                 if report is not None:
                     await connection.call(protocol.AGENTS, encode(report), 1.0)
             except (NodeError, RaftError):
-                pass  # the next beats come soon, and a new leader gives everyone a full deadline
+                pass  # more heartbeats follow soon, and a new leader resets all deadlines
 
 
 def _command(data: msgspec.Raw) -> Any:
@@ -343,12 +342,12 @@ def _command(data: msgspec.Raw) -> Any:
 
 
 def _body(call: Call, kind: type[T]) -> T:
-    """Return a call's body. Nodes of older releases send a mere `true`, which stands for the defaults."""
+    """Return a call's body. Nodes of older releases send just `true`, which means the defaults."""
     return kind() if call.body == encode(True) else decode(call.body, kind)
 
 
 def _run_to_end(check: Coroutine[Any, Any, None]) -> None:
-    """Run a check that has nothing to wait for, without a task. Raises what the check raises."""
+    """Run an ACL check that never awaits, without a task. Its exceptions propagate."""
     try:
         check.send(None)
     except StopIteration:
@@ -358,7 +357,7 @@ def _run_to_end(check: Coroutine[Any, Any, None]) -> None:
 
 
 def _for_agents_too(call: Call, asked: str, servers_only: frozenset[str]) -> None:
-    """Raises Refused when an agent asks for what only servers may."""
+    """Raise Refused if a client agent makes a server-only request."""
     if call.peer.role != SERVER and asked in servers_only:
         raise Refused(
             f"{asked} is for servers only: {call.peer.node} has a {call.peer.role} certificate", http_status=403

@@ -1,4 +1,4 @@
-"""Start of raft on a server: at once if it has a cluster's state, else by founding, joining or rejoining one."""
+"""Starts Raft on a server: immediately if it has cluster state, otherwise by bootstrapping, joining or rejoining."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ log = logging.getLogger("lictor.server")
 
 ASK_TIMEOUT_S = 2.0
 POLL_S, POLL_SLOWLY_S = 0.05, 0.5
-"""Pause between two rounds of questions, in the first seconds and later."""
+"""The status polling interval during the first seconds, and afterwards."""
 QUICK_FOR_S = 5.0
 SAY_AFTER_S, SAY_EVERY_S = 2.0, 30.0
-"""A server that waits says for what, after this time and then now and then."""
+"""When a waiting server first logs the reason, and how often it repeats it."""
 OTHERS_WAIT_S = 3.0
-"""Servers with ``join = true`` may have a cluster's state as well: founders wait this long for them."""
+"""Servers with ``join = true`` may have cluster state too; the initial servers wait this long for them."""
 
 
 class RaftStartup:
-    """Brings the replica of one server up. `begin` starts it if its disk has a cluster's state; `complete` does the
-    rest in the background."""
+    """Starts one server's replica. `begin` starts it if the disk has cluster state; `complete` does the rest in the
+    background."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class RaftStartup:
         self._standing = Standing(JOINING)
 
     async def begin(self, marker: Marker | None, journal: Journal, snapshots: SnapshotStore) -> None:
-        """Start raft if the disk has a cluster's state, or if this is the only server. Raises RaftError."""
+        """Start raft if the disk has cluster state, or if this is the only server. Raises RaftError."""
         if marker is not None and marker.stage == LEAVE:
             self._replica.waits_for = "it has lost its raft data and is waiting to rejoin"
             return
@@ -86,14 +86,14 @@ class RaftStartup:
         await join_if_unknown(self._node, self._others, self._replica, self._peers)
 
     async def answer(self, _: AskStanding) -> Standing:
-        """Say how this server stands."""
+        """Return this server's bootstrap status."""
         if not self._replica.started:
             return self._standing
         status = self._replica.status()
         stage = MEMBER if status.members else JOINING
         return Standing(stage, status.cluster_id, status.members, self._standing.founders)
 
-    # -- a disk without a cluster's state --------------------------------------------------------------------------
+    # -- a disk without cluster state ------------------------------------------------------------------------------
 
     async def _settle(self) -> None:
         loop = asyncio.get_running_loop()
@@ -134,7 +134,7 @@ class RaftStartup:
         return step
 
     async def _ask_all(self) -> tuple[dict[str, Standing], dict[str, str]]:
-        """Return how the other servers stand, and why some did not say."""
+        """Return the other servers' bootstrap status, and the errors from those that did not respond."""
         replies = await asyncio.gather(*map(self._ask, self._others), return_exceptions=True)
         answers: dict[str, Standing] = {}
         failures: dict[str, str] = {}
@@ -154,7 +154,7 @@ class RaftStartup:
                 await connection.call(OPERATOR, encode(OperatorRequest(AskStanding.verb)), ASK_TIMEOUT_S), Standing
             )
         except BadRequest:
-            # Version 0.1.0 does not know the verb. Such a server has a cluster's state from its first start on.
+            # Version 0.1.0 does not know the verb. Such a server always has cluster state, from its first start.
             body = await connection.call(OPERATOR, encode(OperatorRequest(AskStatus.verb)), ASK_TIMEOUT_S)
             rows = msgspec.msgpack.decode(body)["members"]
             return Standing(MEMBER, members=tuple(Member(row["id"], row["address"], row["voter"]) for row in rows))
@@ -172,13 +172,13 @@ class RaftStartup:
         self._stand(FOUNDED, members, founder.cluster_id)
 
     async def _come_in(self) -> None:
-        """Join the cluster; first have this server removed if it may have voted there."""
+        """Join the cluster. If this server may have voted there, ask to be removed first."""
         marker = await asyncio.to_thread(self._marker.read)
         if marker is not None and marker.stage == LEAVE:
             await leave_first(self._node, self._others, self._peers)
             await asyncio.to_thread(self._marker.left)
         await self._replica.start()
-        # No leader comes to a server that is not a member.
+        # The leader does not contact a server that is not a member.
         await join_if_unknown(self._node, self._others, self._replica, self._peers, patience_s=0.0)
         await wait_vote(self._node, self._others, self._replica, self._peers)
         log.warning("server: %s has caught up with the cluster and is now a voter", self._node.name)
@@ -189,12 +189,12 @@ class RaftStartup:
 
 
 def never_took_part(journal: Journal) -> bool:
-    """Whether a log is from before any election: empty, or a crash left a part of a new cluster's first entries."""
+    """Whether a log predates any election: it is empty, or a crash left only some of the initial entries."""
     return not journal.getCurrentTerm() and not journal.first_index
 
 
 def founding_entries(journal: Journal) -> tuple[Members, str] | None:
-    """Return members and id of a new cluster whose first entries are all that a log has, before any election."""
+    """Return the members and ID of a new cluster, if the log has only its initial entries (no election yet)."""
     if journal.getCurrentTerm() or journal.last_index != 2 or journal.first_index:
         return None
     (members, _, _), (cluster_id, _, _) = journal[1:]

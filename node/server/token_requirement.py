@@ -1,9 +1,9 @@
-"""Whether the servers require tokens from all client agents.
+"""Tracks whether the servers require tokens from all client agents.
 
-Agents of older releases check tokens themselves and send none. Their calls are let through while such agents are part
-of the cluster, so that it can be upgraded node by node. Every server reports those among its agents to the leader.
-Once all servers have reported none for a while, the leader writes that into the replicated state, and from then on a
-call without a token has the rights of its node alone.
+Agents of older releases check tokens locally and send none. Their calls are allowed while such agents are in the
+cluster, to permit a rolling upgrade. Each server reports its older agents to the leader. Once all servers have
+reported none for a while, the leader records that in the replicated state. From then on, a call without a token has
+only its node's permissions.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ WARN_EVERY_S = 3600.0
 
 
 class TokenRequirement:
-    """The requirement as a server knows it, and its change by the leader."""
+    """One server's view of the requirement. The leader also turns it on."""
 
     def __init__(self, store: Callable[[], Store], apply: Callable[[Any], Awaitable[Any]]) -> None:
         self._store, self._apply = store, apply
@@ -32,7 +32,7 @@ class TokenRequirement:
         self._warned_at = float("-inf")
 
     def holds(self) -> bool:
-        """Whether tokens are required. Once seen it holds for the life of the process, even if the key is deleted."""
+        """Whether tokens are required. Once true, it stays true for this process, even if the key is deleted."""
         self._held = self._held or KEY in self._store().kv.rows
         return self._held
 

@@ -1,9 +1,9 @@
-"""Encryption of tokens' secrets under the cluster key, for log, snapshots and backups.
+"""Encrypts token secrets with the cluster key, for the log, snapshots and backups.
 
-A token is looked up by its secret's hash; the sealed secret only serves to show it to those who may write tokens.
-AES-SIV (RFC 5297) gives the same bytes for the same secret, so that a write that is sent again is the same write. The
-name of what the secret belongs to is authenticated with it: a token's accessor id, or `query_name` of a query's
-id, or `method_name` of an auth method's name.
+A token is looked up by its secret's hash; the encrypted secret is only needed to show it to callers who may write
+tokens. AES-SIV (RFC 5297) is deterministic, so a retried write is identical to the first attempt. The name of the
+secret's owner is authenticated with it: a token's accessor ID, the `query_name` of a prepared query, or the
+`method_name` of an auth method.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ _PURPOSE = b"lictor-token-secret/1"
 
 
 class TokenSecrets:
-    """Seals and opens secrets of tokens. `cluster_key` has 32 bytes."""
+    """Encrypts and decrypts token secrets. `cluster_key` is 32 bytes long."""
 
     def __init__(self, cluster_key: bytes) -> None:
-        # Imported here: client agents load this module, and never seal.
+        # Imported here, because client agents load this module but never encrypt.
         from cryptography.hazmat.primitives.ciphers.aead import AESSIV
         from cryptography.hazmat.primitives.hashes import SHA256
         from cryptography.hazmat.primitives.kdf.hkdf import HKDF
@@ -33,7 +33,7 @@ class TokenSecrets:
         return VERSION + self._cipher.encrypt(secret.encode(), [name.encode()])
 
     def open(self, sealed: Mapping[str, bytes]) -> dict[str, str]:
-        """Return secrets by name, without those that this cluster key did not seal."""
+        """Return decrypted secrets by name, omitting those that this cluster key did not encrypt."""
         opened = {}
         for name, data in sealed.items():
             try:
@@ -43,7 +43,7 @@ class TokenSecrets:
         return opened
 
     def opened(self, name: str, data: bytes) -> str:
-        """Return one secret. Raises ValueError if this cluster key did not seal it under the name."""
+        """Decrypt one secret. Raises ValueError if it was not encrypted with this cluster key under this name."""
         from cryptography.exceptions import InvalidTag
 
         if data[:1] != VERSION:
@@ -55,10 +55,10 @@ class TokenSecrets:
 
 
 def query_name(id: str) -> str:
-    """Return the name under which the token of a prepared query is sealed."""
+    """Return the name under which the token of a prepared query is encrypted."""
     return f"query/{id}"
 
 
 def method_name(name: str) -> str:
-    """Return the name under which the client secret of an auth method is sealed."""
+    """Return the name under which the client secret of an auth method is encrypted."""
     return f"auth-method/{name}"

@@ -1,4 +1,4 @@
-"""Upkeep of what the log says of the cluster itself: the servers' addresses and the cluster's id."""
+"""Maintains the cluster metadata in the log: the servers' addresses and the cluster ID."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CHECK_S = 1.0
 
 
 async def keep_address_current(node: NodeConfig, replica: Replica, verbs: OperatorVerbs) -> None:
-    """Have the membership name this server's present address, which an operator may have changed. Runs for ever."""
+    """Keep this server's address in the membership current, in case an operator changes it. Runs forever."""
     while True:
         await asyncio.sleep(CHECK_S * random.uniform(0.5, 1.5))
         try:
@@ -37,13 +37,13 @@ async def keep_address_current(node: NodeConfig, replica: Replica, verbs: Operat
 
 
 async def give_cluster_id(replica: Replica, peers: PeerConnections) -> None:
-    """Give a cluster of version 0.1.0 an id, once all its servers run a later version. Return when it has one.
+    """Assign an ID to a version 0.1.0 cluster once all its servers are upgraded. Return when it has one.
 
-    An older server would drop the id's entry when it compacts its log.
+    An older server would drop the ID's entry when it compacts its log.
     """
     while not replica.cluster_id:
         await asyncio.sleep(CHECK_S * random.uniform(0.5, 1.5))
-        if replica.cluster_id or not replica.is_leader:  # a founder's id may have arrived meanwhile
+        if replica.cluster_id or not replica.is_leader:  # the ID from the bootstrap may have arrived meanwhile
             continue
         try:
             for member in replica.members():

@@ -1,4 +1,4 @@
-"""Writes of a server: they are replicated by its own replica where that leads, else by the leader's."""
+"""A server's writes: replicated by its own replica if it is the leader, otherwise forwarded to the leader."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _GRANTING_NOTHING = frozenset((KVSet, CatalogRegister))
 
 
 class _RawEnvelope(msgspec.Struct, frozen=True, array_like=True):
-    """`raftstate.state.envelope.Envelope` with the command as the bytes it came in."""
+    """`raftstate.state.envelope.Envelope` with the command still encoded, as it was received."""
 
     request_id: str
     at: str
@@ -76,27 +76,27 @@ def _name(command: Command | msgspec.Raw) -> str:
 
 
 def _owned(reply: ApplyReply) -> Applied:
-    """Return the outcome with a value of its own: the state's must not be changed."""
+    """Return the outcome with a copy of its value, because the state's own objects must not be modified."""
     return as_applied(reply if isinstance(reply.value, _PLAIN) else decode(encode(reply), ApplyReply))
 
 
 class ServerWrites:
-    """The writes that a server makes for itself and for others. Each is applied once, however often it is tried."""
+    """The writes that a server makes for itself and for others. Each is applied once, however often it is retried."""
 
     def __init__(self, replica: Replica, route: LeaderRoute) -> None:
         self._replica, self._route = replica, route
         self.on_session_renewed: Any = lambda session: None
         self.level: FeatureLevel | None = None
-        """What the cluster's servers can apply."""
+        """The cluster's feature level."""
         self.newest_index = 0
-        """Greatest index of this server's own writes."""
+        """The highest index of this server's own writes."""
         self.newest_grant_index = 0
-        """The same of those that may have changed what a token permits."""
+        """The highest index of those that may have changed a token's permissions."""
         self.admission = Admission(lambda: replica.machine.store)
         self._tasks = Tasks("writes")
         self._loop = asyncio.get_running_loop()
         self._tick = (-1.0, "")
-        # Request ids of this process's own writes: nobody else has or guesses the first part.
+        # Request IDs for this process's own writes. The prefix is unique and cannot be guessed.
         self._boot, self._count = secrets.token_hex(12), itertools.count()
 
     async def apply(
@@ -137,9 +137,9 @@ class ServerWrites:
             await self.level.require(lacking)
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
-        """See Backend.submit. What goes wrong with the first attempt goes the way of `apply`, under the same id."""
+        """See Backend.submit. If the first attempt fails, it is retried as in `apply`, with the same request ID."""
         if self._lacking(command) or needs_admission(_name(command)):
-            return False  # `apply` asks the leader to raise the level, or has the words for why it can't
+            return False  # `apply` asks the leader to raise the level, or reports why it cannot
         if not self._replica.is_leader:
             return self._submit_there(command, on_applied)
         request_id = self._new_request_id()
@@ -158,7 +158,7 @@ class ServerWrites:
                 encode_envelope(Envelope(request_id, self._now(), command)), attempted, APPLY_TIMEOUT_S
             )
         except (TypeError, OverflowError, RaftError):
-            return False  # nothing was proposed: `apply` waits for what stands in the way, or has the words for it
+            return False  # nothing was proposed: `apply` waits and retries, or reports the error
         return True
 
     def _submit_there(self, command: Command, on_applied: OnApplied) -> bool:
@@ -193,7 +193,7 @@ class ServerWrites:
     async def _finish(
         self, attempt: Callable[[float], Awaitable[T]], deadline: float, on_applied: Callable[[T | NodeError], None]
     ) -> None:
-        """Make the further attempts of a write whose first one has failed."""
+        """Retry a write whose first attempt failed."""
         outcome: T | NodeError
         try:
             outcome = await attempt(deadline - self._loop.time())
@@ -204,7 +204,7 @@ class ServerWrites:
     def submit_raw(
         self, request: ApplyRequest, timeout_s: float, on_applied: Callable[[bytes | NodeError], None]
     ) -> bool:
-        """As `submit`, for `apply_raw`: ``on_applied`` gets an encoded ApplyReply. False: nothing has begun."""
+        """Like `submit`, for `apply_raw`: ``on_applied`` gets an encoded ApplyReply. False: nothing was started."""
         if self._lacking(request.command) or needs_admission(_name(request.command)):
             return False
         deadline = self._loop.time() + timeout_s
@@ -226,9 +226,9 @@ class ServerWrites:
         return True
 
     async def apply_raw(self, request: ApplyRequest, timeout_s: float, *, begun: bool = False) -> bytes:
-        """Write a command that is encoded already; return an encoded ApplyReply.
+        """Write a command that is already encoded; return an encoded ApplyReply.
 
-        `begun`: an attempt before this call may have reached the log.
+        `begun`: an earlier attempt may have reached the log.
         """
         await self._require_level(request.command)
 
@@ -275,7 +275,7 @@ class ServerWrites:
         return await leader.call(protocol.APPLY, body, left_s)
 
     def _now(self) -> str:
-        """Return the time, RFC 3339; made once for each tick of the loop's clock, a millisecond with uvloop."""
+        """Return the time in RFC 3339 format, cached for each tick of the loop's clock (1 ms with uvloop)."""
         tick = self._loop.time()
         if tick != self._tick[0]:
             self._tick = tick, utc_now().isoformat()

@@ -1,11 +1,10 @@
-"""Node certificates: they decide who may speak RPC and raft. Apart from Connect's CA, which names services.
+"""Node certificates, which authenticate RPC and Raft. They are separate from the mesh CA's service certificates.
 
 A node's certificate has two DNS names, ``<role>.<dc>.lictor`` and ``<node>.<role>.<dc>.lictor``. Only the role
-``server`` may speak raft, so the key of a client agent cannot become a voter.
+``server`` may use Raft, so a client agent's key cannot be used to become a voter.
 
 A TLS directory (0700; keys 0600) holds ``ca.pem``, ``ca-key.pem`` (needed to issue certificates), ``<node>.pem``,
-``<node>-key.pem``, and on servers ``cluster.key`` (32 bytes), which seals the keys of the CAs in the replicated
-state.
+``<node>-key.pem``, and on servers ``cluster.key`` (32 bytes), which encrypts the CA keys in the replicated state.
 """
 
 from __future__ import annotations
@@ -32,11 +31,11 @@ from node.tls.pem_files import read_key_pair
 from raftstate.clock import utc_now
 
 CALLED = "Lictor node CA"
-"""Begins the name of a node CA."""
+"""The prefix of a node CA's common name."""
 CA_DAYS = 3650
 NODE_DAYS = 730
 COMMON_NAME_MAX = 64
-"""X.520's bound. Peers read the names of the certificate, not its subject."""
+"""The X.520 limit. Peers check the certificate's SANs, not its subject."""
 
 
 def certificate_pem(certificate: x509.Certificate) -> bytes:
@@ -45,7 +44,7 @@ def certificate_pem(certificate: x509.Certificate) -> bytes:
 
 
 def make_directory(directory: Path) -> None:
-    """Make a TLS directory. Raises PkiError."""
+    """Create a TLS directory. Raises PkiError."""
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         directory.chmod(0o700)
@@ -56,7 +55,7 @@ def make_directory(directory: Path) -> None:
 def make_ca(
     now: datetime.datetime, called: str = CALLED, days: int = CA_DAYS
 ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-    """Make a CA."""
+    """Create a CA."""
     key = ec.generate_private_key(ec.SECP256R1())
     valid = now - SKEW, now + datetime.timedelta(days=days)
     return self_signed(key, called, valid).sign(key, hashes.SHA256()), key
@@ -65,16 +64,16 @@ def make_ca(
 def self_signed(
     key: ec.EllipticCurvePrivateKey, called: str, valid: tuple[datetime.datetime, datetime.datetime], serial: int = 0
 ) -> x509.CertificateBuilder:
-    """Return a CA's certificate, to be signed."""
+    """Return a CA's certificate, ready to be signed."""
     key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-    # The key's id tells successive CAs apart by name.
+    # The key ID gives successive CAs different names.
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{called} {key_id.digest[:6].hex()}")])
     builder = begun(name, name, key.public_key(), valid, serial, ca=True, path_length=0, handshakes=False)
     return builder.add_extension(key_id, critical=False)
 
 
 def create_node_ca(directory: Path | str) -> TlsFiles:
-    """Make the CA that signs node certificates. Raises PkiError if there is one."""
+    """Create the CA that signs node certificates. Raises PkiError if one exists."""
     files = TlsFiles(Path(directory))
     make_directory(files.directory)
     if files.ca.exists() or files.ca_key.exists():
@@ -91,7 +90,7 @@ def load_ca(files: TlsFiles) -> tuple[x509.Certificate, ec.EllipticCurvePrivateK
 
 
 def _load_ca(ca: Path, ca_key: Path, maker: str) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-    """Return a CA with its key. Raises PkiError that names the command which makes one."""
+    """Return a CA with its key. Raises PkiError, naming the command that creates one."""
     if missing := next((path for path in (ca, ca_key) if not path.exists()), None):
         raise PkiError(f"{missing} is missing: copy it here, or create a CA with `{maker}`")
     pair = read_key_pair(ca, ca_key)
@@ -107,7 +106,7 @@ def node_names(node: str, role: str, datacenter: str) -> tuple[str, str]:
 
 
 def require_node(node: str, role: str) -> None:
-    """Raise PkiError for a name or role that cannot stand in a node's certificate."""
+    """Raise PkiError for a name or role that is not valid in a node certificate."""
     if problem := name_problem(node):
         raise PkiError(f"node name {node!r} {problem}")
     if role not in ROLES:
@@ -123,7 +122,7 @@ def sign_node(
     datacenter: str,
     now: datetime.datetime,
 ) -> x509.Certificate:
-    """Return a node's certificate. Raises PkiError for an unfit name or role."""
+    """Return a node's certificate. Raises PkiError for an invalid name or role."""
     require_node(node, role)
     names = [x509.DNSName(name) for name in node_names(node, role, datacenter)]
     return _sign(
@@ -141,7 +140,7 @@ def _sign(
     usages: list[x509.ObjectIdentifier],
     days: int | None = None,
 ) -> x509.Certificate:
-    """Return a certificate that is valid for ``days``; None: as long as a node's."""
+    """Return a certificate that is valid for ``days``; None means the lifetime of a node certificate."""
     end = now + datetime.timedelta(days=NODE_DAYS if days is None else days)
     valid = now - SKEW, min(end, ca.not_valid_after_utc)
     return (
@@ -154,7 +153,7 @@ def _sign(
 
 
 def issue_node_cert(directory: Path | str, node: str, role: str, datacenter: str) -> tuple[Path, Path]:
-    """Make a key and certificate for a node; return their paths. An older pair of that name is replaced."""
+    """Create a key and certificate for a node, replacing any existing pair; return their paths."""
     require_node(node, role)
     files, key = TlsFiles(Path(directory)), ec.generate_private_key(ec.SECP256R1())
     certificate = sign_node(*load_ca(files), key.public_key(), node, role, datacenter, utc_now())
@@ -162,9 +161,9 @@ def issue_node_cert(directory: Path | str, node: str, role: str, datacenter: str
 
 
 def issue_https_cert(directory: Path | str, node: str, names: Sequence[str] = ()) -> tuple[Path, Path]:
-    """Make a key and certificate for a node's HTTPS API; return their paths. Raises PkiError.
+    """Create a key and certificate for a node's HTTPS API; return their paths. Raises PkiError.
 
-    It names the node, ``localhost``, the loopback addresses, and `names`: further names and addresses.
+    It covers the node's name, ``localhost``, the loopback addresses, and the names and addresses in `names`.
     """
     require_node(node, ROLES[0])
     files, key = TlsFiles(Path(directory)), ec.generate_private_key(ec.SECP256R1())
@@ -200,14 +199,14 @@ def _general_name(name: str) -> x509.GeneralName:
 
 def write_pair(files: TlsFiles, node: str, key: bytes, certificate: bytes) -> tuple[Path, Path]:
     """Write a node's key and certificate; return the certificate's path and the key's."""
-    # The key first: a certificate without its key stops the node with a clear text, the reverse would not match.
+    # Write the key first: a key without its certificate gives a clear error at startup.
     write_private(files.key(node), key)
     write_public(files.cert(node), certificate)
     return files.cert(node), files.key(node)
 
 
 def make_request(node: str) -> tuple[bytes, str]:
-    """Return a new private key and a certificate request for it, both PEM."""
+    """Return a new private key and a CSR for it, both PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     csr = x509.CertificateSigningRequestBuilder().subject_name(_subject(node)).sign(key, hashes.SHA256())
     return key_pem(key), csr.public_bytes(Encoding.PEM).decode()
@@ -221,7 +220,7 @@ def install(files: TlsFiles, node: str, key: bytes, certificate: str, trusted: s
 
 
 def create_cluster_key(directory: Path | str) -> Path:
-    """Make the key that seals the CAs' keys. Raises PkiError if there is one."""
+    """Create the key that encrypts the CA keys. Raises PkiError if one exists."""
     files = TlsFiles(Path(directory))
     make_directory(files.directory)
     if files.cluster_key.exists():
@@ -233,7 +232,7 @@ def create_cluster_key(directory: Path | str) -> Path:
 
 
 def ensure_local_pki(config: ClusterConfig) -> TlsFiles:
-    """Make the files that a local cluster lacks: CA, cluster key, a certificate for each node. Idempotent."""
+    """Create whatever a local cluster is missing: CA, cluster key, a certificate for each node. Idempotent."""
     files = TlsFiles(config.tls_dir)
     if not files.ca.exists() or not files.ca_key.exists():
         create_node_ca(config.tls_dir)

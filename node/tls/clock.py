@@ -1,4 +1,4 @@
-"""The difference between this host's clock and the servers', which decides whether certificates are accepted."""
+"""Clock skew between this host and the servers, which can make certificates invalid."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class HostClock:
         self.warning = ""
 
     def compare(self, server_s: float, sent_s: float, received_s: float) -> None:
-        """Take a server's time, which it answered to a request that was sent and answered at these local times."""
+        """Record a server's time, from a call that started and finished at these local times."""
         self.offset_s = (sent_s + received_s) / 2 - server_s
         off = abs(self.offset_s) > OFFSET_S_MAX
         if off and not self.warning:

@@ -1,4 +1,4 @@
-"""The condition of a node, as its operators are warned of it: its certificate and its clock."""
+"""A node's operator warnings: certificate expiry and clock skew."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ class Condition:
         self._renewal, self._clock = renewal, clock
 
     def warnings(self) -> dict[str, str]:
-        """Return a text for each warning there may be, by name; empty if all is well."""
+        """Return the text of each possible warning by name; a text is empty if that warning does not apply."""
         return {"certificate": self._renewal.warning, "clock": self._clock.warning}
 
     def certificate_expires_at(self) -> float:

@@ -1,7 +1,7 @@
 """TLS contexts of a running node, the identity of its peers, and the files of a TLS directory.
 
-:mod:`node.tls.certificates` issues certificates. It is a module of its own since it loads the package cryptography:
-7 MiB that an agent without a sidecar does not need.
+:mod:`node.tls.certificates` issues certificates. It is a separate module because it imports the cryptography package,
+which costs 7 MiB that an agent without a sidecar does not need.
 """
 
 from __future__ import annotations
@@ -19,12 +19,13 @@ from raftstate.model.levels import RAFT_PROTOCOLS
 
 ALPN_RAFT, ALPN_RPC = "lictor-raft/1", "lictor-rpc/1"
 ALPN_PEER = "lictor-peer/1"
-"""Offered by servers beside their protocol, never selected: it puts them in the handshake queue of servers."""
+"""Offered by servers in addition to their protocol, and never selected. It puts them in the servers' handshake queue.
+"""
 ALPN_CLUSTER = "lictor-cluster/"
-"""Followed by the id of the cluster that a node belongs to. Offered too and never chosen: a server of another cluster
-refuses the connection. Servers of version 0.1.0 ignore it."""
+"""Prefix of an ALPN value that carries the node's cluster ID. It is never selected; a server of another cluster
+rejects the connection. Servers of version 0.1.0 ignore it."""
 ALPN_JOIN = "lictor-join/1"
-"""Spoken by hosts that have a join token and no certificate yet."""
+"""Used by hosts that have a join token but no certificate yet."""
 CLUSTER_KEY_BYTES = 32
 
 
@@ -63,7 +64,7 @@ class TlsFiles:
 
 
 def load_cluster_key(path: Path) -> bytes:
-    """Read the cluster key. Raises PkiError when it is missing, of the wrong size or open to others."""
+    """Read the cluster key. Raises PkiError if it is missing, has the wrong size, or is readable by others."""
     refuse_open_file(path)
     try:
         key = path.read_bytes()
@@ -75,7 +76,7 @@ def load_cluster_key(path: Path) -> bytes:
 
 
 def refuse_open_file(path: Path) -> None:
-    """Raise PkiError when others than its owner may read a secret file; a missing one is not refused here."""
+    """Raise PkiError if a secret file is readable by anyone but its owner. A missing file is not an error here."""
     try:
         mode = path.stat().st_mode & 0o777
     except OSError:
@@ -89,7 +90,7 @@ def refuse_open_file(path: Path) -> None:
 def _context(purpose: int, files: TlsFiles, node: str, alpn: list[str]) -> ssl.SSLContext:
     context = ssl.SSLContext(purpose)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # `peer_of` checks the names: they are of roles and nodes
+    context.check_hostname = False  # `peer_of` checks the names, which are roles and nodes
     context.verify_mode = ssl.CERT_REQUIRED
     context.set_alpn_protocols(alpn)
     refuse_open_file(files.key(node))
@@ -104,12 +105,12 @@ def _context(purpose: int, files: TlsFiles, node: str, alpn: list[str]) -> ssl.S
 def server_context(files: TlsFiles, node: str) -> ssl.SSLContext:
     """TLS 1.3, client certificate required; offers raft and RPC."""
     context = _context(ssl.PROTOCOL_TLS_SERVER, files, node, [*RAFT_PROTOCOLS, ALPN_RPC])
-    context.num_tickets = 0  # no resumption: each connection proves its certificate
+    context.num_tickets = 0  # no resumption: every connection must present its certificate
     return context
 
 
 def joining_context(files: TlsFiles, node: str) -> ssl.SSLContext:
-    """TLS 1.3 for hosts without a certificate; offers nothing but joining."""
+    """TLS 1.3 for hosts without a certificate; offers only the join protocol."""
     context = _context(ssl.PROTOCOL_TLS_SERVER, files, node, [ALPN_JOIN])
     context.verify_mode = ssl.CERT_NONE
     context.num_tickets = 0
@@ -127,12 +128,12 @@ def offer_protocols(context: ssl.SSLContext, protocols: Iterable[str], cluster_i
 
 
 def cluster_offered(protocols: Iterable[str]) -> str:
-    """Return the cluster id among the protocols that a client offers; empty when it names none."""
+    """Return the cluster ID among a client's ALPN values; empty if there is none."""
     return next((name.removeprefix(ALPN_CLUSTER) for name in protocols if name.startswith(ALPN_CLUSTER)), "")
 
 
 def peer_of(ssl_object: Any, datacenter: str) -> Peer:
-    """Return the node that a verified peer certificate names. Raises PkiError: none, or not one of `datacenter`."""
+    """Return the node named in a verified peer certificate. Raises PkiError unless it is a node of `datacenter`."""
     names = [value for kind, value in (ssl_object.getpeercert() or {}).get("subjectAltName", ()) if kind == "DNS"]
     for role in ROLES:
         suffix = f".{role}.{datacenter}.lictor"

@@ -1,5 +1,5 @@
-"""What a node must know of certificates without the package cryptography, which costs an agent 7 MiB: the validity
-period, the issuer, and the version of a list of trusted CAs."""
+"""Reads a certificate's validity period and issuer, and the version of a CA bundle, without the cryptography package,
+which would cost an agent 7 MiB."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def read_certificates(path: Path) -> list[bytes]:
 
 
 def summary_of(path: Path) -> Summary:
-    """Return what the first certificate of a PEM file says. Raises PkiError."""
+    """Return the summary of the first certificate in a PEM file. Raises PkiError."""
     try:
         return parse(read_certificates(path)[0])
     except (ValueError, IndexError) as error:
@@ -86,18 +86,18 @@ def _time(tag: int, content: bytes) -> datetime.datetime:
 
 
 def trust_version(certificates: list[bytes]) -> str:
-    """Return the short hash by which nodes name a list of trusted CAs."""
+    """Return the short hash that identifies a list of trusted CAs."""
     return hashlib.sha256(b"".join(certificates)).hexdigest()[:16]
 
 
 def followed_version(files: TlsFiles, node: str) -> str:
-    """Return the version of the trusted CAs, if the first of them has signed the node's certificate; else nothing."""
+    """Return the version of the trusted CAs if the first of them signed the node's certificate; otherwise ""."""
     trusted = read_certificates(files.ca)
     return trust_version(trusted) if parse(trusted[0]).subject == summary_of(files.cert(node)).issuer else ""
 
 
 def expiry_warning(end: datetime.datetime, now: datetime.datetime) -> str:
-    """Return the warning for a certificate that has expired, or does within `WARN_DAYS`; else an empty text."""
+    """Return a warning if the certificate has expired or expires within `WARN_DAYS`; otherwise ""."""
     moment = f"{end:%Y-%m-%d %H:%M} UTC"
     if end <= now:
         return f"the node's certificate expired at {moment}"

@@ -1,4 +1,4 @@
-"""TLS of the HTTP API and of xDS, with the certificates that their users trust."""
+"""TLS for the HTTP API and xDS, with certificates that their clients trust."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from node.tls.pem_files import KeyPair, read_key_pair, trust_file
 
 
 class ExplainedTls(ssl.SSLObject):
-    """A server's end of a TLS connection whose client is told that its certificate is missing or not accepted.
+    """The server side of a TLS connection that sends an alert if the client certificate is missing or rejected.
 
-    When a handshake fails, asyncio closes the connection before it has sent OpenSSL's alert. It does send it when the
-    handshake seems to wait for the client, which then closes; if the client sends more, the failure is raised.
+    When a handshake fails, asyncio closes the connection without sending OpenSSL's alert. It does send it if the
+    handshake appears to be waiting for the client, which then closes. If the client sends more, the error is raised.
     """
 
     _failure: ssl.SSLError | None = None
 
     def do_handshake(self) -> None:
-        """Go on with the handshake. Raises SSLError."""
+        """Continue the handshake. Raises SSLError."""
         if self._failure is not None:
             try:
                 raise self._failure
             finally:
-                self._failure = None  # it refers to this call, and so to this object
+                self._failure = None  # its traceback refers to this call, and so to this object
         try:
             super().do_handshake()
         except ssl.SSLError as error:
@@ -39,7 +39,7 @@ def https_context(node: NodeConfig) -> ssl.SSLContext:
     """Return the API's TLS context. Raises PkiError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.sslobject_class = ExplainedTls
-    context.minimum_version = ssl.TLSVersion.TLSv1_2  # Consul's clients of every age
+    context.minimum_version = ssl.TLSVersion.TLSv1_2  # for Consul clients of any age
     https_key_pair(node).load_into(context)
     if node.https_client_ca_file:
         try:
@@ -51,7 +51,7 @@ def https_context(node: NodeConfig) -> ssl.SSLContext:
 
 
 def grpc_context(node: NodeConfig) -> ssl.SSLContext:
-    """Return the TLS context of xDS: Envoys show a token, and no certificate. Raises PkiError."""
+    """Return the TLS context for xDS. Envoy authenticates with a token, not a certificate. Raises PkiError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["h2"])
@@ -60,7 +60,7 @@ def grpc_context(node: NodeConfig) -> ssl.SSLContext:
 
 
 def check_https_files(config: ClusterConfig) -> None:
-    """Look at the files that nodes have for HTTPS and xDS, as far as they can be read here. Raises PkiError."""
+    """Validate the nodes' HTTPS and xDS certificate files, if they are readable on this host. Raises PkiError."""
     for node in config.nodes.values():
         for port, files, read in (
             (node.https_port, (node.https_cert_file, node.https_key_file), https_key_pair),

@@ -1,10 +1,10 @@
-"""Join tokens: the short secrets with which new hosts ask for a node certificate. Pure.
+"""Join tokens: the short secrets that new hosts use to request a node certificate. Pure.
 
-A token holds its role, its expiry and a secret that is a MAC of the two under the cluster key, so every server can
-check it and none has to store it. Hosts that share an ``encrypt`` key make tokens under that key themselves. Host
-and server prove to each other that they know the secret, and bind the proofs to the server's TLS certificate (as
-RFC 5929's ``tls-server-end-point`` does). The secret itself is never sent, and a machine in the middle, which has
-another certificate, can pass on neither proof.
+A token contains its role, its expiry and a secret, which is a MAC of both under the cluster key. So every server can
+verify it, and none has to store it. Hosts that share an ``encrypt`` key derive their own tokens from that key. Host
+and server prove to each other that they know the secret, and bind the proofs to the server's TLS certificate (like
+``tls-server-end-point`` in RFC 5929). The secret itself is never sent, and a man in the middle has a different
+certificate, so it cannot relay either proof.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SECRET_BYTES = 16
 _head = struct.Struct(">BI")
 _CODES = {CLIENT: 1, SERVER: 2}
 _SHARED = 0x10
-"""Added to the role's code: the token is made under the hosts' shared secret, not under the cluster key."""
+"""Added to the role's code if the token is derived from the hosts' shared secret instead of the cluster key."""
 
 
 @dataclass(frozen=True)
@@ -34,7 +34,7 @@ class JoinToken:
     expires_at: int
     secret: bytes
     shared: bool = False
-    """Whether it is made under the hosts' shared secret."""
+    """Whether it is derived from the hosts' shared secret."""
 
     @property
     def public_part(self) -> bytes:
@@ -42,16 +42,16 @@ class JoinToken:
         return _head.pack(_code(self.role, shared=self.shared), self.expires_at)
 
     def text(self) -> str:
-        """Return the token in the form that people copy."""
+        """Return the token as a string that users can copy."""
         data = base64.b32encode(self.public_part + self.secret).decode().rstrip("=").lower()
         return PREFIX + data
 
     def server_proof(self, certificate: bytes, nonce: bytes) -> bytes:
-        """Return what a server with this TLS certificate (its SHA-256) answers to a host's nonce."""
+        """Return a server's response to a host's nonce, given the SHA-256 of the server's TLS certificate."""
         return self._proof(b"server", certificate, nonce)
 
     def host_proof(self, certificate: bytes, node: str, csr_pem: str) -> bytes:
-        """Return what a host sends with its certificate request."""
+        """Return the proof that a host sends with its CSR."""
         return self._proof(b"host", certificate, f"{node}\0{csr_pem}".encode())
 
     def proves_host(self, certificate: bytes, node: str, csr_pem: str, proof: bytes) -> bool:
@@ -94,7 +94,7 @@ def token_of(cluster_key: bytes, public_part: bytes, now: float, shared_key: byt
 
 
 def parse_token(text: str) -> JoinToken:
-    """Parse a token as people copy it. Raises PkiError."""
+    """Parse a token string. Raises PkiError."""
     data = text.strip().removeprefix(PREFIX).upper()
     try:
         decoded = base64.b32decode(data + "=" * (-len(data) % 8))

@@ -1,8 +1,9 @@
-"""The node CA of a cluster that issues its node certificates itself: trusted certificates and the signing key.
+"""The node CA of a cluster that issues its own node certificates: the trusted certificates and the signing key.
 
-The servers share it through the replicated state, sealed with the cluster key. A rotation has three steps, and each
-waits until every living node has followed the one before: trust the new CA beside the old one, sign with the new one,
-drop the old one. The list of trusted certificates differs in each step, so its version names the step.
+The servers share it through the replicated state, encrypted with the cluster key. A rotation has three steps: trust
+the new CA in addition to the old one, sign with the new one, and drop the old one. Each step waits until every live
+node has completed the previous one. The list of trusted certificates differs in each step, so its version identifies
+the step.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class NodeCa(msgspec.Struct, frozen=True):
     next_key: str = ""
     """In the first step of a rotation: private key of the second certificate."""
     signs_since: str = ""
-    """RFC 3339: when the first certificate took over; empty before any rotation."""
+    """When the first certificate started signing (RFC 3339); empty before any rotation."""
 
     @property
     def bundle(self) -> str:
@@ -70,7 +71,7 @@ class NodeCa(msgspec.Struct, frozen=True):
         return cls((certificate_pem(certificate).decode(),), key_pem(key).decode())
 
     def issue(self, csr_pem: str, node: str, role: str, datacenter: str, now: datetime.datetime) -> str:
-        """Return a node's certificate for the key of a certificate request, PEM. Raises PkiError."""
+        """Return a node's certificate for the key in a CSR, as PEM. Raises PkiError."""
         try:
             public = key_of(parse_csr(csr_pem))
         except LeafRefused as error:

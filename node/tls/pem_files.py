@@ -1,4 +1,4 @@
-"""Certificates and keys that users give as files. Nothing asks for a passphrase; an error names the file and why."""
+"""Loads certificate and key files. Never prompts for a passphrase; errors name the file and the cause."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _BLOCK = {
     CERTIFICATE: re.compile(rb"-----BEGIN ([A-Z0-9]+ )?CERTIFICATE-----.*?-----END [^\n]*-----", re.DOTALL),
     KEY: re.compile(rb"-----BEGIN ([A-Z]+ )?PRIVATE KEY-----"),
 }
-"""How they look in PEM format (RFC 7468)."""
+"""Patterns for their PEM blocks (RFC 7468)."""
 
 
 @dataclass(frozen=True)
@@ -28,12 +28,12 @@ class KeyPair:
     key: bytes = field(repr=False)
 
     def load_into(self, context: ssl.SSLContext) -> None:
-        """Have a context show it in all connections from now on. Raises SSLError."""
+        """Make a context present this pair on new connections. Raises SSLError."""
         with memory_file(self.certificate) as certificate, memory_file(self.key) as key:
-            context.load_cert_chain(certificate, key, password="")  # OpenSSL asks at the terminal where it has none
+            context.load_cert_chain(certificate, key, password="")  # keeps OpenSSL from prompting for one
 
     def problem(self) -> ssl.SSLError | None:
-        """Return why no server can show it."""
+        """Return why a server cannot use this pair."""
         try:
             self.load_into(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
         except ssl.SSLError as error:
@@ -42,7 +42,7 @@ class KeyPair:
 
 
 def read_key_pair(certificate: str | Path, key: str | Path) -> KeyPair:
-    """Return a certificate and its key, which fit each other. Raises PkiError. Disks may hang: use a thread."""
+    """Return a certificate and its matching key. Raises PkiError. Disk I/O may hang, so call this in a thread."""
     pair = KeyPair(_read(certificate, CERTIFICATE), _read(key, KEY))
     if b"ENCRYPTED" in pair.key:
         raise PkiError(
@@ -66,7 +66,7 @@ def read_key_pair(certificate: str | Path, key: str | Path) -> KeyPair:
 
 
 def trust_file(context: ssl.SSLContext, path: str | Path) -> None:
-    """Have a context trust the CA certificates of a file. Raises PkiError."""
+    """Make a context trust the CA certificates in a file. Raises PkiError."""
     if not _trusts(context, _read(path, CERTIFICATE)):
         raise PkiError(f"{path} is damaged: copy it again")
 
@@ -93,7 +93,7 @@ def _read(path: str | Path, wanted: str) -> bytes:
 
 
 def _fault(data: bytes, wanted: str) -> str:
-    """Return what is wrong with a file that has not what is wanted, or not in PEM format."""
+    """Return what is wrong with a file that does not contain the expected PEM block."""
     other = KEY if wanted == CERTIFICATE else CERTIFICATE
     if not data.strip():
         return "is empty"

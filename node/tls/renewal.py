@@ -1,6 +1,6 @@
 """Renewal of a running node's certificate, at two thirds of its lifetime and when the node CA changes.
 
-Where the servers issue no certificates, because none of them has the CA's key, there are only the warnings.
+If the servers cannot issue certificates, because none of them has the CA's key, only expiry warnings are logged.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ RENEW_AT = 2 / 3
 
 
 class CertificateRenewal:
-    """Keeps one node's certificate valid. `ask(csr_pem)` has the servers sign a request."""
+    """Keeps one node's certificate valid. `ask(csr_pem)` asks the servers to sign a CSR."""
 
     def __init__(
         self,
@@ -39,24 +39,24 @@ class CertificateRenewal:
         *,
         spread_s: float,
     ) -> None:
-        """``on_renewed`` is called when the new files are in place. ``spread_s``: time over which all nodes follow
-        a change of the CA."""
+        """``on_renewed`` is called when the new files are in place. ``spread_s``: the period over which nodes spread
+        their renewals after a CA change."""
         self._files, self._node, self._ask, self._on_renewed = files, node, ask, on_renewed
         self._spread_s = spread_s
         self._wake = asyncio.Event()
         self._announced = ""
         self.version = followed_version(files, node)
-        """Version of the trusted CAs that this node follows."""
+        """Version of the trusted CAs that this node uses."""
         self.warning = ""
         self._warned_on: datetime.date | None = None
 
     def use(self, node: str) -> None:
-        """Keep the certificate with this name valid from now on."""
+        """Switch to renewing the certificate with this name."""
         self._node, self.version = node, followed_version(self._files, node)
         self._wake.set()
 
     def announce(self, version: str) -> None:
-        """Take the version of trusted CAs that the servers announce; empty: they issue no certificates."""
+        """Record the version of the trusted CAs that the servers announce; empty if they issue no certificates."""
         if version != self._announced:
             self._announced = version
             self._wake.set()
@@ -79,7 +79,7 @@ class CertificateRenewal:
                     await self._renew()
                 except (NodeError, OSError) as error:
                     log.warning("cannot renew the node's certificate yet: %s", error)
-            # Also after a renewal by a server that had not heard of the change yet.
+            # This also covers a renewal by a server that had not seen the change yet.
             attempts = attempts + 1 if self._announced and self._due() else 0
             if attempts:
                 pause_s = min(RETRY_S_MAX, 2.0**attempts) * random.uniform(0.5, 1.0)

@@ -1,4 +1,4 @@
-"""The node CA of hosts that share a secret: each derives the same one from it, so none has to send it."""
+"""The node CA of hosts that share a secret. Each host derives the same CA from it, so the CA is never sent."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from node.tls.certificates import CALLED, certificate_pem, issue_node_cert, make
 from node.tls.contexts import TlsFiles
 
 BEGIN, END = (datetime.datetime(year, 1, 1, tzinfo=datetime.UTC) for year in (2020, 2120))
-"""Fixed, so that all hosts make the same certificate. `lictor tls ca rotate` replaces the CA at any time."""
+"""Fixed, so that all hosts generate the same certificate. `lictor tls ca rotate` replaces the CA at any time."""
 _ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-"""Of the group P-256 (FIPS 186-4, D.1.2.3)."""
+"""The order of the P-256 group (FIPS 186-4, D.1.2.3)."""
 
 
 def make_shared_ca(seed: bytes) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-    """Return the CA of a secret. The same seed gives the same bytes: the signature is that of RFC 6979."""
+    """Return the CA for a secret. The same seed gives the same bytes, because the signature follows RFC 6979."""
     key = ec.derive_private_key(int.from_bytes(seed) % (_ORDER - 1) + 1, ec.SECP256R1())
     key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest
     unsigned = self_signed(key, CALLED, (BEGIN, END), serial=int.from_bytes(key_id[:16]) >> 1 | 1)

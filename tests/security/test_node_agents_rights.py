@@ -71,7 +71,7 @@ def written(command: object) -> ApplyRequest:
     ids=lambda value: type(value).__name__ if not isinstance(value, str) else value,
 )
 async def test_agents_may_not_do_what_is_for_servers(method: str, body: object) -> None:
-    with pytest.raises(Refused, match="is for servers: client-1 has a client's certificate") as caught:
+    with pytest.raises(Refused, match="is for servers only: client-1 has a client certificate") as caught:
         await ask(method, body, AGENT)
     assert caught.value.http_status == 403
     with pytest.raises(Reached):

@@ -182,7 +182,7 @@ async def test_agents_make_no_checks_while_consul_esm_is_healthy(server: Server)
     await server.register("one", alive, meta={OFFER_META: "checks"}, service=monitor)
     await server.register("db", tcp(1))
     assert server.external.version("one") == ""
-    assert (await server.checks())["tcp"].why == "the service monitor makes it"
+    assert (await server.checks())["tcp"].why == "the service monitor runs it"
     (await server.apply(RegisterCheck(msgspec.structs.replace(alive, status=CRITICAL)))).unwrap()
     assert server.external.version("one")
 

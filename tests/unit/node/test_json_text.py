@@ -31,7 +31,10 @@ def test_it_tells_whether_a_text_has_blanks_around_it() -> None:
         ('{"a": [1, ]}', "line 1, column 11: there is a comma before ]: remove it"),
         ("{“a”: 1}", 'line 1, column 2: “ is a typographic quote: write "'),
         ("{'a': 1}", "line 1, column 2: ' is not a valid JSON quote: write \""),
-        ('{"a": 1, // one\n}', "line 1, column 10: / is not valid in JSON, which has no comments"),
+        (
+            '{"a": 1, // one\n}',
+            "line 1, column 10: / is not valid in JSON, which has no comments: use HCL for comments",
+        ),
         ('{"a": 1', "line 1, column 8: unexpected end of input"),
         ('{"a": NaN}', "NaN is not a number"),
     ],

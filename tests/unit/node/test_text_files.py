@@ -27,5 +27,5 @@ def test_an_empty_file_is_an_empty_text() -> None:
 
 @pytest.mark.parametrize("encoding", ["latin-1", "cp1252"])
 def test_another_encoding_is_refused_with_the_line(encoding: str) -> None:
-    with pytest.raises(NotText, match=r"^line 2: byte 0xFC is not UTF-8: save the file as UTF-8$"):
+    with pytest.raises(NotText, match=r"^line 2: byte 0xFC is not valid UTF-8: save the file as UTF-8$"):
         decode_text(f"[cluster]\n{TEXT}".encode(encoding))

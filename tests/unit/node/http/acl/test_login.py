@@ -184,7 +184,7 @@ async def test_a_client_secret_stays_when_a_method_is_written_back_without_it(tm
         ({"MaxTokenTTL": "1s"}, "between 1m and 24h"),
         ({"Config": {}}, "exactly one of"),
         ({"Config": {"JWTValidationPubKeys": ["x"]}}, "JWTValidationPubKeys[0]"),
-        ({"Config": {"JWKSURL": "file:///etc/passwd"}}, "JWKSURL must be an address"),
+        ({"Config": {"JWKSURL": "file:///etc/passwd"}}, "JWKSURL must be a URL"),
         ({"Config": {"JWTValidationPubKeys": ["x"], "OIDCClientID": "x"}}, "'OIDCClientID' must not be set"),
         ({"Config": {"JWKSUrl": "x", "JWKSCACert": "x"}}, "JWKSURL"),
         ({"Config": {"BoundSubject": "x"}}, "unknown field 'BoundSubject'"),
