@@ -56,7 +56,7 @@ def learn(args: Args) -> None:
     from cli.commands.apply_plan import plan
     from cli.commands.apply_rows import INTENTION, Wanted, document_of, intention_of
     from cli.commands.files import JSON
-    from node.mesh.learn import learnt
+    from node.mesh.learn import learned_intentions
     from raftstate.model.intention import Intention
 
     kind = JSON if args.on("json") else args.text("format")
@@ -70,7 +70,7 @@ def learn(args: Args) -> None:
     _look(api)
     seen, since = api.get("/v1/mesh/seen").json(), time.time() - args.seconds("since", SINCE_S)
     stored = api.rows("/v1/connect/intentions")
-    found = learnt(seen, msgspec.convert(stored, list[Intention]), since)
+    found = learned_intentions(seen, msgspec.convert(stored, list[Intention]), since)
     rows = [intention_of(msgspec.to_builtins(one)) for one in found]
     held = [intention_of(row) for row in stored]
     if kind:

@@ -191,7 +191,7 @@ class Route:
     """None rejects all requests."""
     body: Any = None
     """Type of the JSON request body, for the OpenAPI document; None: any."""
-    answer: Any = None
+    response: Any = None
     """Type of the JSON response. ``bytes``: not JSON; None: empty body; Never: the endpoint only returns errors."""
     statuses: tuple[int, ...] = (200,)
     """Status codes of the response."""
@@ -227,7 +227,7 @@ class Routes:
         *,
         access: Access | None = None,
         body: Any = None,
-        answer: Any = None,
+        response: Any = None,
         statuses: tuple[int, ...] = (200,),
         text: str = "",
         streams: bool = False,
@@ -236,7 +236,7 @@ class Routes:
     ) -> Callable[[Handler], Handler]:
         """Register a handler for ``methods`` (space-separated) at ``path``, requiring the permission ``access``.
 
-        ``body``, ``answer``, ``statuses`` and ``text`` are for the OpenAPI document; see `Route`. Set ``streams`` if
+        ``body``, ``response``, ``statuses`` and ``text`` are for OpenAPI; see `Route`. Set ``streams`` if
         the response is a ``web.StreamResponse`` or the body may be too large for memory. ``name`` and ``summary``
         default to the handler's name and the first line of its docstring.
         """
@@ -245,7 +245,7 @@ class Routes:
             called = name or getattr(handler, "__name__", "")
             said = summary or (handler.__doc__ or "").strip().partition("\n")[0].rstrip(".")
             usual = self._read if methods.startswith("GET") else self._write
-            described = called, said, access or usual, body, answer, statuses, text, streams
+            described = called, said, access or usual, body, response, statuses, text, streams
             self.table.append(Route(tuple(methods.split()), path, self._wrap(handler), self.family, *described))
             return handler
 

@@ -13,7 +13,7 @@ from node.http.context import Context
 from node.http.respond import SLICE_ROWS
 from raftstate.model.catalog import InstanceHealth
 
-SERVICES_A_READ = 100
+SERVICES_PER_READ = 100
 
 
 class CatalogInstances:
@@ -25,7 +25,7 @@ class CatalogInstances:
         """Whether ACLs filtered any instance out."""
 
     async def __aiter__(self) -> AsyncIterator[InstanceHealth]:
-        while part := list(islice(self._names, SERVICES_A_READ)):
+        while part := list(islice(self._names, SERVICES_PER_READ)):
             found = await self._ctx.backend.query("health.services", {"services": part}, mode="stale")
             self.filtered = self.filtered or found.filtered
             for number, row in enumerate(found.decode(list[InstanceHealth])):

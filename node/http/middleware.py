@@ -24,7 +24,7 @@ from node.http.context import CONTEXT, LOCAL_NAMES, REQUEST_BODY
 from node.http.errors import HttpError
 from node.http.options import check_scope
 from node.http.request_log import Exchange, logs_every_request
-from node.http.request_metrics import count_answer, path_of
+from node.http.request_metrics import count_response, path_of
 from node.http.respond import empty, json_response, query_headers
 from node.http.response_forms import finish
 from node.http.writing import REQUEST_ID_HEADER
@@ -59,7 +59,7 @@ async def guard(request: web.Request, handler: Next) -> web.StreamResponse:
     warnings: list[str] = []
     with WarningsTo(partial(_collect, warnings)):
         response = await _guarded(request, handler)
-    count_answer(request, response, began_s)
+    count_response(request, response, began_s)
     if warnings and not response.prepared:
         for warning in warnings:
             response.headers.add(WARNING_HEADER, _header_value(warning))

@@ -25,7 +25,7 @@ def may_read(request: web.Request, resource: str, name: str) -> bool:
     return bearer is None or bearer.authorizer.allows(resource, name, READ)
 
 
-def refuse_blind(request: web.Request, *resources: str) -> None:
+def require_any_read(request: web.Request, *resources: str) -> None:
     """Raise Refused (403) if the request's token may not read any resource of these kinds.
 
     Call it before returning "not found", so that such a token gets the same error whether or not the resource exists.

@@ -32,45 +32,45 @@ Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 
 async def require_http(ctx: Context, *changes: Any) -> None:
     """Reject commands that would leave an HTTP-only feature on a non-HTTP service. Raises BadRequest."""
-    if not any(map(_bears, changes)):
+    if not any(map(_can_violate, changes)):
         return
     stored = (await ctx.whole.query("config.list", {})).value
     entries = {(entry["Kind"], entry["Name"]): entry for entry in stored}
     rows = (await ctx.whole.query("intentions.list", {})).decode(list[Intention])
-    judged = {row.id: row.destination_service or row.destination_name for row in rows if _is_l7(row)}
-    before, held = faults(entries, judged.values()), {WILDCARD, *judged.values()}
+    l7_services = {row.id: row.destination_service or row.destination_name for row in rows if _is_l7(row)}
+    before, held = violations(entries, l7_services.values()), {WILDCARD, *l7_services.values()}
     for change in changes:
-        await _apply(ctx, change, entries, judged)
-    new = faults(entries, judged.values()) - before
-    for change in filter(_judges_requests, changes):
+        await _apply(ctx, change, entries, l7_services)
+    new = violations(entries, l7_services.values()) - before
+    for change in filter(_has_l7_rules, changes):
         if change.name not in held and not _protocol(entries, change.name):
             new.add(_no_requests(change.name, "tcp"))
     if new:
         raise BadRequest(min(new))
 
 
-async def _apply(ctx: Context, change: Any, entries: dict[tuple[str, str], Any], judged: dict[str, str]) -> None:
-    """Apply a change to ``entries`` and to ``judged``, which maps the IDs of L7 intentions to their services."""
+async def _apply(ctx: Context, change: Any, entries: dict[tuple[str, str], Any], l7_services: dict[str, str]) -> None:
+    """Apply a change to ``entries`` and to ``l7_services``, which maps the IDs of L7 intentions to their services."""
     match change:
         case c.SetConfigEntry(kind=kind, name=name) if kind == INTENTIONS:
-            for id in [id for id, service in judged.items() if service == name]:
-                del judged[id]
-            if _judges_requests(change):
-                judged[f"entry {name}"] = name
+            for id in [id for id, service in l7_services.items() if service == name]:
+                del l7_services[id]
+            if _has_l7_rules(change):
+                l7_services[f"entry {name}"] = name
         case c.SetConfigEntry(kind=kind, name=name, entry=entry):
             entries[kind, name] = entry
         case c.DeleteConfigEntry(kind=kind, name=name):
             entries.pop((kind, name), None)
         case c.UpsertIntention(intention=row) if _is_l7(row):
-            judged[row.id] = await _destination(ctx, change)
+            l7_services[row.id] = await _destination(ctx, change)
         case c.UpsertIntention(intention=row):
-            judged.pop(row.id, None)
+            l7_services.pop(row.id, None)
         case c.DeleteIntention(id=id):
-            judged.pop(id, None)
+            l7_services.pop(id, None)
 
 
-def faults(entries: Entries, judged: Iterable[str]) -> set[str]:
-    """Return an error message for each violation. ``judged``: the services that have L7 intentions. Pure."""
+def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
+    """Return an error message for each violation. ``l7_services``: the services that have L7 intentions. Pure."""
     found = set()
     for kind, name in entries:
         reason = KINDS[kind].needs_http if kind in KINDS else ""
@@ -91,7 +91,7 @@ def faults(entries: Entries, judged: Iterable[str]) -> set[str]:
     for (kind, name), entry in entries.items():
         if kind == REQUEST_TESTS.name:
             found |= _untestable(entries, name, entry)
-    for name in judged:
+    for name in l7_services:
         protocol = _protocol(entries, name)
         if name != WILDCARD and protocol and protocol not in HTTP_PROTOCOLS:
             found.add(_no_requests(name, protocol))
@@ -123,14 +123,14 @@ def _no_requests(service: str, protocol: str) -> str:
     )
 
 
-def _bears(change: Any) -> bool:
+def _can_violate(change: Any) -> bool:
     """Whether a command can cause a violation."""
     if isinstance(change, c.UpsertIntention):
         return _is_l7(change.intention)
     if isinstance(change, c.SetConfigEntry):
         if change.kind in KINDS and KINDS[change.kind].needs_http:
             return True
-        return change.kind in (DEFAULTS, GLOBAL, *GATEWAYS) or _judges_requests(change)
+        return change.kind in (DEFAULTS, GLOBAL, *GATEWAYS) or _has_l7_rules(change)
     return isinstance(change, c.DeleteConfigEntry) and change.kind in (DEFAULTS, GLOBAL)
 
 
@@ -139,7 +139,7 @@ def _is_l7(row: Intention) -> bool:
     return bool(row.permissions or (row.jwt is not None and row.jwt.providers))
 
 
-def _judges_requests(change: Any) -> bool:
+def _has_l7_rules(change: Any) -> bool:
     """Whether a command writes a ``service-intentions`` entry with permissions or a JWT requirement."""
     if not isinstance(change, c.SetConfigEntry) or change.kind != INTENTIONS:
         return False
@@ -149,8 +149,8 @@ def _judges_requests(change: Any) -> bool:
 
 def _protocol(entries: Entries, service: str) -> str:
     """Return the protocol from the service's defaults or else the global defaults; empty if neither declares one."""
-    own = _spelt(entries.get((DEFAULTS, service)), "protocol")
-    said = own or _spelt(_spelt(entries.get((GLOBAL, "global")), "config"), "protocol")
+    own = _field(entries.get((DEFAULTS, service)), "protocol")
+    said = own or _field(_field(entries.get((GLOBAL, "global")), "config"), "protocol")
     return said.lower() if isinstance(said, str) else ""
 
 
@@ -158,11 +158,11 @@ def _listens(entries: Entries, name: str) -> set[str] | None:
     """Return the protocols of a gateway's listeners; None if the service is not a gateway."""
     for kind, usual in GATEWAYS.items():
         if (entry := entries.get((kind, name))) is not None:
-            return {(_spelt(one, "protocol") or usual).lower() for one in _spelt(entry, "listeners") or ()}
+            return {(_field(one, "protocol") or usual).lower() for one in _field(entry, "listeners") or ()}
     return None
 
 
-def _spelt(entry: Any, name: str) -> Any:
+def _field(entry: Any, name: str) -> Any:
     """Return a field, matching its name case-insensitively."""
     fields = entry if isinstance(entry, Mapping) else {}
     return next((value for key, value in fields.items() if key.lower() == name), "")

@@ -99,7 +99,7 @@ async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, opt
         age_s = contact.last_contact_ms / 1000
         if known_before and _too_old(age_s, options):
             try:
-                return await _read_anew(ctx, name, params, options)
+                return await _read_uncached(ctx, name, params, options)
             except NodeError:
                 if options.stale_if_error_s is None or age_s > options.stale_if_error_s:
                     raise
@@ -119,7 +119,7 @@ def _too_old(age_s: float, options: ReadOptions) -> bool:
     return options.max_age_s is not None and (options.max_age_s == 0 or age_s > options.max_age_s)
 
 
-async def _read_anew(ctx: Context, name: str, params: dict[str, Any] | None, options: ReadOptions) -> Reading:
+async def _read_uncached(ctx: Context, name: str, params: dict[str, Any] | None, options: ReadOptions) -> Reading:
     result = await ctx.backend.query(name, params)
     headers = headers_of(result) | {"X-Cache": "MISS", "Age": "0"}
     return Reading(result.raw, result.index, headers, options)
@@ -173,12 +173,12 @@ def has_meta(meta: Mapping[str, str], options: ReadOptions) -> bool:
     return all(meta.get(key) == value for key, value in options.node_meta.items())
 
 
-def answer(reading: Reading, value: Any) -> web.Response:
+def query_response(reading: Reading, value: Any) -> web.Response:
     """Return a JSON response with the reading's headers."""
     return json_response(value, headers=reading.headers)
 
 
-async def answer_rows(
+async def rows_response(
     ctx: Context,
     request: web.Request,
     reading: Reading,
@@ -194,7 +194,7 @@ async def answer_rows(
     """
     keep = filter_of(reading.options, row)
     if change is not None:
-        return answer(reading, await json_list([change(one) for one in rows()], shape, keep))
+        return query_response(reading, await json_list([change(one) for one in rows()], shape, keep))
     # Sorting by distance from another node also depends on that node's row, so it is not cached.
     cached = reading.options.near in ("", "_agent")
     if cached and reading.query is not None:

@@ -27,14 +27,14 @@ UNKNOWN = "unknown"
 """The path of requests that no route matches."""
 
 
-def answers(method: str, match: Any, status: str) -> Counter:
+def response_counter(method: str, match: Any, status: str) -> Counter:
     """Return a route's response counter. ``match`` is the result of aiohttp's router."""
     return _REQUESTS.labels(method, path_of(match), status)
 
 
 def count(method: str, match: Any, status: str) -> None:
     """Count a response."""
-    answers(method, match, status).add()
+    response_counter(method, match, status).add()
 
 
 def count_path(method: str, path: str, status: str) -> None:
@@ -42,7 +42,7 @@ def count_path(method: str, path: str, status: str) -> None:
     _REQUESTS.labels(method, path, status).add()
 
 
-def count_answer(request: web.Request, response: web.StreamResponse, began_s: float) -> None:
+def count_response(request: web.Request, response: web.StreamResponse, began_s: float) -> None:
     """Count a response, and record the time since ``began_s`` (monotonic) unless it is a blocking query or stream."""
     count(request.method, request.match_info, str(response.status))
     query = request.query_string
@@ -50,9 +50,9 @@ def count_answer(request: web.Request, response: web.StreamResponse, began_s: fl
         _SECONDS.labels(request.method, path_of(request.match_info)).observe(time.monotonic() - began_s)
 
 
-def status_of(answer: bytes) -> str:
+def status_of(response: bytes) -> str:
     """Return the status code of an encoded response, which starts like ``HTTP/1.1 200``."""
-    return answer[9:12].decode("ascii", "replace")
+    return response[9:12].decode("ascii", "replace")
 
 
 def path_of(match: Any) -> str:

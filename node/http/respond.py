@@ -13,7 +13,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from node.backend import Contact
-from node.http.answers.common import FreshnessRow
+from node.http.responses.common import FreshnessRow
 from raftstate.model.wire import to_json
 
 JSON_TYPE = "application/json"

@@ -11,7 +11,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from node.external.sharing import OFFER_META
-from node.http.answers.catalog import (  # fmt: skip
+from node.http.responses.catalog import (  # fmt: skip
     AgentHealthCheckRow,
     AgentServiceRow,
     CatalogServiceRow,

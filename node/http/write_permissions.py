@@ -37,12 +37,12 @@ async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.Txn
     ask, errors = _asker(ctx), []
     for number, op in enumerate(ops):
         if lacking := first_lacking(bearer, await txn_needs(op, ask)):
-            errors.append({"OpIndex": number, "What": _refusal(bearer, op, lacking)})
+            errors.append({"OpIndex": number, "What": _denial(bearer, op, lacking)})
     request[COVERED] = not errors
     return errors
 
 
-def _refusal(bearer: Bearer, op: c.TxnOp, lacking: Need) -> str:
+def _denial(bearer: Bearer, op: c.TxnOp, lacking: Need) -> str:
     """Return why an operation is denied. A row that the token may not read is reported as missing."""
     given = lacking.hidden_as
     if given is None or isinstance(op, c.TxnKV) or op.verb != "get" or not is_hidden(bearer, lacking):
@@ -52,12 +52,12 @@ def _refusal(bearer: Bearer, op: c.TxnOp, lacking: Need) -> str:
 
 def _asker(ctx: Context) -> Ask:
     """Return a function that runs queries, and caches their results for this request."""
-    answers: dict[str, Any] = {}
+    results: dict[str, Any] = {}
 
     async def ask(query: str, params: dict[str, Any]) -> Any:
         key = canonical(query, params)
-        if key not in answers:
-            answers[key] = (await ctx.whole.query(query, params)).value
-        return answers[key]
+        if key not in results:
+            results[key] = (await ctx.whole.query(query, params)).value
+        return results[key]
 
     return ask

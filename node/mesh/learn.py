@@ -16,7 +16,7 @@ REPORTED_S = 60.0
 """Maximum delay between a request and the time its call is counted."""
 
 
-def learnt(seen: Mapping[str, Any], held: Iterable[Intention], since: float) -> list[Intention]:
+def learned_intentions(seen: Mapping[str, Any], held: Iterable[Intention], since: float) -> list[Intention]:
     """Return the intentions that allow every call since ``since`` (Unix time) and nothing else.
 
     ``seen`` is the body of ``/v1/mesh/seen``, and ``held`` the existing intentions. An existing intention is kept if

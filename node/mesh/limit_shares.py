@@ -41,8 +41,8 @@ class _Key:
 
     def total(self, reported: Mapping[str, float]) -> float:
         """Return the total demand as a multiple of the limit. ``reported``: the time of each proxy's last report."""
-        for place in [place for place, (_, at) in self.asked.items() if reported.get(place) != at]:
-            del self.asked[place]
+        for proxy in [proxy for proxy, (_, at) in self.asked.items() if reported.get(proxy) != at]:
+            del self.asked[proxy]
         return sum(asked for asked, _ in self.asked.values())
 
     def debt_s(self, now: float) -> float:
@@ -56,14 +56,14 @@ class LimitShares:
     def __init__(self) -> None:
         self._limits: dict[str, dict[str, _Key]] = {}
         """By limit, and by client, caller or value."""
-        self._places: dict[str, dict[str, float]] = {}
+        self._proxies: dict[str, dict[str, float]] = {}
         """By limit: the proxies that enforce it, each with the time of its last report."""
         self._count = 0
 
-    def take(self, place: str, limits: Iterable[str], demands: Iterable[Demand], now: float) -> None:
+    def take(self, proxy: str, limits: Iterable[str], demands: Iterable[Demand], now: float) -> None:
         """Record a proxy's report: the shared limits that it enforces, and the demand since its last report."""
         for limit in limits:
-            self._places.setdefault(limit, {})[place] = now
+            self._proxies.setdefault(limit, {})[proxy] = now
         for demand in demands:
             keys = self._limits.setdefault(demand.limit, {})
             key = keys.get(demand.key)
@@ -72,40 +72,40 @@ class LimitShares:
                     continue
                 key = keys[demand.key] = _Key(at=now)
                 self._count += 1
-            key.asked[place] = demand.asked, now
+            key.asked[proxy] = demand.asked, now
             key.ahead_s = max(0.0, key.ahead_s - (now - key.at)) + demand.admitted_s
             key.burst_s, key.at = demand.burst_s, now
 
-    def of(self, place: str, limits: Iterable[str], now: float) -> tuple[LimitShare, ...]:
+    def of(self, proxy: str, limits: Iterable[str], now: float) -> tuple[LimitShare, ...]:
         """Return a proxy's shares of the limits that are exceeded."""
         found = []
         for limit in limits:
-            places = self._places.get(limit, {})
-            count = len(places)
+            proxies = self._proxies.get(limit, {})
+            count = len(proxies)
             for name, key in self._limits.get(limit, {}).items():
                 debt_s = key.debt_s(now)
                 key.exceeded = debt_s > (-key.burst_s / 2 if key.exceeded else 0.0)
-                if count < 2 or not key.exceeded or (total := key.total(places)) <= 1.0:
+                if count < 2 or not key.exceeded or (total := key.total(proxies)) <= 1.0:
                     continue
                 pace = PACE if debt_s > 0 else 1.0
                 spare = SPARE * total / count
-                asked = key.asked.get(place, (0.0, now))[0]
+                asked = key.asked.get(proxy, (0.0, now))[0]
                 share = pace * (asked + spare) / (total + count * spare)
                 found.append(LimitShare(limit, name, round(share, 4)))
         return tuple(found)
 
     def forget(self, now: float) -> None:
         """Drop keys that have no demand, and proxies that have stopped reporting."""
-        for limit, places in list(self._places.items()):
-            for place in [place for place, at in places.items() if at < now - 2 * FRESH_S]:
-                del places[place]
-            if not places:
-                del self._places[limit]
+        for limit, proxies in list(self._proxies.items()):
+            for proxy in [proxy for proxy, at in proxies.items() if at < now - 2 * FRESH_S]:
+                del proxies[proxy]
+            if not proxies:
+                del self._proxies[limit]
         for limit, keys in list(self._limits.items()):
             for name in [
                 name
                 for name, key in keys.items()
-                if not key.total(self._places.get(limit, {})) and key.ahead_s < now - key.at
+                if not key.total(self._proxies.get(limit, {})) and key.ahead_s < now - key.at
             ]:
                 del keys[name]
                 self._count -= 1

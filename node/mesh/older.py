@@ -17,7 +17,7 @@ def older_sidecars(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str,
     return ((one["Node"], one["Instance"]) for one in sidecars if one["Ready"] and one.get("Configuration") == "")
 
 
-def not_in_force(sidecars: Iterable[Mapping[str, Any]], entries: Entries) -> Iterator[tuple[str, str, str]]:
+def unapplied_settings(sidecars: Iterable[Mapping[str, Any]], entries: Entries) -> Iterator[tuple[str, str, str]]:
     """Yield service, node and a message for each sidecar that ignores configured rate limits or request tests.
 
     Only agents of an older release fail to report their sidecars' configuration state. Newer agents report the

@@ -62,7 +62,7 @@ class Party(Wire, frozen=True):
         return f"{self.id} on {self.node}"
 
 
-def hindrances(one: Party, service: str) -> Iterator[Reason]:
+def blockers(one: Party, service: str) -> Iterator[Reason]:
     """Yield the problems that prevent an instance from making or receiving calls, regardless of the peer."""
     if one.agent:
         yield Reason(
@@ -107,10 +107,10 @@ def token_reason(whose: str, node: str, error: str) -> Reason:
 def token_error(checks: Iterable[Check]) -> str:
     """Return why a sidecar's ACL token was rejected, according to its checks; empty if it was accepted."""
     rejected = (one for one in checks if one.status == CRITICAL and one.check_id.endswith(TOKEN_CHECK_SUFFIX))
-    return next(map(_said, rejected), "")
+    return next(map(_output, rejected), "")
 
 
-def unfitness(one: Party, service: str) -> Reason | None:
+def health_problem(one: Party, service: str) -> Reason | None:
     """Return why an instance is unhealthy, according to its checks, or None."""
     if one.maintenance is not None:
         whose = "" if one.maintenance.check_id == NODE_MAINTENANCE else f" -service {one.id}"
@@ -132,7 +132,7 @@ def unfitness(one: Party, service: str) -> Reason | None:
 def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str = "", revoked: str = "") -> Party:
     """Return an instance with its problems. ``proxies`` may include the sidecars of other instances."""
     node, service = app.node.node, app.service
-    own = [row for row in proxies if row.node.node == node and stands_for(row) == service.id]
+    own = [row for row in proxies if row.node.node == node and proxied_id(row) == service.id]
     external = is_set(app.node.meta, EXTERNAL_NODE)
     outside = external and not own
     critical = [check for check in app.checks if check.status == CRITICAL]
@@ -140,11 +140,13 @@ def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str 
     return Party(
         service.id,
         node,
-        agent=next((_said(check) for check in critical if check.check_id == SERF_HEALTH), ""),
-        sidecar="" if outside else _sidecar_trouble(own),
+        agent=next((_output(check) for check in critical if check.check_id == SERF_HEALTH), ""),
+        sidecar="" if outside else _sidecar_problem(own),
         restart=restart_command(service, own),
         acl_token=token_error(check for row in own for check in row.checks),
-        failing=next((f"{check.name!r}: {_said(check)}" for check in critical if check.check_id != SERF_HEALTH), ""),
+        failing=next(
+            (f"{check.name!r}: {_output(check)}" for check in critical if check.check_id != SERF_HEALTH), ""
+        ),
         maintenance=next(iter(maintained), None),
         clock=clock,
         revoked=revoked,
@@ -153,7 +155,7 @@ def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str 
     )
 
 
-def stands_for(row: InstanceHealth) -> str:
+def proxied_id(row: InstanceHealth) -> str:
     """Return the ID of the instance that a sidecar proxies. For a Connect-native instance, return its own ID."""
     return row.service.proxy.destination_service_id if row.service.proxy is not None else row.service.id
 
@@ -167,15 +169,15 @@ def gateways_among(proxies: Iterable[InstanceHealth], service: str) -> list[str]
     return sorted(answering) if service.lower() not in {name.lower() for name in answering} else []
 
 
-def _sidecar_trouble(own: Sequence[InstanceHealth]) -> str:
+def _sidecar_problem(own: Sequence[InstanceHealth]) -> str:
     if not own:
         return "none is registered"
     for row in own:
         critical = [check for check in row.checks if check.status == CRITICAL and check.service_id == row.service.id]
         if not (found := [check for check in critical if check.type != "alias"]):  # alias checks reflect the app
             return ""
-    return _said(found[0])
+    return _output(found[0])
 
 
-def _said(check: Check) -> str:
+def _output(check: Check) -> str:
     return " ".join(check.output.split())[:OUTPUT_CHARS] or f"check {check.name!r} is critical"

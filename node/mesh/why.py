@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from node.mesh.parties import Party, Reason, hindrances, unfitness
+from node.mesh.parties import Party, Reason, blockers, health_problem
 from raftstate.model.sidecar import Tried
 from raftstate.model.similar import most_similar
 from raftstate.model.wire import Wire
@@ -68,7 +68,7 @@ class Verdict(Wire, frozen=True):
     """Whether the service is in audit mode, which allows calls that the intentions deny."""
 
 
-class Met(Wire, frozen=True):
+class RecentCalls(Wire, frozen=True):
     """The recent results of calls to a service."""
 
     service: str
@@ -96,11 +96,11 @@ class Facts(Wire, frozen=True):
     """Whether the caller is an API gateway, which calls on behalf of clients outside the mesh."""
     has_upstream: bool = True
     """Whether the caller has an upstream (or, for a gateway, a listener) that routes to the destination."""
-    way_error: str = ""
+    route_error: str = ""
     """Why the configuration entries produce no route for the calls."""
-    led_to: tuple[str, ...] = ()
+    routed_to: tuple[str, ...] = ()
     """The services that the calls are routed to, unless that is only the destination."""
-    led_by: str = ""
+    routed_by: str = ""
     """The entry that routes them there."""
     subset: str = ""
     """The subset that calls go to, if there is exactly one."""
@@ -111,7 +111,7 @@ class Facts(Wire, frozen=True):
     shares: tuple[Share, ...] = ()
     """How the calls are split; empty if the query names a single instance."""
     verdict: Verdict = Verdict()
-    met: tuple[Met, ...] = ()
+    met: tuple[RecentCalls, ...] = ()
     tested: str = ""
     """A description of the fault injection and mirroring at the callee's sidecars."""
     request: str = ""
@@ -143,13 +143,13 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
     if not facts.callers:
         yield _unregistered(facts.source, facts.services)
     yield from _none_can_call(facts)
-    if facts.way_error:
+    if facts.route_error:
         yield Reason(
             "route",
-            f"the configuration entries produce no route to {facts.destination}: {facts.way_error}",
+            f"the configuration entries produce no route to {facts.destination}: {facts.route_error}",
             f"lictor config chain {facts.destination}",
         )
-    if not facts.callees and not facts.led_to and not facts.subset:
+    if not facts.callees and not facts.routed_to and not facts.subset:
         yield _unregistered(facts.destination, facts.services)
     if not facts.has_upstream and facts.is_gateway:
         yield Reason(
@@ -166,7 +166,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
             f"env -service-id {facts.callers[0].id}`",
         )
     if not facts.callees:
-        where = f"subset {facts.subset} of {facts.destination}" if facts.subset else " and ".join(facts.led_to)
+        where = f"subset {facts.subset} of {facts.destination}" if facts.subset else " and ".join(facts.routed_to)
         yield Reason(
             "route",
             f"calls to {facts.destination} are routed to {where}, which has no instances",
@@ -177,17 +177,17 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
         yield _denied(facts)
     if not facts.verdict.audited:
         yield from _unchecked_tokens(facts)
-    yield from _failed_trials(facts, facts.callees)
+    yield from _failed_probes(facts, facts.callees)
     yield from _lost_share(facts)
     yield from _errors(facts)
     for met in facts.met:
         if met.limited:
             yield Reason("limited", f"429: {met.limited.rstrip('.')}", limit_remedy(met.limited))
-    if facts.led_to:
+    if facts.routed_to:
         yield Reason(
             "route",
-            f"calls to {facts.destination} succeed, but go to {' and '.join(facts.led_to)}: {facts.led_by} routes "
-            "them there",
+            f"calls to {facts.destination} succeed, but go to {' and '.join(facts.routed_to)}: {facts.routed_by} "
+            "routes them there",
             f"lictor config chain {facts.destination}",
         )
 
@@ -204,7 +204,7 @@ def _unregistered(service: str, services: Sequence[str]) -> Reason:
 
 def _none_can_call(facts: Facts) -> Iterator[Reason]:
     """Yield the first caller's problem, if every caller has one."""
-    found = [next(hindrances(one, facts.source), None) for one in facts.callers]
+    found = [next(blockers(one, facts.source), None) for one in facts.callers]
     yield from _counted([reason for reason in found if reason is not None] if None not in found else [])
 
 
@@ -215,7 +215,7 @@ def _lost_share(facts: Facts) -> Iterator[Reason]:
         led = f"{share.percent:g} % of the calls to {facts.destination} are routed to {share.where}"
         if not callees:
             yield Reason("route", f"{led}, which has no instances", f"lictor config chain {facts.destination}")
-        for reason in (*_none_usable(facts, callees), *_failed_trials(facts, callees)):
+        for reason in (*_none_usable(facts, callees), *_failed_probes(facts, callees)):
             yield Reason(reason.cause, f"{led}: {reason.text}", reason.remedy)
 
 
@@ -253,8 +253,8 @@ def _none_usable(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
     """Yield the first callee's problem, if every callee has one that prevents calls."""
     found = []
     for one in callees:
-        reason = next(hindrances(one, (facts.led_to or (facts.destination,))[0]), None)
-        if reason is None and (reason := unfitness(one, facts.destination)) is not None:
+        reason = next(blockers(one, (facts.routed_to or (facts.destination,))[0]), None)
+        if reason is None and (reason := health_problem(one, facts.destination)) is not None:
             text = f"{facts.destination} has no healthy instance, so calls go to the unhealthy ones: {reason.text}"
             reason = msgspec.structs.replace(reason, text=text)
         if reason is None:
@@ -272,7 +272,7 @@ def _counted(found: list[Reason]) -> Iterator[Reason]:
 
 def _denied(facts: Facts) -> Reason:
     source, verdict = facts.source, facts.verdict
-    destination = (facts.led_to or (facts.destination,))[0]
+    destination = (facts.routed_to or (facts.destination,))[0]
     if not verdict.intention:
         return Reason(
             "denied",
@@ -304,12 +304,12 @@ def _unchecked_tokens(facts: Facts) -> Iterator[Reason]:
         )
 
 
-def _failed_trials(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
+def _failed_probes(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
     """Yield the first failed probe, if no probe of a usable instance succeeded."""
     tried = [one for one in callees if one.tried is not None and not (one.failing or one.revoked)]
     if not tried or any(one.tried is not None and not one.tried.cause for one in tried):
         return
-    yield from _counted([_of_trial(facts, one, one.tried) for one in tried if one.tried is not None])
+    yield from _counted([_of_probe(facts, one, one.tried) for one in tried if one.tried is not None])
 
 
 _CERTIFICATE = frozenset(
@@ -322,11 +322,11 @@ _CERTIFICATE = frozenset(
         "peer-rejects-us",
     )
 )
-_WAY_OUT = "check the service's settings in the terminating-gateway entry; see docs/tasks/egress.md"
+_EGRESS_REMEDY = "check the service's settings in the terminating-gateway entry; see docs/tasks/egress.md"
 _PORT = frozenset(("refused", "timeout", "closed", "lost", "plain-text", "tls", "tls-version", "wrong-identity"))
 
 
-def _of_trial(facts: Facts, one: Party, tried: Tried) -> Reason:
+def _of_probe(facts: Facts, one: Party, tried: Tried) -> Reason:
     clocks = next((side.clock for side in (*facts.callers, one) if side.clock), "")
     if tried.cause in _CERTIFICATE and clocks:
         return Reason("clock", f"{clocks} ({tried.text})", CLOCK_REMEDY)
@@ -349,20 +349,20 @@ def _of_trial(facts: Facts, one: Party, tried: Tried) -> Reason:
     if tried.cause == "app-down" and facts.is_outside:
         return Reason(
             "outside",
-            f"the gateway {one.named} cannot reach {(facts.led_to or (facts.destination,))[0]}: {tried.text}",
-            _WAY_OUT,
+            f"the gateway {one.named} cannot reach {(facts.routed_to or (facts.destination,))[0]}: {tried.text}",
+            _EGRESS_REMEDY,
         )
     if tried.cause == "app-down":
         return Reason(
             "app",
             f"the application {one.named} is not accepting connections: {tried.text}",
             "start the application, and check that it listens on the registered port: lictor catalog instances "
-            f"{(facts.led_to or (facts.destination,))[0]}",
+            f"{(facts.routed_to or (facts.destination,))[0]}",
         )
     if tried.cause == "unusable-answer" and facts.is_outside:
-        return Reason("outside", f"{facts.destination} is reachable, but {tried.text}", _WAY_OUT)
+        return Reason("outside", f"{facts.destination} is reachable, but {tried.text}", _EGRESS_REMEDY)
     if tried.cause == "unusable-answer":
-        service = (facts.led_to or (facts.destination,))[0]
+        service = (facts.routed_to or (facts.destination,))[0]
         return Reason(
             "app",
             f"the application {one.named} sent {facts.source} no valid response: {tried.text}",
@@ -376,7 +376,7 @@ def _of_trial(facts: Facts, one: Party, tried: Tried) -> Reason:
     return Reason("unclear", f"{one.named} does not accept the call: {tried.text}", "check the log of its sidecar")
 
 
-def trouble_of(parties: Iterable[Party], cause: str) -> list[str]:
+def instance_problems(parties: Iterable[Party], cause: str) -> list[str]:
     """Return the problems of individual instances, even if other instances are usable.
 
     ``cause`` has already been reported, so probes that failed for that cause are omitted.

@@ -32,7 +32,7 @@ _BLOCKING = ("index", "hash")
 _UNKNOWN = "this endpoint declares no required permissions; please report this bug"
 
 
-def shown_token(request: web.Request) -> str:
+def request_token(request: web.Request) -> str:
     """Return the token secret sent with a request, or an empty string."""
     return bearer_token(request.headers, request.query.get("token", ""))
 
@@ -53,7 +53,7 @@ def make_enforcer(ctx: Context, control: AccessControl, routes: Mapping[str, Rou
         access = route.access if route is not None else None
         if route is None or access is None:
             raise HttpError(403, f"Permission denied: {_UNKNOWN}")
-        secret = shown_token(request)
+        secret = request_token(request)
         if not secret and (refusal := foreign(request.method, request.headers, ctx.options.allowed_hosts)):
             # Without a token the request could come from a web page.
             raise HttpError(403, refusal)

@@ -16,7 +16,7 @@ from node.agent.agent import LocalAgent
 from node.agent.definitions import CheckDefinition, ServiceDefinition, sidecar_of
 from node.agent.registrations import unknown_check, unknown_service
 from node.http.context import Context, by_path
-from node.http.permit import may_read, refuse_blind
+from node.http.permit import may_read, require_any_read
 from raftstate.acl import READ
 
 
@@ -29,7 +29,7 @@ def registration_needs(agent: LocalAgent, definition: ServiceDefinition) -> list
     row = definition.to_row(agent.options.node)
     needs = row_needs(row, held.row.service if held is not None else "")
     for check in definition.all_checks():
-        needs += _replaced(agent, check) + _told(agent, check)
+        needs += _replaced(agent, check) + _alias_needs(agent, check)
     if (gateway := agent.local.gateway_of(row)) is not None:
         own, needed = service_write(row.service), service_write(gateway.row.service)
         return [needed if replace(need, hidden_as=None) == own else need for need in needs]
@@ -43,7 +43,7 @@ def check_needs(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
     needs = [service_write(service.row.service).known_as(service_write(definition.service_id))] if service else []
     if not definition.service_id:
         needs.append(node_write(agent.options.node))
-    return needs + _replaced(agent, definition) + _told(agent, definition)
+    return needs + _replaced(agent, definition) + _alias_needs(agent, definition)
 
 
 def _replaced(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
@@ -56,7 +56,7 @@ def _replaced(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
     return [service_write(held.row.service_name).known_as(service_write(id))]
 
 
-def _told(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
+def _alias_needs(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
     """Return the permissions needed to read the service or node that an alias check mirrors."""
     id, node = definition.alias_service, definition.alias_node
     if node and node != agent.options.node:
@@ -73,7 +73,7 @@ def _of_service(ctx: Context, request: web.Request) -> Iterable[Need]:
         name = (ctx.agent.local.gateway_of(held.row) or held).row.service
         if may_read(request, "service", name):
             return (service_write(name),)
-    refuse_blind(request, "service")
+    require_any_read(request, "service")
     if held is not None:
         raise unknown_service(id)
     return ()
@@ -86,7 +86,7 @@ def _of_check(ctx: Context, request: web.Request) -> Iterable[Need]:
         service, node = held.row.service_name, ctx.agent.options.node
         if may_read(request, "service", service) if service else may_read(request, "node", node):
             return (service_write(service) if service else node_write(node),)
-    refuse_blind(request, "service", "node")
+    require_any_read(request, "service", "node")
     if held is not None:
         raise unknown_check(id)
     return ()

@@ -11,13 +11,13 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from node.errors import NodeError
-from node.http.answers.agent import AgentHost, AgentSelf, AgentVersion, Coordinate, MemberRow
 from node.http.context import AGENT_READ, AGENT_WRITE, FILTER, OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.endpoints.agent_stats import stats_of
 from node.http.errors import HttpError, NotFound, NotSupported
 from node.http.options import path_part, read_options
 from node.http.reading import filtered
 from node.http.respond import empty, filtered_by_acls, json_response
+from node.http.responses.agent import AgentHost, AgentSelf, AgentVersion, Coordinate, MemberRow
 from node.http.writing import body_as, write
 from node.reload import Changes
 from node.server_names import SERVER_SERVICE, node_names
@@ -114,7 +114,7 @@ async def members(ctx: Context) -> list[MemberRow]:
     ]
 
 
-@routes.add("GET", "/v1/agent/self", answer=AgentSelf)
+@routes.add("GET", "/v1/agent/self", response=AgentSelf)
 async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
     """This agent's configuration and membership information."""
     options = ctx.agent.options
@@ -166,7 +166,7 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(body)
 
 
-@routes.add("GET", "/v1/agent/host", access=OPERATOR_READ, answer=AgentHost)
+@routes.add("GET", "/v1/agent/host", access=OPERATOR_READ, response=AgentHost)
 async def host(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Basic information about the host."""
     usage = resource.getrusage(resource.RUSAGE_SELF)
@@ -180,7 +180,7 @@ async def host(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(body)
 
 
-@routes.add("GET", "/v1/agent/version", answer=AgentVersion)
+@routes.add("GET", "/v1/agent/version", response=AgentVersion)
 async def version(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The version of the API and of Lictor."""
     return json_response(
@@ -194,7 +194,7 @@ async def version(ctx: Context, request: web.Request) -> web.StreamResponse:
     )
 
 
-@routes.add("GET", "/v1/agent/members", access=FILTER, answer=list[MemberRow])
+@routes.add("GET", "/v1/agent/members", access=FILTER, response=list[MemberRow])
 async def members_(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Every node with an agent; with ``?wan=1`` the servers, as ``NODE.DATACENTER``."""
     options = read_options(request.query, request.headers)

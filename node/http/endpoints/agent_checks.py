@@ -20,7 +20,7 @@ from raftstate.model.wire import Wire
 routes = Routes("agent checks", read=FILTER, write=OF_CHECK)
 
 
-@routes.add("GET", "/v1/agent/checks", answer=dict[str, Check])
+@routes.add("GET", "/v1/agent/checks", response=dict[str, Check])
 async def checks(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The checks registered with this agent, by id."""
     options = read_options(request.query, request.headers)

@@ -11,15 +11,15 @@ from aiohttp import web
 from node.access.needs import service_write
 from node.agent.definitions import ServiceDefinition
 from node.agent.sidecars import SidecarFeed
-from node.http.acl.middleware import shown_token
+from node.http.acl.middleware import request_token
 from node.http.acl.registration_needs import OF_SERVICE, registration_needs
-from node.http.answers.connect import Authorization, Roots
 from node.http.context import BODY, OPEN, Context, Routes, to_write
 from node.http.endpoints.certificate_authority import roots
 from node.http.errors import BadRequest, NotFound
 from node.http.options import path_part, read_options
 from node.http.permit import BEARER, NEEDS, WATCHED, permit
 from node.http.respond import empty, json_response, query_headers
+from node.http.responses.connect import Authorization, Roots
 from node.http.writing import body_as
 from proxy.authz import compile_policy
 from raftstate.model.certificates import Leaf, Revocation
@@ -55,12 +55,12 @@ REPLACED_HEADER = "X-Lictor-Replaced"
 """``1``: this process has been replaced, and only follows the configuration while it drains."""
 
 
-routes.add("GET", "/v1/agent/connect/ca/roots", access=OPEN, answer=Roots, text="application/pem-certificate-chain")(
-    roots
-)
+routes.add(
+    "GET", "/v1/agent/connect/ca/roots", access=OPEN, response=Roots, text="application/pem-certificate-chain"
+)(roots)
 
 
-@routes.add("GET", "/v1/agent/connect/ca/leaf/{service:.*}", access=to_write("service"), answer=Leaf)
+@routes.add("GET", "/v1/agent/connect/ca/leaf/{service:.*}", access=to_write("service"), response=Leaf)
 async def leaf(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A service's leaf certificate and its locally generated key; a blocking query waits for renewal."""
     service = path_part(request, "service", "service name")
@@ -82,7 +82,7 @@ class Authorize(Wire, frozen=True):
     client_cert_serial: str = ""
 
 
-@routes.add("POST PUT", "/v1/agent/connect/authorize", body=Authorize, answer=Authorization)
+@routes.add("POST PUT", "/v1/agent/connect/authorize", body=Authorize, response=Authorization)
 async def authorize(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Check whether a connection is authorized. As in Consul, L7 intentions count as deny."""
     body = await body_as(ctx, request, Authorize)
@@ -115,7 +115,7 @@ async def _decide(ctx: Context, source: SpiffeId, body: Authorize) -> tuple[bool
         return decision.allowed, decision.reason
 
 
-@routes.add("POST", "/v1/agent/connect/proxy/{id}/stream", answer=bytes, streams=True)
+@routes.add("POST", "/v1/agent/connect/proxy/{id}/stream", response=bytes, streams=True)
 async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Register a sidecar and stream its configuration as JSON lines (Lictor extension)."""
     definition = await body_as(ctx, request, ServiceDefinition)
@@ -140,7 +140,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
             feed.start_anew(takes_over=bool(replaces))
         if ctx.access is not None and not is_replaced:
             request[WATCHED] = True
-            secret = shown_token(request)
+            secret = request_token(request)
             ctx.agent.sidecar_tokens.watch(ctx.access, sidecar_id, secret, request[BEARER], request[NEEDS])
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
         with contextlib.suppress(ConnectionError):  # the sidecar may have disconnected

@@ -15,13 +15,13 @@ from node.access.needs import Need, node_write
 from node.agent.definitions import ServiceDefinition
 from node.agent.local import Item, LocalService
 from node.http.acl.registration_needs import OF_SERVICE, registration_needs
-from node.http.answers.catalog import AgentHealthRow, AgentServiceRow, AggregatedStatus, ExposeRow
 from node.http.context import BODY, FILTER, Context, Routes, by_path, to_read
 from node.http.errors import BadRequest, NotFound
 from node.http.options import path_part, query_bool, read_options, wait_of
-from node.http.permit import permit, refuse_blind
+from node.http.permit import permit, require_any_read
 from node.http.reading import filtered
 from node.http.respond import empty, filtered_by_acls, json_response
+from node.http.responses.catalog import AgentHealthRow, AgentServiceRow, AggregatedStatus, ExposeRow
 from node.http.shapes import agent_health_check_row, agent_service_shape, is_maintenance
 from node.http.writing import body_as
 from node.server_names import SERVER_SERVICE
@@ -32,7 +32,7 @@ from raftstate.model.wire import to_json
 routes = Routes("agent services", read=FILTER, write=OF_SERVICE)
 
 
-@routes.add("GET", "/v1/agent/services", answer=dict[str, AgentServiceRow])
+@routes.add("GET", "/v1/agent/services", response=dict[str, AgentServiceRow])
 async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The services registered with this agent, by id."""
     options = read_options(request.query, request.headers)
@@ -58,7 +58,7 @@ def _shape(ctx: Context, service: LocalService) -> AgentServiceRow:
 
 # The paths of write endpoints are not service IDs: a GET on them returns 405, as in Consul.
 @routes.add(
-    "GET", "/v1/agent/service/{id:(?!register$|deregister/|maintenance/).*}", access=BODY, answer=AgentServiceRow
+    "GET", "/v1/agent/service/{id:(?!register$|deregister/|maintenance/).*}", access=BODY, response=AgentServiceRow
 )
 async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
     """One local service. With ``?hash=``, blocks until it changes."""
@@ -79,7 +79,7 @@ async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
         await _changed(ctx, ("service", service_id), wait_of(request.query), is_other)
     shape = shown()
     if shape is None:
-        refuse_blind(request, "service")
+        require_any_read(request, "service")
         raise NotFound(f"unknown service ID: {service_id}")
     permit(request, Need("service", READ, shape.service))
     # A sidecar listens on the node's advertised address, but its token may lack agent:read to look that up.
@@ -166,7 +166,7 @@ def _health_entry(ctx: Context, service_id: str) -> AgentHealthRow:
     }
 
 
-def _health_answer(request: web.Request, status: str, value: Any, code: int) -> web.Response:
+def _health_response(request: web.Request, status: str, value: Any, code: int) -> web.Response:
     """Respond with JSON, or with only the status if a parameter or header asks for text."""
     reason = {"X-Consul-Reason": re.sub(r"[^ -~]", " ", status)}  # it may contain client input
     if request.query.get("format") == "text" or request.headers.get("Accept", "").startswith("text/plain"):
@@ -178,7 +178,7 @@ def _health_answer(request: web.Request, status: str, value: Any, code: int) -> 
     "GET",
     "/v1/agent/health/service/id/{id:.*}",
     access=BODY,
-    answer=AgentHealthRow,
+    response=AgentHealthRow,
     statuses=_STATUSES,
     text="text/plain",
 )
@@ -186,18 +186,18 @@ async def health_by_id(ctx: Context, request: web.Request) -> web.StreamResponse
     """A local service's health. The status code is 200, 429 or 503, or 404 for an unknown service."""
     service_id = request.match_info["id"]
     if service_id not in ctx.local.services:
-        refuse_blind(request, "service")
+        require_any_read(request, "service")
         unknown = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
-        return _health_answer(request, f"ServiceId {service_id} not found", unknown, 404)
+        return _health_response(request, f"ServiceId {service_id} not found", unknown, 404)
     entry = _health_entry(ctx, service_id)
-    return _health_answer(request, entry["AggregatedStatus"], entry, _HEALTH_STATUS[entry["AggregatedStatus"]])
+    return _health_response(request, entry["AggregatedStatus"], entry, _HEALTH_STATUS[entry["AggregatedStatus"]])
 
 
 @routes.add(
     "GET",
     "/v1/agent/health/service/name/{name:.*}",
     access=to_read("service", "name"),
-    answer=list[AgentHealthRow],
+    response=list[AgentHealthRow],
     statuses=_STATUSES,
     text="text/plain",
 )
@@ -210,7 +210,7 @@ async def health_by_name(ctx: Context, request: web.Request) -> web.StreamRespon
         if service.row.service == name
     ]
     if not entries:
-        return _health_answer(request, f"ServiceName {name} Not Found", [], 404)
+        return _health_response(request, f"ServiceName {name} Not Found", [], 404)
     order = tuple(_HEALTH_STATUS)
     worst = max((entry["AggregatedStatus"] for entry in entries), key=order.index)
-    return _health_answer(request, worst, entries, _HEALTH_STATUS[worst])
+    return _health_response(request, worst, entries, _HEALTH_STATUS[worst])

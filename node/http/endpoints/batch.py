@@ -73,14 +73,14 @@ class ChangeBody(Wire, frozen=True):
     entry_jwt: EntryJwtBody | None = msgspec.field(default=None, name="EntryJWT")
 
 
-@routes.add("PUT", "/v1/batch", body=tuple[ChangeBody, ...], answer=bool)
+@routes.add("PUT", "/v1/batch", body=tuple[ChangeBody, ...], response=bool)
 async def batch(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Apply several changes atomically. Names in intentions are services, or ``service:instance``."""
     command = await with_sealed_keys(ctx.backend, await _permitted(ctx, request))
     return json_response(await write_batch(ctx.whole, caller_token.get(), command, request_id(request)))
 
 
-@routes.add("PUT", "/v1/batch/check", body=tuple[ChangeBody, ...], answer=bool)
+@routes.add("PUT", "/v1/batch/check", body=tuple[ChangeBody, ...], response=bool)
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Validate a batch without applying it."""
     changed: dict[tuple[str, str], dict[str, Any] | None] = {}

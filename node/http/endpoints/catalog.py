@@ -6,7 +6,6 @@ from typing import Any
 
 from aiohttp import web
 
-from node.http.answers.catalog import CatalogServiceRow, NodeRow, NodeServiceList, NodeServices, ServiceRow
 from node.http.context import COMMAND, FILTER, OPEN, Context, Routes
 from node.http.endpoints.central_config import central_config
 from node.http.endpoints.registrations import Deregistration, Registration, check_datacenter, registration
@@ -14,17 +13,18 @@ from node.http.errors import BadRequest
 from node.http.instances import CatalogInstances
 from node.http.options import about_instances, query_about, read_options
 from node.http.reading import (
-    answer,
-    answer_rows,
     filter_of,
     filtered,
     has_meta,
     near_place,
     nearest,
+    query_response,
     read,
+    rows_response,
     with_meta,
 )
 from node.http.respond import json_response
+from node.http.responses.catalog import CatalogServiceRow, NodeRow, NodeServiceList, NodeServices, ServiceRow
 from node.http.shapes import catalog_service_shape, node_shape, service_shape
 from node.http.writing import body_as, write
 from node.queries.nearness import place_of, place_of_node
@@ -34,22 +34,22 @@ from raftstate.state import commands
 routes = Routes("catalog", read=FILTER, write=COMMAND)
 
 
-@routes.add("GET", "/v1/catalog/datacenters", access=OPEN, answer=list[str])
+@routes.add("GET", "/v1/catalog/datacenters", access=OPEN, response=list[str])
 async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The list of datacenters, which contains only this one."""
     return json_response([ctx.agent.options.datacenter])
 
 
-@routes.add("GET", "/v1/catalog/nodes", answer=list[NodeRow])
+@routes.add("GET", "/v1/catalog/nodes", response=list[NodeRow])
 async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All nodes by name."""
     reading = await read(ctx, request, "catalog.nodes")
     rows = with_meta(reading.decode(list[Node]), reading.options, lambda row: row.meta)
     rows = nearest(rows, await near_place(ctx, reading.options), place_of_node)
-    return answer(reading, filtered([node_shape(row) for row in rows], reading.options, NodeRow))
+    return query_response(reading, filtered([node_shape(row) for row in rows], reading.options, NodeRow))
 
 
-@routes.add("GET", "/v1/catalog/services", answer=dict[str, list[str]])
+@routes.add("GET", "/v1/catalog/services", response=dict[str, list[str]])
 async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All service names with their tags. With ``?filter=``, only matching instances are included."""
     options = read_options(request.query, request.headers)
@@ -58,12 +58,12 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     reading = await read(ctx, request, "catalog.services", params, rows=False)
     names = reading.raw
     if keep is None:
-        return answer(reading, names)
+        return query_response(reading, names)
     found: dict[str, set[str]] = {}
     async for row in CatalogInstances(ctx, names):
         if has_meta(row.node.meta, options) and keep(catalog_service_shape(flat(row.node, row.service))):
             found.setdefault(row.service.service, set()).update(row.service.tags)
-    return answer(reading, {name: sorted(tags) for name, tags in sorted(found.items())})
+    return query_response(reading, {name: sorted(tags) for name, tags in sorted(found.items())})
 
 
 async def _instances(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.Response:
@@ -74,53 +74,53 @@ async def _instances(ctx: Context, request: web.Request, query: str, params: dic
         found = with_meta(reading.decode(list[CatalogService]), reading.options, lambda row: row.node_meta)
         return nearest(found, here, lambda row: place_of(row.node, row.node_meta, row.service_locality))
 
-    return await answer_rows(ctx, request, reading, rows, catalog_service_shape, CatalogServiceRow, central)
+    return await rows_response(ctx, request, reading, rows, catalog_service_shape, CatalogServiceRow, central)
 
 
-@routes.add("GET", "/v1/catalog/service/{service:.*}", answer=list[CatalogServiceRow])
+@routes.add("GET", "/v1/catalog/service/{service:.*}", response=list[CatalogServiceRow])
 async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The instances of a service."""
     return await _instances(ctx, request, "catalog.service", about_instances(request))
 
 
-@routes.add("GET", "/v1/catalog/connect/{service:.*}", answer=list[CatalogServiceRow])
+@routes.add("GET", "/v1/catalog/connect/{service:.*}", response=list[CatalogServiceRow])
 async def connect(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The proxies and Connect-native instances that serve a service."""
     return await _instances(ctx, request, "catalog.connect", query_about(request, "service"))
 
 
-@routes.add("GET", "/v1/catalog/node/{node:.*}", answer=NodeServices | None)
+@routes.add("GET", "/v1/catalog/node/{node:.*}", response=NodeServices | None)
 async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A node and its services by ID; null if the node is unknown."""
     reading = await read(ctx, request, "catalog.node", query_about(request, "node"), rows=False)
     found = reading.optional(CatalogNode)
     if found is None:
-        return answer(reading, None)
+        return query_response(reading, None)
     rows = filtered([service_shape(row) for row in found.services.values()], reading.options, ServiceRow)
-    return answer(reading, {"Node": node_shape(found.node), "Services": {row.id: row for row in rows}})
+    return query_response(reading, {"Node": node_shape(found.node), "Services": {row.id: row for row in rows}})
 
 
-@routes.add("GET", "/v1/catalog/node-services/{node:.*}", answer=NodeServiceList)
+@routes.add("GET", "/v1/catalog/node-services/{node:.*}", response=NodeServiceList)
 async def node_services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A node and the list of its services."""
     reading = await read(ctx, request, "catalog.node", query_about(request, "node"), rows=False)
     found = reading.optional(CatalogNode)
     if found is None:
-        return answer(reading, {"Node": None, "Services": None})
+        return query_response(reading, {"Node": None, "Services": None})
     central = await central_config(ctx, request)
     held = [row if central is None else central(row) for row in found.services.values()]
     rows = filtered([service_shape(row) for row in held], reading.options, ServiceRow)
-    return answer(reading, {"Node": node_shape(found.node), "Services": rows})
+    return query_response(reading, {"Node": node_shape(found.node), "Services": rows})
 
 
-@routes.add("PUT", "/v1/catalog/register", body=Registration, answer=bool)
+@routes.add("PUT", "/v1/catalog/register", body=Registration, response=bool)
 async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Register a node, a service and checks directly in the catalog, bypassing the agent."""
     command = registration(ctx, await body_as(ctx, request, Registration))
     return json_response(await write(ctx, request, command))
 
 
-@routes.add("PUT", "/v1/catalog/deregister", body=Deregistration, answer=bool)
+@routes.add("PUT", "/v1/catalog/deregister", body=Deregistration, response=bool)
 async def deregister(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Deregister a node, or one of its services or checks."""
     body = await body_as(ctx, request, Deregistration)

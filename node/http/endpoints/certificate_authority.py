@@ -9,12 +9,12 @@ from aiohttp import web
 
 from node.config import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
 from node.errors import NodeError
-from node.http.answers.connect import AuthorityConfig, RootRow, Roots
 from node.http.body import ReadBack
 from node.http.context import OPEN, OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.errors import BadRequest, NotFound
-from node.http.reading import Reading, answer, read
+from node.http.reading import Reading, query_response, read
 from node.http.respond import json_response
+from node.http.responses.connect import CAConfigRow, RootRow, Roots
 from node.http.writing import body_as, request_id, write
 from node.input.consul_json import is_neutral
 from node.verbs import RotateRoot, ask
@@ -43,7 +43,7 @@ def _shown(roots: CARoots) -> Roots:
     return made_from(Roots, roots, roots=rows)
 
 
-@routes.add("GET", "/v1/connect/ca/roots", access=OPEN, answer=Roots, text="application/pem-certificate-chain")
+@routes.add("GET", "/v1/connect/ca/roots", access=OPEN, response=Roots, text="application/pem-certificate-chain")
 async def roots(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The trust bundle. With ``?pem``, only the certificates."""
     reading = await read(ctx, request, "connect.roots", rows=False)
@@ -53,17 +53,17 @@ async def roots(ctx: Context, request: web.Request) -> web.StreamResponse:
             root.root_cert if root.root_cert.endswith("\n") else root.root_cert + "\n" for root in roots.roots
         )
         return web.Response(text=text, headers=reading.headers, content_type="application/pem-certificate-chain")
-    return answer(reading, _shown(roots))
+    return query_response(reading, _shown(roots))
 
 
-@routes.add("GET", "/v1/connect/ca/configuration", answer=AuthorityConfig)
+@routes.add("GET", "/v1/connect/ca/configuration", response=CAConfigRow)
 async def configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The certificate authority's configuration."""
     reading = await read(ctx, request, "connect.ca_config", rows=False)
     config = reading.optional(CAConfig)
     if config is None:
         raise NotFound("the certificate authority has not been set up yet: retry once a leader is elected")
-    return answer(reading, made_from(AuthorityConfig, config, state=config.state or None))
+    return query_response(reading, made_from(CAConfigRow, config, state=config.state or None))
 
 
 class ConfigurationBody(ReadBack, frozen=True):
@@ -75,7 +75,7 @@ class ConfigurationBody(ReadBack, frozen=True):
     force_without_cross_signing: bool = False
 
 
-@routes.add("PUT", "/v1/connect/ca/configuration", body=ConfigurationBody, answer=bool)
+@routes.add("PUT", "/v1/connect/ca/configuration", body=ConfigurationBody, response=bool)
 async def set_configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Set the certificate authority's configuration."""
     body = await body_as(ctx, request, ConfigurationBody)
@@ -116,7 +116,7 @@ def _require_ttl(text: Any) -> None:
         raise BadRequest(f'LeafCertTTL must be a duration from "1m" to "8760h", not {text!r}')
 
 
-@routes.add("PUT", "/v1/connect/ca/rotate", answer=CARoot)
+@routes.add("PUT", "/v1/connect/ca/rotate", response=CARoot)
 async def rotate(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Rotate the root certificate. The new root is cross-signed by the old one (Lictor extension)."""
     return json_response(await ask(ctx.backend, RotateRoot(request_id(request) or "")))
@@ -126,11 +126,11 @@ def _revocations(reading: Reading) -> list[Revocation]:
     return sorted(reading.decode(list[Revocation]), key=lambda row: (row.kind, row.service, row.value))
 
 
-@routes.add("GET", "/v1/connect/revocations", answer=list[Revocation])
+@routes.add("GET", "/v1/connect/revocations", response=list[Revocation])
 async def revocations(ctx: Context, request: web.Request) -> web.StreamResponse:
     """List the revoked identities (Lictor extension)."""
     reading = await read(ctx, request, "connect.revocations")
-    return answer(reading, _revocations(reading))
+    return query_response(reading, _revocations(reading))
 
 
 class RevocationBody(Wire, frozen=True):
@@ -142,7 +142,7 @@ class RevocationBody(Wire, frozen=True):
     reason: str = ""
 
 
-@routes.add("PUT", "/v1/connect/revocations", body=RevocationBody, answer=bool)
+@routes.add("PUT", "/v1/connect/revocations", body=RevocationBody, response=bool)
 async def revoke(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Revoke the identity of an instance or a service, or one certificate by serial number."""
     body = await body_as(ctx, request, RevocationBody)
@@ -170,7 +170,7 @@ async def _is_registered(ctx: Context, body: RevocationBody) -> bool:
     return "Error" in found or (found["Exists"] and bool(found["Instance"]) == (body.kind == "instance"))
 
 
-@routes.add("DELETE", "/v1/connect/revocations", answer=bool)
+@routes.add("DELETE", "/v1/connect/revocations", response=bool)
 async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Remove a revocation: ``?kind=&value=&service=``."""
     kind, value = request.query.get("kind", ""), request.query.get("value", "")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from node.http.answers.chain import (
+from node.http.responses.chain import (
     Chain,
     ChainBalancer,
     ChainNode,

@@ -11,15 +11,15 @@ from aiohttp import web
 from node.access.commands import config_need
 from node.access.needs import Need
 from node.certificate_keys import without_key
-from node.http.answers.chain import ChainAnswer
-from node.http.answers.common import Empty
 from node.http.context import COMMAND, FILTER, Context, Routes, by_path, to_read
 from node.http.endpoints.chain import shown_chain
 from node.http.endpoints.gateways import with_status
 from node.http.errors import BadRequest, HttpError
 from node.http.options import cas_index
-from node.http.reading import answer, filtered, read
+from node.http.reading import filtered, query_response, read
 from node.http.respond import json_response
+from node.http.responses.chain import ChainResponse
+from node.http.responses.common import Empty
 from node.http.writing import body_as, write
 from node.input.consul_json import Duration, is_neutral
 from node.input.given_entries import stored_entry
@@ -35,7 +35,7 @@ from raftstate.state import commands
 routes = Routes("config", read=FILTER, write=COMMAND)
 
 
-@routes.add("PUT", "/v1/config", body=dict[str, Any], answer=bool)
+@routes.add("PUT", "/v1/config", body=dict[str, Any], response=bool)
 async def put(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Write a configuration entry. With ``?cas=``, only if its ModifyIndex matches."""
     kind, name, entry = checked_entry(await body_as(ctx, request, dict[str, Any]))
@@ -66,14 +66,14 @@ def _needs(ctx: Context, request: web.Request) -> tuple[Need, ...]:
     return () if need is None else (need,)
 
 
-@routes.add("GET", "/v1/config/{kind}/{name:.*}", access=by_path(_needs), answer=dict[str, Any])
+@routes.add("GET", "/v1/config/{kind}/{name:.*}", access=by_path(_needs), response=dict[str, Any])
 async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A configuration entry."""
     kind, name = _known_kind(request), request.match_info["name"]
     reading = await read(ctx, request, "config.get", {"kind": kind, "name": name}, rows=False)
     if reading.raw is None:
         raise HttpError(404, f'Config entry not found for "{kind}" / "{name}"', reading.headers)
-    return answer(reading, (await with_status(ctx, [_shown(reading.value)]))[0])
+    return query_response(reading, (await with_status(ctx, [_shown(reading.value)]))[0])
 
 
 def _shown(entry: dict[str, Any]) -> dict[str, Any]:
@@ -82,7 +82,7 @@ def _shown(entry: dict[str, Any]) -> dict[str, Any]:
     return {key: {} for key in kind.always_shown} | entry if kind is not None else entry
 
 
-@routes.add("GET", "/v1/config/{kind:[^/]*}", answer=list[dict[str, Any]])
+@routes.add("GET", "/v1/config/{kind:[^/]*}", response=list[dict[str, Any]])
 async def list_kind(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All entries of a kind, or of all kinds if the kind is empty."""
     kind = _known_kind(request) if request.match_info["kind"] else ""
@@ -92,10 +92,10 @@ async def list_kind(ctx: Context, request: web.Request) -> web.StreamResponse:
         entries += (await ctx.backend.query("config.list", {"kind": INTENTIONS})).value
         entries.sort(key=lambda entry: (entry["Kind"], entry["Name"]))
     shown = await with_status(ctx, [_shown(entry) for entry in entries])
-    return answer(reading, filtered(shown, reading.options, dict[str, Any]))
+    return query_response(reading, filtered(shown, reading.options, dict[str, Any]))
 
 
-@routes.add("DELETE", "/v1/config/{kind}/{name:.+}", answer=bool | Empty)
+@routes.add("DELETE", "/v1/config/{kind}/{name:.+}", response=bool | Empty)
 async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete a configuration entry. With ``?cas=``, only if its ModifyIndex matches."""
     cas = cas_index(request)
@@ -112,7 +112,7 @@ class Overrides(Wire, frozen=True):
     override_mesh_gateway: dict[str, str] = {}
 
 
-@routes.add("GET POST", "/v1/discovery-chain/{service}", access=to_read("service"), answer=ChainAnswer)
+@routes.add("GET POST", "/v1/discovery-chain/{service}", access=to_read("service"), response=ChainResponse)
 async def discovery_chain(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A service's discovery chain, compiled from its configuration entries."""
     overrides = await body_as(ctx, request, Overrides, optional=True) if request.method == "POST" else Overrides()
@@ -139,4 +139,4 @@ async def discovery_chain(ctx: Context, request: web.Request) -> web.StreamRespo
         for node in chain["Nodes"].values():
             if "Resolver" in node:
                 node["Resolver"]["ConnectTimeout"] = timeout
-    return answer(reading, {"Chain": chain})
+    return query_response(reading, {"Chain": chain})

@@ -10,14 +10,14 @@ import msgspec
 from aiohttp import web
 
 from node.access.needs import node_write
-from node.http.answers.agent import DIMENSIONS, Coordinate, DatacenterCoords, NodeCoord
 from node.http.context import BODY, FILTER, OPEN_WHOLE, Context, Routes, to_read
 from node.http.endpoints.registrations import check_datacenter
 from node.http.errors import BadRequest, HttpError
 from node.http.options import path_part
 from node.http.permit import COVERED, permit
-from node.http.reading import answer, read
+from node.http.reading import query_response, read
 from node.http.respond import empty, json_response
+from node.http.responses.agent import DIMENSIONS, Coordinate, DatacenterCoords, NodeCoord
 from node.http.writing import body_as, write
 from raftstate.model.catalog import SERF_HEALTH, Check
 from raftstate.model.kv import KVEntry
@@ -55,7 +55,7 @@ async def _entries(ctx: Context) -> list[NodeCoord]:
     ]
 
 
-@routes.add("GET", "/v1/coordinate/datacenters", access=OPEN_WHOLE, answer=list[DatacenterCoords])
+@routes.add("GET", "/v1/coordinate/datacenters", access=OPEN_WHOLE, response=list[DatacenterCoords])
 async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The servers' coordinates by datacenter."""
     servers = await ctx.backend.query("catalog.service", {"service": "consul"}, mode="stale")
@@ -65,14 +65,14 @@ async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response([{"Datacenter": datacenter, "AreaID": "wan", "Coordinates": entries}])
 
 
-@routes.add("GET", "/v1/coordinate/nodes", answer=list[NodeCoord])
+@routes.add("GET", "/v1/coordinate/nodes", response=list[NodeCoord])
 async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All nodes' coordinates."""
     reading = await read(ctx, request, "catalog.nodes")
-    return answer(reading, await _entries(ctx))
+    return query_response(reading, await _entries(ctx))
 
 
-@routes.add("GET", "/v1/coordinate/node/{node:.*}", access=to_read("node"), answer=list[NodeCoord])
+@routes.add("GET", "/v1/coordinate/node/{node:.*}", access=to_read("node"), response=list[NodeCoord])
 async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """One node's coordinates."""
     name = path_part(request, "node", "node name")
@@ -80,7 +80,7 @@ async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     found = [entry for entry in await _entries(ctx) if entry["Node"].lower() == name.lower()]
     if not found:
         raise HttpError(404, "", reading.headers)
-    return answer(reading, found)
+    return query_response(reading, found)
 
 
 @routes.add("PUT", "/v1/coordinate/update", body=CoordinateBody)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from node.http.answers.catalog import CatalogServiceRow, TargetGroup
 from node.http.context import FILTER, Context, Routes
 from node.http.instances import CatalogInstances
 from node.http.options import read_options
 from node.http.reading import filter_of
 from node.http.respond import filtered_by_acls, json_list, json_response
+from node.http.responses.catalog import CatalogServiceRow, TargetGroup
 from node.http.shapes import catalog_service_shape
 from raftstate.model.address import host_port
 from raftstate.model.catalog import InstanceHealth, flat
@@ -43,7 +43,7 @@ def target(row: InstanceHealth) -> TargetGroup:
     return {"targets": [host_port(host, service.port)], "labels": labels}
 
 
-@routes.add("GET", "/v1/discovery/prometheus", answer=list[TargetGroup])
+@routes.add("GET", "/v1/discovery/prometheus", response=list[TargetGroup])
 async def prometheus(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Targets for Prometheus' ``http_sd_configs``, filtered by ``?service=`` (repeatable) and ``?tag=``.
 

@@ -45,7 +45,7 @@ class Event(Wire, frozen=True):
     l_time: int = msgspec.field(default=0, name="LTime")
 
 
-@routes.add("PUT", "/v1/event/fire/{name:.*}", access=to_write("event", "name"), body=bytes, answer=Event)
+@routes.add("PUT", "/v1/event/fire/{name:.*}", access=to_write("event", "name"), body=bytes, response=Event)
 async def fire(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Fire an event. ``?node=``, ``?service=`` and ``?tag=`` are regular expressions that select recipients."""
     name, query = path_part(request, "name", "name"), request.query
@@ -93,7 +93,7 @@ def concerns(ctx: Context, event: Event) -> bool:
     )
 
 
-@routes.add("GET", "/v1/event/list", answer=list[Event])
+@routes.add("GET", "/v1/event/list", response=list[Event])
 async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Recent events for this node, oldest first, filtered by ``?name=``. Supports blocking queries."""
     options, wanted = read_options(request.query, request.headers), request.query.get("name", "")

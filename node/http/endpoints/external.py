@@ -13,7 +13,7 @@ from node.verbs import ask
 routes = Routes("external nodes", read=FILTER)
 
 
-@routes.add("GET", "/v1/mesh/external", answer=list[ExternalNode])
+@routes.add("GET", "/v1/mesh/external", response=list[ExternalNode])
 async def external(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The nodes registered with ``external-node``, and which agent runs each check or why none does."""
     found = msgspec.convert(await ask(ctx.whole, ListExternal()), list[ExternalNode])

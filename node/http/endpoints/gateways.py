@@ -8,10 +8,10 @@ import msgspec
 from aiohttp import web
 
 from node.errors import NodeError
-from node.http.answers.catalog import HealthRow
 from node.http.context import FILTER, Context, Routes, to_read
 from node.http.endpoints.central_config import central_config
-from node.http.reading import answer, answer_rows, read
+from node.http.reading import query_response, read, rows_response
+from node.http.responses.catalog import HealthRow
 from node.http.shapes import health_shape
 from node.queries.gateways import certificate_statuses_of, entries_of, gateways_to, led_to_all
 from raftstate.chain.certificate_status import status_field
@@ -70,16 +70,16 @@ async def with_status(ctx: Context, entries: list[dict[str, Any]]) -> list[dict[
             for entry in entries
         ]
     has_gateway = any(entry["Kind"] == API_GATEWAY.name for entry in entries)
-    troubles = await _troubles(ctx) if has_gateway else {}
+    problems = await _problems(ctx) if has_gateway else {}
     return [
-        {**entry, "Status": status(entry["Kind"], entry["Name"], known, troubles.get(entry["Name"], ()))}
+        {**entry, "Status": status(entry["Kind"], entry["Name"], known, problems.get(entry["Name"], ()))}
         if entry["Kind"] in KINDS_WITH_STATUS and (entry["Kind"], entry["Name"]) in known
         else entry
         for entry in entries
     ]
 
 
-async def _troubles(ctx: Context) -> dict[str, list[str]]:
+async def _problems(ctx: Context) -> dict[str, list[str]]:
     """Return the problems of running sidecars and gateways, by service."""
     found: dict[str, list[str]] = {}
     try:
@@ -92,7 +92,7 @@ async def _troubles(ctx: Context) -> dict[str, list[str]]:
     return found
 
 
-async def ways_to(ctx: Context, service: str, entries: Entries) -> list[WayIn]:
+async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> list[WayIn]:
     """Return the ingress routes to a service, including those that reach it through another service's entries."""
     names = sorted((await ctx.whole.query("catalog.services", {}, mode="stale")).value)
     behind = {one for gateway in gateways(entries) for one, _, _ in services_behind(gateway, entries, names)}
@@ -109,7 +109,7 @@ async def ways_to(ctx: Context, service: str, entries: Entries) -> list[WayIn]:
     "GET",
     "/v1/catalog/gateway-services/{gateway:.*}",
     access=to_read("service", "gateway"),
-    answer=list[GatewayService] | None,
+    response=list[GatewayService] | None,
 )
 async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The services that a gateway routes to."""
@@ -117,8 +117,8 @@ async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResp
     reading = await read(ctx, request, "config.list", {"kind": ""}, rows=False)
     entries = await entries_of(ctx.whole)
     if (TERMINATING_GATEWAY.name, name) in entries:
-        return answer(reading, await _services_outside(ctx, name) or None)
-    led_to = await led_to_all(ctx.whole, ctx.agent.options.datacenter, name, entries)
+        return query_response(reading, await _external_services(ctx, name) or None)
+    routed_to = await led_to_all(ctx.whole, ctx.agent.options.datacenter, name, entries)
     kind = API_GATEWAY.name if (API_GATEWAY.name, name) in entries else INGRESS
     rows = [
         {
@@ -129,13 +129,13 @@ async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResp
             "Protocol": listener.protocol,
             "Hosts": hosts if kind == INGRESS or "*" not in hosts else [host for host in hosts if host != "*"],
         }
-        for service, listener, hosts in services_behind(name, entries, led_to)
+        for service, listener, hosts in services_behind(name, entries, routed_to)
         if ctx.may_read("service", service)
     ]
-    return answer(reading, rows or None)  # as in Consul
+    return query_response(reading, rows or None)  # as in Consul
 
 
-async def _services_outside(ctx: Context, gateway: str) -> list[dict[str, Any]]:
+async def _external_services(ctx: Context, gateway: str) -> list[dict[str, Any]]:
     links = (await ctx.whole.query("gateway.services", {"gateway": gateway})).decode(list[GatewayLink])
     head = {"Gateway": {"Name": gateway}, "GatewayKind": TERMINATING_GATEWAY.name}
     return [
@@ -145,7 +145,7 @@ async def _services_outside(ctx: Context, gateway: str) -> list[dict[str, Any]]:
     ]
 
 
-@routes.add("GET", "/v1/health/ingress/{service:.*}", answer=list[HealthRow])
+@routes.add("GET", "/v1/health/ingress/{service:.*}", response=list[HealthRow])
 async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The gateways that route to a service, with their health."""
     service = request.match_info["service"]
@@ -159,4 +159,4 @@ async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
 
     # Always pass a function, to bypass the response cache: its key is the reading, which does not cover the gateways.
     change = await central_config(ctx, request) or (lambda row: row)
-    return await answer_rows(ctx, request, reading, rows, health_shape, HealthRow, change)
+    return await rows_response(ctx, request, reading, rows, health_shape, HealthRow, change)

@@ -6,13 +6,13 @@ from typing import Any
 
 from aiohttp import web
 
-from node.http.answers.catalog import HealthRow
 from node.http.context import FILTER, Context, Routes
 from node.http.endpoints.central_config import central_config
 from node.http.errors import BadRequest
 from node.http.options import about_instances, query_about, query_bool
-from node.http.reading import Reading, answer, answer_rows, filter_of, near_place, nearest, read, with_meta
+from node.http.reading import Reading, filter_of, near_place, nearest, query_response, read, rows_response, with_meta
 from node.http.respond import json_list
+from node.http.responses.catalog import HealthRow
 from node.http.shapes import check_row, health_shape
 from node.queries.nearness import Place, place_of_instance
 from raftstate.model.catalog import PASSING, STATUSES, Check, InstanceHealth, Node
@@ -39,16 +39,16 @@ async def _instances(ctx: Context, request: web.Request, query: str, params: dic
         found = with_meta(found, reading.options, lambda row: row.node.meta)
         return nearest(found, here, place_of_instance)
 
-    return await answer_rows(ctx, request, reading, rows, health_shape, HealthRow, central)
+    return await rows_response(ctx, request, reading, rows, health_shape, HealthRow, central)
 
 
-@routes.add("GET", "/v1/health/service/{service:.*}", answer=list[HealthRow])
+@routes.add("GET", "/v1/health/service/{service:.*}", response=list[HealthRow])
 async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A service's instances with their health."""
     return await _instances(ctx, request, "health.service", about_instances(request))
 
 
-@routes.add("GET", "/v1/health/connect/{service:.*}", answer=list[HealthRow])
+@routes.add("GET", "/v1/health/connect/{service:.*}", response=list[HealthRow])
 async def connect(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The proxies and Connect-native instances that serve a service, with their health."""
     return await _instances(ctx, request, "health.connect", query_about(request, "service"))
@@ -65,22 +65,22 @@ async def _checks(ctx: Context, reading: Reading) -> web.Response:
     # A check does not include its node's locality, so only the checks of the node itself are sorted first.
     rows = nearest(rows, here, lambda row: Place(row.node))
     keep = filter_of(reading.options, Check)
-    return answer(reading, await json_list(rows, check_row, keep))
+    return query_response(reading, await json_list(rows, check_row, keep))
 
 
-@routes.add("GET", "/v1/health/node/{node:.*}", answer=list[Check])
+@routes.add("GET", "/v1/health/node/{node:.*}", response=list[Check])
 async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All checks of a node."""
     return await _checks(ctx, await read(ctx, request, "health.node", query_about(request, "node")))
 
 
-@routes.add("GET", "/v1/health/checks/{service:.*}", answer=list[Check])
+@routes.add("GET", "/v1/health/checks/{service:.*}", response=list[Check])
 async def checks(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The checks of a service's instances."""
     return await _checks(ctx, await read(ctx, request, "health.checks", query_about(request, "service")))
 
 
-@routes.add("GET", "/v1/health/state/{state:.*}", answer=list[Check])
+@routes.add("GET", "/v1/health/state/{state:.*}", response=list[Check])
 async def state(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All checks in a state."""
     wanted = request.match_info["state"]

@@ -9,14 +9,14 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from node.access.needs import Need, intention_need
-from node.http.answers.common import Created
-from node.http.answers.connect import HttpMatchRow, IntentionCheck, IntentionRow, PermissionRow
 from node.http.context import COMMAND, FILTER, Context, Routes, by_path
 from node.http.errors import BadRequest, HttpError
 from node.http.ids import new_id, uuid_of
-from node.http.permit import refuse_blind
-from node.http.reading import Reading, answer, filtered, read
+from node.http.permit import require_any_read
+from node.http.reading import Reading, filtered, query_response, read
 from node.http.respond import json_response
+from node.http.responses.common import Created
+from node.http.responses.connect import HttpMatchRow, IntentionCheck, IntentionRow, PermissionRow
 from node.http.writing import body_as, write
 from proxy.authz import check_permission, compile_policy
 from raftstate.acl import READ
@@ -132,11 +132,11 @@ class IntentionBody(Intention, frozen=True, kw_only=True):
         return Intention(**given)
 
 
-@routes.add("GET", "/v1/connect/intentions", answer=list[IntentionRow])
+@routes.add("GET", "/v1/connect/intentions", response=list[IntentionRow])
 async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All intentions, highest precedence first."""
     reading = await read(ctx, request, "intentions.list")
-    return answer(reading, filtered([shape(row) for row in _rows(reading)], reading.options, IntentionRow))
+    return query_response(reading, filtered([shape(row) for row in _rows(reading)], reading.options, IntentionRow))
 
 
 def _rows(reading: Reading) -> list[Intention]:
@@ -146,7 +146,7 @@ def _rows(reading: Reading) -> list[Intention]:
     return rows
 
 
-@routes.add("POST", "/v1/connect/intentions", body=IntentionBody, answer=Created)
+@routes.add("POST", "/v1/connect/intentions", body=IntentionBody, response=Created)
 async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create an intention. Fails if one already exists for the source and destination."""
     body = (await body_as(ctx, request, IntentionBody)).intention()
@@ -159,7 +159,7 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response({"ID": stored["ID"]})
 
 
-@routes.add("GET", "/v1/connect/intentions/exact", answer=IntentionRow)
+@routes.add("GET", "/v1/connect/intentions/exact", response=IntentionRow)
 async def get_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The intention for a source and a destination."""
     source, destination = _pair(request)
@@ -167,7 +167,7 @@ async def get_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
     return _one(request, await read(ctx, request, "intentions.exact", params, rows=False))
 
 
-@routes.add("PUT", "/v1/connect/intentions/exact", body=IntentionBody, answer=bool)
+@routes.add("PUT", "/v1/connect/intentions/exact", body=IntentionBody, response=bool)
 async def put_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create or replace the intention for a source and a destination."""
     source, destination = _pair(request)
@@ -185,7 +185,7 @@ async def put_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(True)
 
 
-@routes.add("DELETE", "/v1/connect/intentions/exact", answer=bool)
+@routes.add("DELETE", "/v1/connect/intentions/exact", response=bool)
 async def delete_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete the intention for a source and a destination. Succeeds if there is none."""
     source, destination = _pair(request)
@@ -197,7 +197,9 @@ def _match_needs(ctx: Context, request: web.Request) -> list[Need]:
     return [intention_need(name.rpartition("/")[2], READ) for name in request.query.getall("name", [])]
 
 
-@routes.add("GET", "/v1/connect/intentions/match", access=by_path(_match_needs), answer=dict[str, list[IntentionRow]])
+@routes.add(
+    "GET", "/v1/connect/intentions/match", access=by_path(_match_needs), response=dict[str, list[IntentionRow]]
+)
 async def match(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The intentions that match a source or destination, highest precedence first."""
     by = request.query.get("by", "")
@@ -215,14 +217,14 @@ async def match(ctx: Context, request: web.Request) -> web.StreamResponse:
         )
         found[reference] = [shape(row) for row in _rows(reading)]
     assert reading is not None
-    return answer(reading, found)
+    return query_response(reading, found)
 
 
 def _check_needs(ctx: Context, request: web.Request) -> tuple[Need]:
     return (Need("service", READ, request.query.get("destination", "").rpartition("/")[2]),)
 
 
-@routes.add("GET", "/v1/connect/intentions/check", access=by_path(_check_needs, whole=True), answer=IntentionCheck)
+@routes.add("GET", "/v1/connect/intentions/check", access=by_path(_check_needs, whole=True), response=IntentionCheck)
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Check whether a source may connect to a destination. As in Consul, L7 intentions count as deny."""
     source, destination = _pair(request)
@@ -234,7 +236,7 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     policy = compile_policy(reading.decode(list[Intention]), ctx.agent.options.default_allow)
     decision = policy.decide_l4(Identity(service=source_service, instance=source_instance), service, instance)
     # Reason is a Lictor extension, worded as in the sidecar's log.
-    return answer(reading, {"Allowed": decision.allowed, "Reason": decision.reason})
+    return query_response(reading, {"Allowed": decision.allowed, "Reason": decision.reason})
 
 
 async def resolved(ctx: Context, reference: str) -> tuple[str, str]:
@@ -245,7 +247,7 @@ async def resolved(ctx: Context, reference: str) -> tuple[str, str]:
     return str(found["Service"]), str(found["Instance"])
 
 
-@routes.add("GET", "/v1/connect/intentions/{id}", answer=IntentionRow)
+@routes.add("GET", "/v1/connect/intentions/{id}", response=IntentionRow)
 async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     """An intention by id."""
     return _one(request, await read(ctx, request, "intentions.get", {"id": _id(request)}, rows=False))
@@ -254,12 +256,12 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
 def _one(request: web.Request, reading: Reading) -> web.Response:
     row = reading.optional(Intention)
     if row is None:
-        refuse_blind(request, INTENTION)
+        require_any_read(request, INTENTION)
         raise HttpError(404, "Intention not found", reading.headers)
-    return answer(reading, shape(row))
+    return query_response(reading, shape(row))
 
 
-@routes.add("PUT", "/v1/connect/intentions/{id}", body=IntentionBody, answer=Created)
+@routes.add("PUT", "/v1/connect/intentions/{id}", body=IntentionBody, response=Created)
 async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Change an intention by id."""
     intention_id = _id(request)
@@ -269,7 +271,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     held = await ctx.backend.query("intentions.get", {"id": intention_id})
     old = held.decode(Intention) if held.raw is not None else None
     if old is None:
-        refuse_blind(request, INTENTION)
+        require_any_read(request, INTENTION)
         raise HttpError(500, f"Cannot modify non-existent intention: '{intention_id}'")
     if body.destination_name and name_of(body.destination_name, "DestinationName") != old.destination_name:
         raise HttpError(500, "Cannot modify DestinationNS or DestinationName for an intention once it exists.")
@@ -287,7 +289,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response({"ID": stored["ID"]})
 
 
-@routes.add("DELETE", "/v1/connect/intentions/{id}", answer=bool)
+@routes.add("DELETE", "/v1/connect/intentions/{id}", response=bool)
 async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete an intention by ID. Fails if it does not exist."""
     intention_id = _id(request)

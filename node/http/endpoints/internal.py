@@ -8,12 +8,12 @@ from typing import Any, TypedDict
 
 from aiohttp import web
 
-from node.http.answers.catalog import HealthRow
 from node.http.context import FILTER, Context, Routes, to_read
 from node.http.instances import CatalogInstances
 from node.http.options import path_part
-from node.http.reading import answer, read
+from node.http.reading import query_response, read
 from node.http.respond import filtered_by_acls, json_list
+from node.http.responses.catalog import HealthRow
 from node.http.shapes import health_shape
 from proxy.authz import compile_policy
 from raftstate.model.catalog import CRITICAL, KIND_CONNECT_PROXY, PASSING, WARNING, InstanceHealth
@@ -72,7 +72,7 @@ SERVICES_MAX = 1000
 """Maximum number of services considered for a topology. A larger catalog is truncated."""
 
 
-def _cut_off(rows: Iterable[InstanceHealth]) -> set[tuple[str, str]]:
+def _unreachable(rows: Iterable[InstanceHealth]) -> set[tuple[str, str]]:
     """Return node and id of the instances whose sidecar is critical."""
     return {
         (row.node.node, row.service.proxy.destination_service_id)
@@ -81,7 +81,7 @@ def _cut_off(rows: Iterable[InstanceHealth]) -> set[tuple[str, str]]:
     }
 
 
-def _summary(name: str, rows: list[InstanceHealth], cut_off: Container[tuple[str, str]] = ()) -> ServiceSummary:
+def _summary(name: str, rows: list[InstanceHealth], unreachable: Container[tuple[str, str]] = ()) -> ServiceSummary:
     statuses = [row.status() for row in rows]
     return {
         "Kind": rows[0].service.kind if rows else "",
@@ -94,7 +94,9 @@ def _summary(name: str, rows: list[InstanceHealth], cut_off: Container[tuple[str
         "ChecksWarning": statuses.count(WARNING),
         "ChecksCritical": statuses.count(CRITICAL),
         "ConnectedWithProxy": False,
-        "Unreachable": sum(row.status() != CRITICAL and (row.node.node, row.service.id) in cut_off for row in rows),
+        "Unreachable": sum(
+            row.status() != CRITICAL and (row.node.node, row.service.id) in unreachable for row in rows
+        ),
     }
 
 
@@ -107,24 +109,24 @@ async def _summaries(ctx: Context, names: Iterable[str]) -> tuple[dict[str, list
     return found, instances.filtered
 
 
-@routes.add("GET", "/v1/internal/ui/services", answer=list[ServiceSummary])
+@routes.add("GET", "/v1/internal/ui/services", response=list[ServiceSummary])
 async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All services, with the health of their instances."""
     reading = await read(ctx, request, "catalog.services", {}, rows=False)
     found, hidden = await _summaries(ctx, reading.raw)
     reading.headers |= filtered_by_acls(hidden)
-    cut_off = _cut_off(row for rows in found.values() for row in rows)
-    return answer(reading, await json_list(list(found.items()), lambda item: _summary(*item, cut_off)))
+    unreachable = _unreachable(row for rows in found.values() for row in rows)
+    return query_response(reading, await json_list(list(found.items()), lambda item: _summary(*item, unreachable)))
 
 
-@routes.add("GET", "/v1/internal/ui/locks", answer=list[KVEntry])
+@routes.add("GET", "/v1/internal/ui/locks", response=list[KVEntry])
 async def locks(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The keys that sessions have locked, without their values."""
     reading = await read(ctx, request, "kv.locked", rows=False)
-    return answer(reading, reading.raw)
+    return query_response(reading, reading.raw)
 
 
-@routes.add("GET", "/v1/internal/ui/service-topology/{service:.*}", access=to_read("service"), answer=Topology)
+@routes.add("GET", "/v1/internal/ui/service-topology/{service:.*}", access=to_read("service"), response=Topology)
 async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A service's downstreams and upstreams, derived from proxy registrations and intentions."""
     name = path_part(request, "service", "service name")
@@ -164,7 +166,7 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
         "Instances": [health_shape(row) for row in own],
     }
     reading.headers |= filtered_by_acls(hidden)
-    return answer(reading, body)
+    return query_response(reading, body)
 
 
 def _neighbour(name: str, rows: list[InstanceHealth], decision: Any, source: str) -> Neighbour:

@@ -11,7 +11,7 @@ from node.access.needs import Need
 from node.http.context import COMMAND, FILTER, OPEN, Access, Context, Routes
 from node.http.errors import BadRequest, HttpError
 from node.http.options import path_part, query_uint
-from node.http.reading import Reading, answer, read
+from node.http.reading import Reading, query_response, read
 from node.http.respond import json_response
 from node.http.writing import read_body, write
 from raftstate.acl import READ
@@ -46,7 +46,9 @@ def decoded_value(ctx: Context, key: str, value: str) -> bytes:
     return decoded
 
 
-@routes.add("GET", "/v1/kv/{key:.*}", access=Access("filter", _needs), answer=list[KVEntry | str], text="text/plain")
+@routes.add(
+    "GET", "/v1/kv/{key:.*}", access=Access("filter", _needs), response=list[KVEntry | str], text="text/plain"
+)
 async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Read a key. ``?recurse`` returns all keys under a prefix, and ``?keys`` only their names."""
     key: str = request.match_info["key"]
@@ -54,13 +56,13 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
         params = {"prefix": key, "separator": request.query.get("separator", "")}
         reading = await read(ctx, request, "kv.keys", params, rows=False)
         names = [name for name in reading.value if _is_shown(name, key)]
-        return answer(reading, names) if names or not key else _missing(reading)
+        return query_response(reading, names) if names or not key else _missing(reading)
     if "recurse" in request.query:
         reading = await read(ctx, request, "kv.list", {"prefix": key}, rows=False)
         rows = reading.raw
         if OWN_KEYS.startswith(key):
             rows = [row for row in reading.decode(list[KVEntry]) if _is_shown(row.key, key)]
-        return answer(reading, rows) if rows else _missing(reading)
+        return query_response(reading, rows) if rows else _missing(reading)
     if not key:
         raise BadRequest("Missing key name")
     reading = await read(ctx, request, "kv.get", {"key": key}, rows=False)
@@ -70,10 +72,10 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     if "raw" in request.query:
         headers = reading.headers | {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"}
         return web.Response(body=entry.value or b"", headers=headers, content_type="text/plain")
-    return answer(reading, [entry])
+    return query_response(reading, [entry])
 
 
-@routes.add("GET PUT DELETE", "/v1/kv", access=OPEN, answer=Never)
+@routes.add("GET PUT DELETE", "/v1/kv", access=OPEN, response=Never)
 async def without_slash(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Redirect to ``/v1/kv/``."""
     query = f"?{request.rel_url.raw_query_string}" if request.query_string else ""
@@ -89,7 +91,7 @@ def _missing(reading: Reading) -> web.Response:
     return web.Response(status=404, headers=reading.headers)
 
 
-@routes.add("PUT", "/v1/kv/{key:.*}", body=bytes, answer=bool)
+@routes.add("PUT", "/v1/kv/{key:.*}", body=bytes, response=bool)
 async def put(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Set a key and its ``?flags=``. ``?cas=``, ``?acquire=`` and ``?release=`` make the write conditional."""
     key = path_part(request, "key", "key name")
@@ -122,7 +124,7 @@ async def _value(ctx: Context, request: web.Request, key: str) -> bytes:
         raise HttpError(413, text, error.headers) from None
 
 
-@routes.add("DELETE", "/v1/kv/{key:.*}", answer=bool)
+@routes.add("DELETE", "/v1/kv/{key:.*}", response=bool)
 async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete a key, or with ``?recurse`` all keys under a prefix."""
     key, cas = request.match_info["key"], query_uint(request, "cas")

@@ -12,13 +12,13 @@ from aiohttp import web
 
 from node.access.needs import Need
 from node.errors import Refused
-from node.http.answers.mesh import MeshSeen, MeshTraffic
 from node.http.context import FILTER, OPERATOR_READ, Context, Routes, to_write
 from node.http.endpoints.intentions import IntentionBody, name_of, prepared
 from node.http.errors import BadRequest
 from node.http.options import path_part, read_options
 from node.http.permit import permit
 from node.http.respond import filtered_by_acls, json_response, query_headers
+from node.http.responses.mesh import MeshSeen, MeshTraffic
 from node.http.writing import body_as
 from node.mesh.reports import SEEN, TAP, TapReply, TapRequest
 from node.mesh.simulate import Effect, changed, simulated
@@ -33,7 +33,7 @@ _STATUS = re.compile(r"[1-5](xx|[0-9]{2})|0")
 _FILTERS = ("source", "path", "method", "status")
 
 
-@routes.add("GET", "/v1/mesh/traffic", answer=MeshTraffic)
+@routes.add("GET", "/v1/mesh/traffic", response=MeshTraffic)
 async def traffic(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Call, error and rejection rates between services, from all sidecars. Supports blocking queries."""
     options = read_options(request.query, request.headers)
@@ -43,7 +43,7 @@ async def traffic(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(value, headers=headers | filtered_by_acls(ctx.mesh.filtered))
 
 
-@routes.add("GET", "/v1/mesh/seen", access=OPERATOR_READ, answer=MeshSeen)
+@routes.add("GET", "/v1/mesh/seen", access=OPERATOR_READ, response=MeshSeen)
 async def seen(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All calls between services that the agents have recorded, with methods and paths where known."""
     return json_response(await ctx.whole.operator(SEEN, {}))
@@ -60,7 +60,7 @@ class SimulateBody(Wire, frozen=True):
     """``allow`` or ``deny`` for calls that match no intention; empty keeps the current default."""
 
 
-@routes.add("PUT", "/v1/mesh/simulate", body=SimulateBody, answer=list[Effect])
+@routes.add("PUT", "/v1/mesh/simulate", body=SimulateBody, response=list[Effect])
 async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Predict which observed calls a change of intentions would block or allow, without applying it."""
     body = await body_as(ctx, request, SimulateBody, optional=True)
@@ -108,7 +108,7 @@ def _intention(body: IntentionBody) -> Intention:
     return prepared(row, **sides)
 
 
-@routes.add("GET", "/v1/mesh/tap/{service:.*}", access=to_write("service"), answer=bytes, streams=True)
+@routes.add("GET", "/v1/mesh/tap/{service:.*}", access=to_write("service"), response=bytes, streams=True)
 async def tap(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Stream the calls to a service from all its sidecars, as JSON lines. Empty lines are keepalives.
 

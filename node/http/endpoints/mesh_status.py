@@ -13,11 +13,11 @@ from aiohttp import web
 from node.config import is_loopback
 from node.errors import BadRequest, NodeError, NoLeader
 from node.external.verbs import NO_AGENT, ExternalNode, ListExternal
-from node.http.answers.mesh import MeshStatus
 from node.http.context import FILTER, Context, Routes
 from node.http.instances import CatalogInstances
 from node.http.respond import filtered_by_acls, json_response
-from node.mesh.troubles import STOPPED, Mesh, troubles
+from node.http.responses.mesh import MeshStatus
+from node.mesh.problems import STOPPED, Mesh, find_problems
 from node.queries.gateways import certificate_statuses_of, entries_of
 from node.server_names import SERVER_SERVICE
 from node.verbs import AskHealth, ask
@@ -40,7 +40,7 @@ from raftstate.model.intention import Intention
 routes = Routes("mesh status", read=FILTER)
 Pairs = frozenset[tuple[str, str]]
 """Sources and destinations."""
-ANSWER_S = 1.5
+TIMEOUT_S = 1.5
 """Timeout after which the servers count as unreachable."""
 SILENT_S = 3.0
 """A server counts as down when the leader has not heard from it for this long."""
@@ -50,7 +50,7 @@ SILENT_NODES_MAX = 100
 """Maximum number of unresponsive nodes whose services are examined."""
 
 
-@routes.add("GET", "/v1/mesh/status", answer=MeshStatus)
+@routes.add("GET", "/v1/mesh/status", response=MeshStatus)
 async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Counts of servers, agents, services and sidecars, and current problems. Works without a leader.
 
@@ -63,17 +63,17 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
     traffic: dict[str, Any] = {"Pairs": [], "Sidecars": [], "Silent": []}
     hidden = False
     try:
-        async with asyncio.timeout(ANSWER_S if lost else None):
+        async with asyncio.timeout(TIMEOUT_S if lost else None):
             mesh, counts, hidden = await _mesh(ctx, lost)
     except (NodeError, TimeoutError):
         if not lost:
             raise
         mesh = Mesh(traffic, _is_local(ctx), lost)
-    found = troubles(mesh)
+    found = find_problems(mesh)
     if not is_fresh and not lost and all(one.level > STOPPED for one in found):
         await ctx.mesh.refresh()
         mesh, counts, hidden = await _mesh(ctx, lost)
-        found = troubles(mesh)
+        found = find_problems(mesh)
     return json_response({**counts, "Troubles": found}, headers=filtered_by_acls(hidden))
 
 
@@ -82,7 +82,7 @@ async def _lost_quorum(ctx: Context) -> str:
     if ctx.backend.contact().known_leader:
         return ""
     try:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await ctx.whole.query("catalog.datacenters")
     except NoLeader as error:
         return str(error).removeprefix("No cluster leader: ")
@@ -142,7 +142,7 @@ def _is_local(ctx: Context) -> bool:
 async def _external(ctx: Context) -> list[ExternalNode]:
     """Return the external nodes; none if the servers do not respond."""
     try:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(TIMEOUT_S):
             found = msgspec.convert(await ask(ctx.whole, ListExternal()), list[ExternalNode])
     except (NodeError, TimeoutError):
         return []
@@ -150,7 +150,7 @@ async def _external(ctx: Context) -> list[ExternalNode]:
 
 
 async def _exposed_keys(ctx: Context) -> list[ExposedKey]:
-    """Return the private keys that were stored in plain text; none if an older server answers."""
+    """Return the private keys that were stored in plain text; none if the server is of an older release."""
     try:
         return (await ctx.whole.query("config.exposed_keys", mode="stale")).decode(list[ExposedKey])
     except BadRequest:
@@ -165,7 +165,7 @@ def _is_sidecars(name: str, services: Container[str]) -> bool:
 async def _silent_servers(ctx: Context) -> frozenset[str]:
     """Return the servers that the leader has lost contact with. Their checks turn critical a few seconds later."""
     try:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(TIMEOUT_S):
             health = await ask(ctx.whole, AskHealth())
     except (NodeError, TimeoutError):
         return frozenset()  # fall back on the health checks
@@ -189,13 +189,13 @@ async def _decided(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tuple[Pairs
 
     Return those that the intentions now allow, and those that have per-request permissions.
     """
-    judged = [(one["Source"], one["Destination"]) for one in pairs if one["LastRefusal"] or one["LastAudited"]]
+    denied = [(one["Source"], one["Destination"]) for one in pairs if one["LastRefusal"] or one["LastAudited"]]
     allowed, by_request = set(), set()
-    for destination in {to for _, to in judged}:
+    for destination in {to for _, to in denied}:
         params = {"by": "destination", "name": destination, "instance": "*"}
         rows = (await ctx.whole.query("intentions.match", params, mode="stale")).decode(list[Intention])
         policy = compile_policy(rows, ctx.agent.options.default_allow)
-        for source, to in judged:
+        for source, to in denied:
             if to == destination:
                 decision = policy.decide(Identity(service=source), destination, "")
                 if decision.permissions:

@@ -12,11 +12,11 @@ from typing import Any
 
 from aiohttp import web
 
-from node.http.answers.agent import AgentMetrics
 from node.http.context import AGENT_READ, Context, Routes
 from node.http.endpoints.agent import ask_shortly
 from node.http.endpoints.exposition import Sample, as_json, prometheus
 from node.http.respond import json_response
+from node.http.responses.agent import AgentMetrics
 from node.verbs import AskHealth, AskRows, AskStatus, AutopilotHealth
 from raftstate.model.public_certificate import PublicCertificate
 
@@ -159,7 +159,7 @@ def _acme_gauges(certificates: Iterable[PublicCertificate]) -> Iterator[Sample]:
             yield Sample("lictor.acme.expires_seconds", left_s, labels)
 
 
-@routes.add("GET", "/v1/agent/metrics", answer=AgentMetrics, text="text/plain")
+@routes.add("GET", "/v1/agent/metrics", response=AgentMetrics, text="text/plain")
 async def metrics(ctx: Context, request: web.Request) -> web.StreamResponse:
     """This node's metrics, as JSON or, with ``?format=prometheus``, as text."""
     samples = await gauges(ctx)

@@ -53,7 +53,7 @@ class LineQueue(logging.Handler):
         self.lines.put_nowait(text)
 
 
-@routes.add("GET", "/v1/agent/monitor", answer=bytes, streams=True)
+@routes.add("GET", "/v1/agent/monitor", response=bytes, streams=True)
 async def monitor(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Stream the agent's log. ``?loglevel=`` sets the minimum level, and ``?logjson`` selects JSON lines.
 

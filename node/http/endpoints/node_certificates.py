@@ -31,7 +31,7 @@ class JoinTokenBody(Wire, frozen=True):
     ttl: str = msgspec.field(default="1h", name="TTL")
 
 
-@routes.add("PUT", "/v1/operator/join-token", body=JoinTokenBody, answer=JoinTokenAnswer)
+@routes.add("PUT", "/v1/operator/join-token", body=JoinTokenBody, response=JoinTokenAnswer)
 async def join_token(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create a join token for new hosts."""
     body = await body_as(ctx, request, JoinTokenBody, optional=True)
@@ -42,13 +42,13 @@ async def join_token(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(await ask(ctx.backend, MakeJoinToken(body.role, ttl_s)))
 
 
-@routes.add("PUT", "/v1/operator/node-ca/rotate", answer=RotationAnswer)
+@routes.add("PUT", "/v1/operator/node-ca/rotate", response=RotationAnswer)
 async def rotate(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Start rotating the node CA. Nodes switch to the new CA without a restart."""
     return json_response(await ask(ctx.backend, RotateNodeCa()))
 
 
-@routes.add("GET", "/v1/operator/node-ca", answer=RotationStatus)
+@routes.add("GET", "/v1/operator/node-ca", response=RotationStatus)
 async def rotation_status(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The progress of a node CA rotation, and the nodes that it is waiting for."""
     return json_response(await ask(ctx.backend, AskNodeCa()))

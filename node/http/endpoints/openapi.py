@@ -40,8 +40,8 @@ _BLOCKING = (
 def describe(table: list[Route], version: str) -> dict[str, Any]:
     """Return the OpenAPI 3.1 document of a route table."""
     bodies = dict.fromkeys(route.body for route in table if route.body not in (None, bytes))
-    answers = dict.fromkeys(route.answer for route in table if route.answer not in (None, bytes, Never))
-    kinds = list(bodies | answers)
+    responses = dict.fromkeys(route.response for route in table if route.response not in (None, bytes, Never))
+    kinds = list(bodies | responses)
     shapes, components = msgspec.json.schema_components(kinds, ref_template="#/components/schemas/{name}")
     taken = msgspec.json.schema_components(bodies)[1]
     for name, component in components.items():
@@ -93,10 +93,10 @@ def _operation(
 
 def _responses(route: Route, schemas: dict[Any, dict[str, Any]]) -> dict[str, Any]:
     responses: dict[str, Any] = {}
-    for status in () if route.answer is Never else route.statuses:
+    for status in () if route.response is Never else route.statuses:
         response: dict[str, Any] = {"description": _MEANINGS.get(status, "Done.")}
-        if route.answer is not None:
-            content = {_media(route.answer): {"schema": schemas.get(route.answer, {})}}
+        if route.response is not None:
+            content = {_media(route.response): {"schema": schemas.get(route.response, {})}}
             response["content"] = content | ({route.text: {"schema": {}}} if route.text else {})
         responses[str(status)] = response
     responses["default"] = {
@@ -118,7 +118,7 @@ def _document(version: str) -> dict[str, Any]:
     return describe(all_routes(), version)
 
 
-@routes.add("GET", "/v1/openapi.json", answer=dict[str, Any])
+@routes.add("GET", "/v1/openapi.json", response=dict[str, Any])
 async def openapi(ctx: Context, request: web.Request) -> web.StreamResponse:
     """This OpenAPI document."""
     return json_response(await asyncio.to_thread(_document, ctx.options.lictor_version))

@@ -10,13 +10,13 @@ from typing import Any, TypedDict
 from aiohttp import web
 
 from node.errors import NodeError
-from node.http.answers.common import FreshnessRow
 from node.http.body import ReadBack
 from node.http.context import OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.errors import BadRequest, HttpError
 from node.http.instances import CatalogInstances
 from node.http.options import cas_index
 from node.http.respond import freshness, json_response
+from node.http.responses.common import FreshnessRow
 from node.http.writing import body_as, write
 from node.input.consul_json import is_neutral
 from node.server.autopilot import DEFAULTS, state
@@ -42,7 +42,7 @@ from raftstate.model.wire import Wire, consul_name
 from raftstate.state.commands import SetAutopilot
 
 
-class TransferAnswer(TypedDict):
+class TransferResponse(TypedDict):
     """``/v1/operator/raft/transfer-leader``."""
 
     Success: bool
@@ -96,7 +96,7 @@ class Usage(FreshnessRow):
 routes = Routes("operator", read=OPERATOR_READ, write=OPERATOR_WRITE)
 
 
-@routes.add("GET", "/v1/operator/raft/configuration", answer=RaftConfiguration)
+@routes.add("GET", "/v1/operator/raft/configuration", response=RaftConfiguration)
 async def configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The Raft peers. With ``?stale``, any server responds, even without a leader."""
     if "stale" in request.query:
@@ -108,7 +108,7 @@ async def configuration(ctx: Context, request: web.Request) -> web.StreamRespons
     return json_response(found | {"Index": 0})  # Consul's is always 0
 
 
-@routes.add("DELETE", "/v1/operator/raft/peer", answer=bool)
+@routes.add("DELETE", "/v1/operator/raft/peer", response=bool)
 async def remove_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Remove a server: ``?id=`` or ``?address=``."""
     given = {name: request.query[name] for name in ("id", "address") if request.query.get(name)}
@@ -124,7 +124,7 @@ async def remove_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(True)
 
 
-@routes.add("PUT", "/v1/operator/raft/peer", answer=bool)
+@routes.add("PUT", "/v1/operator/raft/peer", response=bool)
 async def add_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Add a running server by ``?id=`` (its node name) and ``?address=``. It votes once it has caught up.
 
@@ -137,21 +137,21 @@ async def add_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(True)
 
 
-@routes.add("POST PUT", "/v1/operator/raft/transfer-leader", answer=TransferAnswer)
+@routes.add("POST PUT", "/v1/operator/raft/transfer-leader", response=TransferResponse)
 async def transfer_leader(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Transfer leadership to another server."""
     await ask(ctx.backend, TransferLeader(request.query.get("id", "")))
     return json_response({"Success": True})
 
 
-@routes.add("GET", "/v1/operator/autopilot/health", answer=AutopilotHealth, statuses=(200, 429))
+@routes.add("GET", "/v1/operator/autopilot/health", response=AutopilotHealth, statuses=(200, 429))
 async def autopilot_health(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The servers' health and failure tolerance. Returns 429 if the cluster is unhealthy."""
     health = await ask(ctx.backend, AskHealth())
     return json_response(health, status=200 if health.get("Healthy") else 429)
 
 
-@routes.add("GET", "/v1/operator/autopilot/state", answer=AutopilotState)
+@routes.add("GET", "/v1/operator/autopilot/state", response=AutopilotState)
 async def autopilot_state(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The autopilot state: the leader, the voters, and each server's health."""
     found = state(await ask(ctx.backend, AskHealth()))
@@ -164,7 +164,7 @@ async def autopilot_state(ctx: Context, request: web.Request) -> web.StreamRespo
     return json_response(found)
 
 
-@routes.add("GET", "/v1/operator/autopilot/configuration", answer=AutopilotSettings)
+@routes.add("GET", "/v1/operator/autopilot/configuration", response=AutopilotSettings)
 async def autopilot_configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The autopilot configuration: dead server cleanup and health thresholds."""
     return json_response(await ask(ctx.backend, AskSettings()))
@@ -195,7 +195,7 @@ _FIXED = {
 """Fields that cannot be changed through the API, each with the reason."""
 
 
-@routes.add("PUT", "/v1/operator/autopilot/configuration", body=AutopilotBody, answer=bool)
+@routes.add("PUT", "/v1/operator/autopilot/configuration", body=AutopilotBody, response=bool)
 async def set_autopilot_configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Update the autopilot configuration. With ``?cas=``, only if its ModifyIndex matches.
 
@@ -213,7 +213,7 @@ async def set_autopilot_configuration(ctx: Context, request: web.Request) -> web
     return json_response(done)
 
 
-@routes.add("GET", "/v1/operator/usage", answer=Usage)
+@routes.add("GET", "/v1/operator/usage", response=Usage)
 async def usage(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Counts of nodes, services and instances."""
     nodes = await ctx.backend.query("catalog.nodes", {})
@@ -239,7 +239,7 @@ class Partition(Wire, frozen=True):
     one_way: bool = False
 
 
-@routes.add("PUT", "/v1/operator/debug/partition", answer=Blocked)
+@routes.add("PUT", "/v1/operator/debug/partition", response=Blocked)
 async def partition(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Simulate a network partition between this node and the named nodes (local clusters only).
 

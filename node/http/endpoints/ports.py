@@ -8,9 +8,9 @@ import msgspec
 from aiohttp import web
 
 from node.errors import NodeError
-from node.http.answers.mesh import PortTrial
 from node.http.context import AGENT_READ, Context, Routes
 from node.http.respond import json_response
+from node.http.responses.mesh import PortProbe
 from node.mesh.reports import TRY, TrialReply, TrialRequest
 from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, Check, Node
 from raftstate.model.sidecar import TRIALS_MAX
@@ -21,7 +21,7 @@ NODES_MAX = 3
 """Maximum number of other hosts to test from."""
 
 
-@routes.add("GET", "/v1/mesh/ports", answer=list[PortTrial])
+@routes.add("GET", "/v1/mesh/ports", response=list[PortProbe])
 async def ports(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Test connections from other hosts to this host's sidecars. No data is sent."""
     own = ctx.agent.options.node
@@ -32,7 +32,7 @@ async def ports(ctx: Context, request: web.Request) -> web.StreamResponse:
     nodes = await _others(ctx) if callees else []
     replies = await asyncio.gather(*(_try(ctx, node, callees) for node in nodes))
     found = [
-        PortTrial(From=node, Service=service, Instance=instance, Address=one.address, Cause=one.cause, Text=one.text)
+        PortProbe(From=node, Service=service, Instance=instance, Address=one.address, Cause=one.cause, Text=one.text)
         for node, reply in zip(nodes, replies, strict=True)
         for (service, _, instance), one in zip(callees, reply.tried, strict=False)
     ]

@@ -8,18 +8,18 @@ from aiohttp import web
 from msgspec import field
 
 from node.backend import ReadMode, Reads
-from node.http.acl.middleware import shown_token
-from node.http.answers.catalog import HealthRow
-from node.http.answers.common import Answer, Created, FreshnessRow
+from node.http.acl.middleware import request_token
 from node.http.body import ReadBack
 from node.http.context import BODY, COMMAND, Context, Routes
 from node.http.endpoints.acl.shapes import HIDDEN
 from node.http.errors import BadRequest, NotFound
 from node.http.ids import new_id
 from node.http.options import query_bool, read_options
-from node.http.permit import BEARER, refuse_blind
-from node.http.reading import answer, consistency_name, headers_of, read
+from node.http.permit import BEARER, require_any_read
+from node.http.reading import consistency_name, headers_of, query_response, read
 from node.http.respond import empty, freshness, json_response
+from node.http.responses.catalog import HealthRow
+from node.http.responses.common import Created, FreshnessRow, ResponseBody
 from node.http.shapes import health_shape
 from node.http.write_permissions import permit_command
 from node.http.writing import body_as, request_id, write
@@ -51,7 +51,7 @@ class FailoverRow(TypedDict):
     Targets: list[dict[str, str]] | None
 
 
-class ServiceQueryRow(Answer, frozen=True, kw_only=True):
+class ServiceQueryRow(ResponseBody, frozen=True, kw_only=True):
     """The instances that a query selects."""
 
     service: str
@@ -72,7 +72,7 @@ class DnsRow(Wire, frozen=True):
     ttl: str = ""
 
 
-class PreparedQueryRow(Answer, frozen=True, kw_only=True):
+class PreparedQueryRow(ResponseBody, frozen=True, kw_only=True):
     """A prepared query."""
 
     id: str
@@ -145,13 +145,13 @@ async def _write(ctx: Context, request: web.Request, body: QueryBody, command: c
     """Write a query. If it has a token, it is sent to a server, which encrypts the secret."""
     if body.token:
         await permit_command(ctx, request, command)
-        written = await write_acl(ctx.whole, shown_token(request), command, request_id(request), body.token)
+        written = await write_acl(ctx.whole, request_token(request), command, request_id(request), body.token)
     else:
         written = await write(ctx, request, command)
     return str(written)
 
 
-@routes.add("POST", "/v1/query", body=QueryBody, answer=Created)
+@routes.add("POST", "/v1/query", body=QueryBody, response=Created)
 async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create a prepared query."""
     body = await body_as(ctx, request, QueryBody)
@@ -161,7 +161,7 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response({"ID": await _write(ctx, request, body, c.UpsertPreparedQuery(row))})
 
 
-@routes.add("PUT", "/v1/query/{id}", body=QueryBody, answer=None)
+@routes.add("PUT", "/v1/query/{id}", body=QueryBody, response=None)
 async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Replace a prepared query."""
     id = request.match_info["id"].lower()
@@ -170,7 +170,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     return empty()
 
 
-@routes.add("DELETE", "/v1/query/{id}", answer=None)
+@routes.add("DELETE", "/v1/query/{id}", response=None)
 async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete a prepared query."""
     await write(ctx, request, c.DeletePreparedQuery(request.match_info["id"].lower()))
@@ -199,7 +199,7 @@ async def _shown(ctx: Context, request: web.Request, rows: list[PreparedQuery]) 
     secrets: dict[str, str] = {}
     if bearer is not None and _manages(bearer):
         sealed = {query_name(row.id): row.sealed_token for row in rows if row.sealed_token}
-        secrets = await open_secrets(ctx.whole, shown_token(request), sealed)
+        secrets = await open_secrets(ctx.whole, request_token(request), sealed)
     return [query_row(row, secrets.get(query_name(row.id), HIDDEN) if row.token_hash else "") for row in rows]
 
 
@@ -207,22 +207,22 @@ def _manages(bearer: Bearer) -> bool:
     return bearer.authorizer.allows("acl", "", WRITE)
 
 
-@routes.add("GET", "/v1/query", answer=list[PreparedQueryRow])
+@routes.add("GET", "/v1/query", response=list[PreparedQueryRow])
 async def queries(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All prepared queries."""
     reading = await read(ctx, request, "prepared_query.list", rows=False)
-    return answer(reading, await _shown(ctx, request, reading.decode(list[PreparedQuery])))
+    return query_response(reading, await _shown(ctx, request, reading.decode(list[PreparedQuery])))
 
 
-@routes.add("GET", "/v1/query/{id}", answer=list[PreparedQueryRow])
+@routes.add("GET", "/v1/query/{id}", response=list[PreparedQueryRow])
 async def query(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A prepared query by id, in a list."""
     reading = await read(ctx, request, "prepared_query.get", {"id": request.match_info["id"]}, rows=False)
     row = reading.optional(PreparedQuery)
     if row is None:
-        refuse_blind(request, "query")
+        require_any_read(request, "query")
         raise NotFound(NOT_FOUND)
-    return answer(reading, await _shown(ctx, request, [row]))
+    return query_response(reading, await _shown(ctx, request, [row]))
 
 
 async def _may_read(ctx: Context, row: PreparedQuery) -> bool:
@@ -233,20 +233,20 @@ def _mode(request: web.Request) -> ReadMode:
     return cast(ReadMode, read_options(request.query, request.headers).mode)
 
 
-@routes.add("GET", "/v1/query/{id:.+}/explain", answer=ExplainedRow)
+@routes.add("GET", "/v1/query/{id:.+}/explain", response=ExplainedRow)
 async def explain(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The query that an ID or name resolves to, with its template rendered."""
     mode = _mode(request)
     row = await resolved(ctx.whole, request.match_info["id"], mode)
     if not await _may_read(ctx, row):
-        refuse_blind(request, "query")
+        require_any_read(request, "query")
         raise NotFound(NOT_FOUND)
     (shown,) = await _shown(ctx, request, [row])
     value: ExplainedRow = {"Query": shown, **freshness(ctx.backend.contact(), consistency_name(mode))}
     return json_response(value)
 
 
-@routes.add("GET", "/v1/query/{id:.+}/execute", answer=ExecutedRow)
+@routes.add("GET", "/v1/query/{id:.+}/execute", response=ExecutedRow)
 async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Run a query by its id or name."""
     limit = _limit(request)

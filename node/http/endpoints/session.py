@@ -8,13 +8,13 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from node.http.answers.common import Created
 from node.http.context import COMMAND, FILTER, Context, Routes
 from node.http.errors import BadRequest, HttpError, NotFound
 from node.http.ids import new_id
 from node.http.options import path_part, query_about
-from node.http.reading import answer, read
+from node.http.reading import query_response, read
 from node.http.respond import json_response
+from node.http.responses.common import Created
 from node.http.writing import body_as, write
 from raftstate.model.durations import given_duration_s, parse_duration_s
 from raftstate.model.kv import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, DEFAULT_LOCK_DELAY_NS, ServiceCheck, Session
@@ -87,10 +87,12 @@ def session_row(session: Session) -> SessionRow:
 
 async def _shown(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.Response:
     reading = await read(ctx, request, query, params, rows=False)
-    return answer(reading, [session_row(session) for session in reading.decode(list[Session])] if reading.raw else [])
+    return query_response(
+        reading, [session_row(session) for session in reading.decode(list[Session])] if reading.raw else []
+    )
 
 
-@routes.add("PUT", "/v1/session/create", body=SessionBody, answer=Created)
+@routes.add("PUT", "/v1/session/create", body=SessionBody, response=Created)
 async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create a session. By default it belongs to this node and ends if the node fails."""
     body = await body_as(ctx, request, SessionBody, optional=True)
@@ -117,14 +119,14 @@ def _id(request: web.Request) -> str:
     return session_id
 
 
-@routes.add("PUT", "/v1/session/destroy/{id:.*}", answer=bool)
+@routes.add("PUT", "/v1/session/destroy/{id:.*}", response=bool)
 async def destroy(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Destroy a session."""
     await write(ctx, request, commands.SessionDestroy(id=_id(request)))
     return json_response(True)
 
 
-@routes.add("PUT", "/v1/session/renew/{id:.*}", answer=list[SessionRow])
+@routes.add("PUT", "/v1/session/renew/{id:.*}", response=list[SessionRow])
 async def renew(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Renew a session's TTL."""
     session_id = _id(request)
@@ -134,19 +136,19 @@ async def renew(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response([session_row(msgspec.convert(session, Session))])
 
 
-@routes.add("GET", "/v1/session/info/{id:.*}", answer=list[SessionRow])
+@routes.add("GET", "/v1/session/info/{id:.*}", response=list[SessionRow])
 async def info(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A list containing the session, or an empty list if it does not exist."""
     return await _shown(ctx, request, "session.info", {"id": _id(request)})
 
 
-@routes.add("GET", "/v1/session/list", answer=list[SessionRow])
+@routes.add("GET", "/v1/session/list", response=list[SessionRow])
 async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All sessions."""
     return await _shown(ctx, request, "session.list", {})
 
 
-@routes.add("GET", "/v1/session/node/{node:.*}", answer=list[SessionRow])
+@routes.add("GET", "/v1/session/node/{node:.*}", response=list[SessionRow])
 async def list_node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The sessions of a node."""
     return await _shown(ctx, request, "session.node", query_about(request, "node"))

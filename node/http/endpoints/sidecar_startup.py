@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from node.http.answers.connect import SidecarStartup
 from node.http.context import Context, Routes, to_write
 from node.http.options import path_part
 from node.http.respond import json_response
+from node.http.responses.connect import SidecarStartup
 from raftstate.model.catalog import SIDECAR_SUFFIX
 
 routes = Routes("agent connect")
@@ -15,7 +15,7 @@ AUTOMATIC_PORTS = range(20000, 23000)
 """Where sidecars look for a free port when none is specified."""
 
 
-@routes.add("GET", "/v1/agent/connect/startup/{service:.*}", access=to_write("service"), answer=SidecarStartup)
+@routes.add("GET", "/v1/agent/connect/startup/{service:.*}", access=to_write("service"), response=SidecarStartup)
 async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
     """What the sidecar or gateway of ``?instance=ID`` must know before it registers. It needs no server."""
     service = path_part(request, "service", "service name")

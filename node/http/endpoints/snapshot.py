@@ -19,7 +19,7 @@ SPOOL_BYTES = 4 * 1024 * 1024
 """A snapshot up to this size is kept in memory until it is sent, a larger one in an unnamed temporary file."""
 
 
-@routes.add("GET", "/v1/snapshot", answer=bytes, streams=True)
+@routes.add("GET", "/v1/snapshot", response=bytes, streams=True)
 async def save(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Save a snapshot in Consul's archive format."""
     from raftstate.storage.archive import ArchiveWriter  # imports tarfile, which few agents need

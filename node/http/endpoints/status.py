@@ -11,13 +11,13 @@ from node.verbs import LeaderAddress, PeerAddresses, ask
 routes = Routes("status", read=OPEN)
 
 
-@routes.add("GET", "/v1/status/leader", answer=str)
+@routes.add("GET", "/v1/status/leader", response=str)
 async def leader(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The leader's RPC address, empty when there is none."""
     return json_response(await ask(ctx.backend, LeaderAddress()) or "")
 
 
-@routes.add("GET", "/v1/status/peers", answer=list[str])
+@routes.add("GET", "/v1/status/peers", response=list[str])
 async def peers(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The RPC addresses of all servers."""
     return json_response(list(await ask(ctx.backend, PeerAddresses())))

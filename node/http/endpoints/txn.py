@@ -8,12 +8,12 @@ from typing import Any, NotRequired, TypedDict
 import msgspec
 from aiohttp import web
 
-from node.http.answers.catalog import NodeRow, ServiceRow
 from node.http.context import BODY, Context, Routes
 from node.http.endpoints.kv import OWN_KEYS, check_writable, decoded_value
 from node.http.endpoints.registrations import CheckBody, NodeBody, ServiceBody
 from node.http.errors import BadRequest, HttpError
 from node.http.respond import json_response
+from node.http.responses.catalog import NodeRow, ServiceRow
 from node.http.shapes import check_row, node_shape, service_shape
 from node.http.write_permissions import denied_operations
 from node.http.writing import body_as, write
@@ -52,7 +52,7 @@ class TxnError(TypedDict):
     What: str
 
 
-class TxnAnswer(TypedDict):
+class TxnResponse(TypedDict):
     """``/v1/txn``."""
 
     Results: list[TxnResult] | None
@@ -143,7 +143,7 @@ class Operation(Wire, frozen=True):
     check: CheckOp | None = None
 
 
-@routes.add("PUT", "/v1/txn", body=tuple[Operation, ...], answer=TxnAnswer, statuses=(200, 409))
+@routes.add("PUT", "/v1/txn", body=tuple[Operation, ...], response=TxnResponse, statuses=(200, 409))
 async def txn(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Apply operations atomically. Returns 200, or 409 with the errors of the failed operations."""
     body = await body_as(ctx, request, tuple[Operation, ...])

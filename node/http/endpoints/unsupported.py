@@ -34,7 +34,7 @@ _OPERATOR = {
 """Keyed by the path segment after ``/v1/operator/``."""
 
 
-@routes.add("GET PUT POST DELETE", f"/v1/{{family:{'|'.join(_REASONS)}}}{{rest:(?:/.*)?}}", answer=Never)
+@routes.add("GET PUT POST DELETE", f"/v1/{{family:{'|'.join(_REASONS)}}}{{rest:(?:/.*)?}}", response=Never)
 async def left_out(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Reject an unsupported endpoint, and suggest an alternative."""
     family, rest = request.match_info["family"], request.match_info["rest"]

@@ -13,20 +13,20 @@ from aiohttp import web
 from node.access.needs import Need, intention_need
 from node.agent.traffic import endpoints_of, mode_of
 from node.errors import BadRequest as BadRequestFromServer
-from node.http.answers.mesh import Trial, Why
 from node.http.context import BODY, Context, Routes
-from node.http.endpoints.gateways import ways_to
+from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.intentions import resolved
 from node.http.errors import BadRequest
 from node.http.permit import permit
 from node.http.respond import json_response
+from node.http.responses.mesh import InstanceProbe, Why
 from node.mesh.merge import time_text
 from node.mesh.older import older_sidecars
 from node.mesh.pairs import errors_per_s, refusals_per_s
-from node.mesh.parties import Party, Reason, gateways_among, party_of, stands_for
+from node.mesh.parties import Party, Reason, gateways_among, party_of, proxied_id
+from node.mesh.problems import RECENT_S
 from node.mesh.reports import TRY, TrialReply, TrialRequest
-from node.mesh.troubles import RECENT_S
-from node.mesh.why import CAUSES, NOTHING, Facts, Met, Share, Verdict, explain, trouble_of
+from node.mesh.why import CAUSES, NOTHING, Facts, RecentCalls, Share, Verdict, explain, instance_problems
 from node.queries.gateways import entries_of
 from proxy.authz import Policy, Request, Tokens, compile_policy
 from proxy.message.head import RequestView
@@ -56,14 +56,14 @@ PARAMETERS = frozenset({"source", "destination", "method", "path", "dc", "token"
 
 
 @dataclass(frozen=True)
-class _Way:
+class _Split:
     """One part of a traffic split: its target, followed by the failover targets."""
 
     percent: float
     targets: tuple[Target, ...]
 
 
-@routes.add("GET", "/v1/mesh/why", answer=Why)
+@routes.add("GET", "/v1/mesh/why", response=Why)
 async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Diagnose calls from one service or instance to another. The caller's agent sends probes."""
     query = request.query
@@ -82,9 +82,11 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     asked = (method or "GET", path or "/") if path or method else None
     facts, reason = await explained(ctx, source, destination, asked)
     tried = tuple(
-        made_from(Trial, one.tried, instance=one.id, node=one.node) for one in facts.callees if one.tried is not None
+        made_from(InstanceProbe, one.tried, instance=one.id, node=one.node)
+        for one in facts.callees
+        if one.tried is not None
     )
-    troubles = trouble_of((*facts.callers, *facts.callees), reason.cause)
+    troubles = instance_problems((*facts.callers, *facts.callees), reason.cause)
     return json_response(made_from(Why, reason, status=CAUSES[reason.cause], tried=tried, troubles=troubles))
 
 
@@ -95,16 +97,16 @@ async def explained(
 
     ``source`` and ``destination``: a service and, optionally, one of its instances. ``asked``: method and path.
     """
-    gathering = _Gathering(ctx, source, destination, asked)
-    facts = await gathering.facts()
+    collector = _FactCollector(ctx, source, destination, asked)
+    facts = await collector.facts()
     reason = explain(facts)
     if reason.cause == NOTHING:
         await ctx.mesh.refresh()
-    facts = await gathering.with_calls(facts)
+    facts = await collector.with_calls(facts)
     return facts, explain(facts)
 
 
-class _Gathering:
+class _FactCollector:
     """Collects the facts for one diagnosis."""
 
     def __init__(
@@ -125,7 +127,7 @@ class _Gathering:
         warned: list[Check] = await self._rows("health.state", list[Check], state=WARNING)
         self._clocks = {check.node: check.output for check in warned if check.check_id == f"{NODE_WARNING}clock"}
         callers, sidecars, _ = await self._parties(*self._source)
-        ways, led_by = self._ways(plan)
+        ways, routed_by = self._splits(plan)
         # Failover targets come last.
         targets = list(dict.fromkeys([way.targets[0] for way in ways] + [one for way in ways for one in way.targets]))
         callees: list[Party] = []
@@ -145,7 +147,7 @@ class _Gathering:
             callees += there
             found[target] = frozenset((one.node, one.id) for one in there)
         services = tuple(dict.fromkeys(target.service for target in targets))
-        led_to = () if destination in services else services  # splits or failover may add other services
+        routed_to = () if destination in services else services  # splits or failover may add other services
         caller, verdict = await self._verdict(services[0] if services else destination, callers, callees)
         is_gateway, leads = await self._gateway(destination)
         callers.sort(key=lambda one: one.id != caller)  # this caller sends the probes
@@ -158,11 +160,11 @@ class _Gathering:
             has_upstream=leads
             if is_gateway
             else not sidecars
-            or any(_leads(row, destination, ports) for row in sidecars)
-            or await self._copies(destination),
-            way_error=plan.error,
-            led_to=led_to,
-            led_by=led_by,
+            or any(_has_upstream(row, destination, ports) for row in sidecars)
+            or await self._mirrors(destination),
+            route_error=plan.error,
+            routed_to=routed_to,
+            routed_by=routed_by,
             subset=targets[0].subset if len(targets) == 1 else "",
             callees=tuple(callees),
             is_outside=any(one.gateway for one in endpoints.values()),
@@ -180,7 +182,7 @@ class _Gathering:
     async def with_calls(self, facts: Facts) -> Facts:
         """Return the facts with the results of recent calls added."""
         traffic = (await self._ctx.mesh.read())[1]
-        services = facts.led_to or (facts.destination,)
+        services = facts.routed_to or (facts.destination,)
         rows = [row for row in traffic["Pairs"] if row["Source"] == facts.source and row["Destination"] in services]
         callers = {one.id for one in facts.callers}
         left_out = {
@@ -201,7 +203,9 @@ class _Gathering:
         # Servers of an older release omit this field.
         told = (one.get("Tested") for one in traffic["Sidecars"] if one["Service"] in services)
         tested = next(filter(None, told), "")
-        return msgspec.structs.replace(facts, met=tuple(map(_met, rows)), callees=tuple(callees), tested=tested)
+        return msgspec.structs.replace(
+            facts, met=tuple(map(_recent_calls, rows)), callees=tuple(callees), tested=tested
+        )
 
     async def _rows(self, query: str, kind: Any, **params: Any) -> Any:
         return (await self._ctx.backend.query(query, params)).decode(kind)
@@ -226,7 +230,7 @@ class _Gathering:
         if gateways := gateways_among(proxies, service):
             rows = [row for name in gateways for row in await self._instances_of(name)]
         of_apps = {(row.node.node, row.service.id) for row in rows}
-        proxies = [row for row in proxies if (row.node.node, stands_for(row)) in of_apps]
+        proxies = [row for row in proxies if (row.node.node, proxied_id(row)) in of_apps]
         revoked = Revoked(self._revocations)
         parties = [
             party_of(
@@ -257,20 +261,20 @@ class _Gathering:
         source, ask = self._source[0], self._ctx.whole.query
         if not [kind for kind in GATEWAYS if (await ask("config.get", {"kind": kind, "name": source})).value]:
             return False, False
-        ways = await ways_to(self._ctx, destination, await entries_of(self._ctx.whole))
+        ways = await ingress_routes_to(self._ctx, destination, await entries_of(self._ctx.whole))
         return True, any(way.gateway == source for way in ways)
 
-    async def _copies(self, destination: str) -> bool:
+    async def _mirrors(self, destination: str) -> bool:
         """Whether the caller's sidecars mirror requests to the destination."""
         params = {"kind": REQUEST_TESTS.name, "name": self._source[0]}
         entry = (await self._ctx.whole.query("config.get", params)).value
         return entry is not None and destination in REQUEST_TESTS.references(entry)
 
-    def _ways(self, plan: Plan) -> tuple[list[_Way], str]:
+    def _splits(self, plan: Plan) -> tuple[list[_Split], str]:
         """Return where the calls go, and the entry that routes them there."""
         destination = self._destination[0]
         if plan.error or not plan.nodes:
-            return [_Way(100.0, (Target("", destination),))], ""
+            return [_Split(100.0, (Target("", destination),))], ""
         from proxy.router.routes import route_of  # imported late: agents do not route requests
 
         asked = (
@@ -281,18 +285,18 @@ class _Gathering:
         route = route_of(plan, asked)
         name = route.next_node if route is not None else plan.start
         node = plan.nodes[name]
-        led_by = "router" if isinstance(plan.nodes[plan.start], RouterNode) else "resolver"
+        routed_by = "router" if isinstance(plan.nodes[plan.start], RouterNode) else "resolver"
         if isinstance(node, SplitterNode):
             resolvers = [(split.weight, plan.nodes[split.next_node]) for split in node.splits if split.weight]
-            led_by = "router" if led_by == "router" else "splitter"
+            routed_by = "router" if routed_by == "router" else "splitter"
         else:
             resolvers = [(100.0, node)]
         ways = [
-            _Way(percent, tuple(plan.targets[id] for id in (one.target, *one.failover)))
+            _Split(percent, tuple(plan.targets[id] for id in (one.target, *one.failover)))
             for percent, one in resolvers
             if isinstance(one, ResolverNode)
         ]
-        return ways, f"service-{led_by} {destination}"
+        return ways, f"service-{routed_by} {destination}"
 
     async def _verdict(self, service: str, callers: Sequence[Party], callees: Sequence[Party]) -> tuple[str, Verdict]:
         """Return the ID of the first caller that may call an instance, with the decision; otherwise the first denial.
@@ -359,13 +363,13 @@ class _Gathering:
         if caller.node == agent.options.node:
             return await agent.mesh_reports.make_trials(request)
         try:
-            answer = await backend.operator(TRY, {"request": to_msgpack(request)})
+            reply = await backend.operator(TRY, {"request": to_msgpack(request)})
         except BadRequestFromServer:
             return ()  # a server of an older release
-        return msgspec.convert(answer, TrialReply).tried
+        return msgspec.convert(reply, TrialReply).tried
 
 
-def _leads(sidecar: InstanceHealth, service: str, ports: set[int]) -> bool:
+def _has_upstream(sidecar: InstanceHealth, service: str, ports: set[int]) -> bool:
     """Whether a sidecar has an upstream for a service, by name or by port."""
     proxy = sidecar.service.proxy
     return proxy is None or any(
@@ -374,7 +378,7 @@ def _leads(sidecar: InstanceHealth, service: str, ports: set[int]) -> bool:
     )
 
 
-def _met(pair: Mapping[str, Any]) -> Met:
+def _recent_calls(pair: Mapping[str, Any]) -> RecentCalls:
     """Return the results of calls in the last few seconds or, if there were none, in the last few minutes."""
     calls, errors = pair["CallsPerSecond"], errors_per_s(pair)
     if not calls:
@@ -385,4 +389,4 @@ def _met(pair: Mapping[str, Any]) -> Met:
     of_token = refusal["Reason"] == "token" and (refusals_per_s(pair) or lately)
     token = refusal["Text"] if of_token else ""
     past = not pair["CallsPerSecond"]
-    return Met(pair["Destination"], float(calls), float(errors), past, pair["FailedBy"], limited, token)
+    return RecentCalls(pair["Destination"], float(calls), float(errors), past, pair["FailedBy"], limited, token)

@@ -27,7 +27,7 @@ from node.tasks import Tasks
 
 log = logging.getLogger("lictor.http")
 
-ANSWERS_A_TURN = 50
+RESPONSES_PER_ITERATION = 50
 """Responses sent per event loop iteration. Each takes about 50 us, mostly in the kernel."""
 
 Newer = Callable[[str, Mapping[str, Any], int, float], Awaitable[None]]
@@ -116,12 +116,12 @@ class Parking:
             if not group.readers:
                 return
             try:
-                answer, ends = await next(iter(group.readers)).make(head, Body(b"", waits=waits))
+                response, ends = await next(iter(group.readers)).make(head, Body(b"", waits=waits))
             except Parked:
                 if self._resume(group):
                     continue
                 return
-            await self._send_to_all(group, answer, ends=ends)
+            await self._send_to_all(group, response, ends=ends)
             return
 
     def _resume(self, group: Group) -> bool:
@@ -142,19 +142,19 @@ class Parking:
         group.readers.clear()
         return False
 
-    async def _send_to_all(self, group: Group, answer: bytes, *, ends: bool) -> None:
+    async def _send_to_all(self, group: Group, response: bytes, *, ends: bool) -> None:
         sent = 0
-        status = status_of(answer)
+        status = status_of(response)
         while group.readers:
             reader, timer = group.readers.popitem()
             timer.cancel()
             del self._by_reader[reader]
-            reader.take(answer, ends=ends)
+            reader.take(response, ends=ends)
             if sent:  # the first was counted and logged when its response was made
                 count(group.head.method, group.head.match, status)
-                reader.log_shared(group.head, answer)
+                reader.log_shared(group.head, response)
             sent += 1
-            if sent % ANSWERS_A_TURN == 0:
+            if sent % RESPONSES_PER_ITERATION == 0:
                 await asyncio.sleep(0)
 
     async def close(self) -> None:

@@ -27,10 +27,10 @@ class Client(Protocol):
     async def make(self, head: Head, body: Body) -> tuple[bytes, bool]:
         """Run a request's handler. Return the response's bytes, and whether to close the connection after them."""
 
-    def take(self, answer: bytes, *, ends: bool) -> None:
+    def take(self, response: bytes, *, ends: bool) -> None:
         """Send the response to the current request, then continue with the next request."""
 
-    def log_shared(self, head: Head, answer: bytes) -> None:
+    def log_shared(self, head: Head, response: bytes) -> None:
         """Log a request whose response was made for another one with the same head."""
 
     def again(self, head: Head) -> None:

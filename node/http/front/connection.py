@@ -15,10 +15,10 @@ from aiohttp import web
 
 from node.http.body import Body, Parked
 from node.http.front import repeated_reads as repeats
-from node.http.front.answers import brief, encode, failure
 from node.http.front.heads import HEAD_BYTES_MAX, Head
 from node.http.front.listener import HttpListener
 from node.http.front.repeated_headers import RequestStream
+from node.http.front.responses import brief, encode, failure
 from node.http.request_log import Exchange, logs_every_request
 from node.http.request_metrics import path_of, status_of
 from raftstate.loop_load import LOOP
@@ -96,7 +96,7 @@ class Connection(asyncio.Protocol):
             self._counted = True
             self._listener.head_deadlines.begin(self)
         else:
-            self._refuse(*refusal)
+            self._reject(*refusal)
 
     def data_received(self, data: bytes) -> None:
         LOOP.requests += 1
@@ -192,9 +192,9 @@ class Connection(asyncio.Protocol):
             listener.body_deadlines.end(self)
         body = bytes(received[head.size : end]) if head.body_size else b""
         self._received = received[end:] if end < len(received) else b""
-        if head.memo is not None and (answer := repeats.again(head.memo, listener.ask)) is not None:
-            self.log_shared(head, answer)
-            self._send(answer, ends=False)
+        if head.memo is not None and (response := repeats.again(head.memo, listener.ask)) is not None:
+            self.log_shared(head, response)
+            self._send(response, ends=False)
             return True
         self._busy = True
         if head.parked is not None and listener.parking.enter_at_once(self, head, listener.ask):
@@ -205,22 +205,22 @@ class Connection(asyncio.Protocol):
         return not self._busy
 
     def _run_handler(self, head: Head, body: Body) -> None:
-        task = asyncio.Task(self._answer(head, body), loop=self._listener.loop, **_EAGER)
+        task = asyncio.Task(self._respond(head, body), loop=self._listener.loop, **_EAGER)
         if not task.done():  # an eager task may be done, and replaced by another
             self._task = task
 
     def _await_head(self) -> None:
         if len(self._received) > LONG_HEAD_BYTES_MAX:
-            self._refuse(431, "Request Header Fields Too Large", "The request headers are too large")
+            self._reject(431, "Request Header Fields Too Large", "The request headers are too large")
             return
         if not self._searched:
             self._listener.head_deadlines.begin(self)
             self._listener.idle_deadlines.end(self)
         self._searched = len(self._received)
 
-    async def _answer(self, head: Head, body: Body) -> None:
+    async def _respond(self, head: Head, body: Body) -> None:
         try:
-            answer, ends = await self.make(head, body)
+            response, ends = await self.make(head, body)
         except asyncio.CancelledError:
             self.close()  # a later response must not be mistaken for this one
             raise
@@ -232,7 +232,7 @@ class Connection(asyncio.Protocol):
                 self._listener.parking.enter(self, head, parked)
             return
         self._task = None
-        self.take(answer, ends=ends)
+        self.take(response, ends=ends)
 
     async def make(self, head: Head, body: Body) -> tuple[bytes, bool]:
         """Run a request's handler; return the answer's bytes, and whether the connection ends with them.
@@ -257,27 +257,27 @@ class Connection(asyncio.Protocol):
             return encode(failure(500), closing=True)
         return made
 
-    def take(self, answer: bytes, *, ends: bool) -> None:
+    def take(self, response: bytes, *, ends: bool) -> None:
         """Send the answer of the current request, then go on with the next one."""
         self._busy = False
-        self._send(answer, ends=ends)
+        self._send(response, ends=ends)
         self._serve()
 
-    def log_shared(self, head: Head, answer: bytes) -> None:
+    def log_shared(self, head: Head, response: bytes) -> None:
         """Log a request whose response was made for another one with the same head."""
         if logs_every_request():
-            path, status = head.target.partition("?")[0], int(status_of(answer))
+            path, status = head.target.partition("?")[0], int(status_of(response))
             self._listener.request_log.record(Exchange(head.method, path, path_of(head.match), self._peer, status))
 
     def again(self, head: Head) -> None:
         """Run the handler of a parked request whose time is up."""
         self._run_handler(head, Body(b"", waits=False))
 
-    def _send(self, answer: bytes, *, ends: bool) -> None:
+    def _send(self, response: bytes, *, ends: bool) -> None:
         transport = self._transport
         if transport is None or transport.is_closing():
             return
-        transport.write(answer)
+        transport.write(response)
         if ends:
             self._received = b""
             self._discarding = True
@@ -329,7 +329,7 @@ class Connection(asyncio.Protocol):
         if not self._received:
             self.close()
             return
-        self._refuse(408, "Request Timeout", f"Timed out waiting for the request {what}")
+        self._reject(408, "Request Timeout", f"Timed out waiting for the request {what}")
 
     def close(self) -> None:
         """Close the connection after what was written has been sent."""
@@ -347,7 +347,7 @@ class Connection(asyncio.Protocol):
             self._task.cancel()
         self.close()
 
-    def _refuse(self, status: int, reason: str, text: str) -> None:
+    def _reject(self, status: int, reason: str, text: str) -> None:
         """Send an error and close. Keep reading briefly, because a TCP reset could overtake the response."""
         transport = self._transport
         self._received = b""

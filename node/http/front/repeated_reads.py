@@ -21,7 +21,7 @@ from node.errors import NodeError
 from node.http.acl.anonymous import RESTRICTED_HEADER
 from node.http.body import Body
 from node.http.front.heads import Head
-from node.http.request_metrics import answers
+from node.http.request_metrics import response_counter
 from node.http.respond import FILTERED_HEADER, JSON_TYPE, query_headers
 from raftstate.metrics import Counter
 
@@ -66,7 +66,7 @@ def keep(head: Head, body: Body, response: web.Response, *, guarded: bool) -> No
         return
     if response.status == 200 and isinstance(made, bytes) and len(made) <= BODY_BYTES_MAX:
         marks = "".join([f"{name}: {response.headers[name]}\r\n" for name in MARKS if name in response.headers])
-        head.memo = Memo(*body.noted, made, answers(head.method, head.match, "200"), body.holds, marks)
+        head.memo = Memo(*body.noted, made, response_counter(head.method, head.match, "200"), body.holds, marks)
 
 
 _SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"

@@ -23,9 +23,9 @@ from node.backend import Applied
 from node.errors import NodeError
 from node.http.context import Context
 from node.http.errors import HttpError
-from node.http.front.answers import encode, json_ok
 from node.http.front.client import Client
 from node.http.front.heads import Fields, Head
+from node.http.front.responses import encode, json_ok
 from node.http.middleware import foreign, node_error
 from node.http.request_log import Exchange, logs_every_request
 from node.http.request_metrics import count_path, status_of
@@ -127,16 +127,16 @@ class Writes:
         self._pending.discard(connection)
         if not self._pending:
             self._idle.set()
-        answer, ends = self._answer(outcome, closing=connection.closing)
-        status = status_of(answer)
+        response, ends = self._encode(outcome, closing=connection.closing)
+        status = status_of(response)
         count_path(head.method, path, status)
         if status != "200" or logs_every_request():
             exchange = Exchange(head.method, head.target, path, connection.peer, int(status), body)
-            self._ctx.request_log.record(exchange, answer.partition(b"\r\n\r\n")[2].decode(errors="replace"))
-        connection.take(answer, ends=ends)
+            self._ctx.request_log.record(exchange, response.partition(b"\r\n\r\n")[2].decode(errors="replace"))
+        connection.take(response, ends=ends)
 
     @staticmethod
-    def _answer(outcome: Applied | NodeError, *, closing: bool) -> tuple[bytes, bool]:
+    def _encode(outcome: Applied | NodeError, *, closing: bool) -> tuple[bytes, bool]:
         try:
             if isinstance(outcome, NodeError):
                 raise outcome

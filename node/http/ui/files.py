@@ -82,20 +82,20 @@ async def _send(request: web.Request, name: str) -> web.StreamResponse:
     return web.Response(body=file.body, content_type=file.media_type, charset="utf-8", headers=headers)
 
 
-@routes.add("GET", "/", answer=None, statuses=(301,))
-@routes.add("GET", "/ui", name="ui", answer=None, statuses=(301,))
+@routes.add("GET", "/", response=None, statuses=(301,))
+@routes.add("GET", "/ui", name="ui", response=None, statuses=(301,))
 async def home(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Redirect to the web UI."""
     return web.Response(status=301, headers={"Location": "/ui/"})
 
 
-@routes.add("GET", "/ui/assets/{name:.*}", answer=bytes)
+@routes.add("GET", "/ui/assets/{name:.*}", response=bytes)
 async def asset(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A script, stylesheet or image of the web UI."""
     return await _send(request, request.match_info["name"])
 
 
-@routes.add("GET", "/ui/{view:.*}", answer=bytes)
+@routes.add("GET", "/ui/{view:.*}", response=bytes)
 async def view(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The web UI's page. Its script renders the view that the path names."""
     return await _send(request, INDEX)

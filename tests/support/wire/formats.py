@@ -21,8 +21,8 @@ from cli.compiled import PACKAGES, ROOT
 from node import configured, protocol, verbs
 from node.agent import store as agent_store
 from node.agent.checks import ttl_states
-from node.http.answers.agent import Coordinate
 from node.http.endpoints.event import Event
+from node.http.responses.agent import Coordinate
 from node.join_port import gathering
 from node.mesh import reports
 from node.reads.views import VALUE_TYPES

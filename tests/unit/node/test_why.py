@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from node.mesh.parties import Party
-from node.mesh.why import CAUSES, Facts, Met, Share, Verdict, explain, trouble_of
+from node.mesh.why import CAUSES, Facts, RecentCalls, Share, Verdict, explain, instance_problems
 from raftstate.model.sidecar import Tried
 
 WEB, API = Party("web-1", "n1"), Party("api-1", "n2", tried=Tried(address="10.0.0.2:20000"))
@@ -39,9 +39,14 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     ("upstream", {"has_upstream": False}, "no upstream for api", "-upstreams api"),
     ("not-registered", {"is_gateway": True, "callers": ()}, "gateway web is not running", "lictor gateway web"),
     ("route", {"is_gateway": True, "has_upstream": False}, "gateway web has no route to api", "http-route"),
-    ("route", {"way_error": "service-router 'api': x"}, "no route to api: service-router", "config chain api"),
+    ("route", {"route_error": "service-router 'api': x"}, "no route to api: service-router", "config chain api"),
     ("route", {"subset": "v2", "callees": ()}, "routed to subset v2 of api, which has no", "config chain api"),
-    ("route", {"led_to": ("old",), "led_by": "service-resolver api"}, "go to old: service-resolver api", "chain"),
+    (
+        "route",
+        {"routed_to": ("old",), "routed_by": "service-resolver api"},
+        "go to old: service-resolver api",
+        "chain",
+    ),
     (
         "unhealthy",
         {"callees": _api(failing="'http': 503")},
@@ -81,13 +86,13 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     ("app", {"callees": _tried("unusable-answer", "it reset")}, "sent web no valid response: it reset", "-name api"),
     (
         "errors",
-        {"met": (Met("api", 50.0, 49.0, how="api-1 answered 500"),)},
+        {"met": (RecentCalls("api", 50.0, 49.0, how="api-1 answered 500"),)},
         "98 % of the calls from web to api are failing; last error: api-1 answered 500",
         "lictor tap api -status 5xx",
     ),
     (
         "errors",
-        {"met": (Met("api", 4.0, 2.0, past=True, how="api-1 answered 500"),)},
+        {"met": (RecentCalls("api", 4.0, 2.0, past=True, how="api-1 answered 500"),)},
         "50 % of the calls from web to api failed in the last few minutes; last error: api-1 answered 500",
         "lictor tap api -status 5xx",
     ),
@@ -95,7 +100,9 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "limited",
         {
             "met": (
-                Met("api", 50.0, limited="web makes too many requests to api: 5 a second, by request-limits 'api'."),
+                RecentCalls(
+                    "api", 50.0, limited="web makes too many requests to api: 5 a second, by request-limits 'api'."
+                ),
             )
         },
         "429: web makes too many requests to api: 5 a second, by request-limits 'api'",
@@ -103,7 +110,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     ),
     (
         "token",
-        {"met": (Met("api", 50.0, token="its token has expired."),)},
+        {"met": (RecentCalls("api", 50.0, token="its token has expired."),)},
         "api rejects requests from web: its token has expired",
         "docs/tasks/jwt.md",
     ),
@@ -183,5 +190,5 @@ def test_in_audit_mode_no_intention_stands_in_the_way() -> None:
 
 def test_what_is_wrong_with_single_instances_is_said_once() -> None:
     parties = (*_tried("denied", "no intention"), *_api(failing="'http': 503"), WEB)
-    assert trouble_of(parties, "unhealthy") == ["api-1 on n2: no intention", "api-1 on n2: 'http': 503"]
-    assert trouble_of(parties, "denied") == ["api-1 on n2: 'http': 503"]
+    assert instance_problems(parties, "unhealthy") == ["api-1 on n2: no intention", "api-1 on n2: 'http': 503"]
+    assert instance_problems(parties, "denied") == ["api-1 on n2: 'http': 503"]

@@ -9,12 +9,12 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET
 
-from node.http.answers.acl import AuthMethodRow, BindingRuleRow
 from node.http.body import ReadBack
 from node.http.context import ACL_READ, ACL_WRITE, Context, Routes
 from node.http.endpoints.acl.families import Family, add_endpoints, opened, when_enabled
 from node.http.endpoints.acl.shapes import HIDDEN
 from node.http.errors import BadRequest
+from node.http.responses.acl import AuthMethodRow, BindingRuleRow
 from node.input.consul_json import Duration
 from node.server.token_secrets import method_name
 from raftstate.model.acl import TemplateVariables

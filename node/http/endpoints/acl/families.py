@@ -8,12 +8,12 @@ from typing import Any, Generic, TypeVar
 
 from aiohttp import web
 
-from node.http.acl.middleware import shown_token
+from node.http.acl.middleware import request_token
 from node.http.context import Context, Handler, Routes
 from node.http.errors import BadRequest, HttpError, NotFound
 from node.http.ids import new_id, uuid_of
 from node.http.permit import BEARER
-from node.http.reading import answer, read
+from node.http.reading import query_response, read
 from node.http.respond import json_response
 from node.http.writing import body_as, request_id
 from node.server.acl_writes import AclCommand, open_secrets, write_acl
@@ -40,7 +40,7 @@ async def write(ctx: Context, request: web.Request, command: AclCommand, secret:
 
     ``secret`` is that of the token being written.
     """
-    return await write_acl(ctx.whole, shown_token(request), command, request_id(request), secret)
+    return await write_acl(ctx.whole, request_token(request), command, request_id(request), secret)
 
 
 async def replace(ctx: Context, request: web.Request, what: str, command: AclCommand, secret: str = "") -> None:
@@ -57,7 +57,7 @@ async def opened(ctx: Context, request: web.Request, sealed: Mapping[str, bytes]
     bearer = request.get(BEARER)
     if bearer is None or not bearer.authorizer.allows("acl", "", WRITE):
         return {}
-    return await open_secrets(ctx.whole, shown_token(request), sealed)
+    return await open_secrets(ctx.whole, request_token(request), sealed)
 
 
 async def policy_names(ctx: Context) -> dict[str, str]:
@@ -91,7 +91,7 @@ class Family(Generic[Row, Body]):
     plural: str
     row: type[Row]
     body: type[Body]
-    answer: Any
+    response: Any
     """The type of a row in responses."""
     make: Callable[[Context, Body, str, Row | None], Awaitable[tuple[Row, str]]]
     """Builds a row and its secret from a body, a key and the existing row. Raises BadRequest."""
@@ -118,14 +118,14 @@ class Family(Generic[Row, Body]):
         """Return all rows."""
         reading = await read(ctx, request, f"acl.{self.plural.replace(' ', '_')}", rows=False)
         rows: list[Row] = reading.decode(list[self.row])  # type: ignore[name-defined]
-        return answer(reading, await self.show(ctx, request, rows, True))
+        return query_response(reading, await self.show(ctx, request, rows, True))
 
     async def read(self, ctx: Context, request: web.Request) -> web.StreamResponse:
         """Return one row by key or name."""
         reading = await read(ctx, request, f"acl.{self.what.replace(' ', '_')}", self._given(request), rows=False)
         if reading.raw is None:
             raise HttpError(404, f"Requested {self.what} does not exist: ACL not found", reading.headers)
-        return answer(reading, (await self.show(ctx, request, [reading.decode(self.row)], False))[0])
+        return query_response(reading, (await self.show(ctx, request, [reading.decode(self.row)], False))[0])
 
     async def create(self, ctx: Context, request: web.Request) -> web.StreamResponse:
         """Create a row. If rows are identified by name, this replaces any row with the same name."""
@@ -169,13 +169,13 @@ def add_endpoints(routes: Routes, family: Family[Any, Any], *, listing: str, del
     def add(methods: str, path: str, handler: Handler, name: str, summary: str, **described: Any) -> None:
         routes.add(methods, path, name=name.replace(" ", "_"), summary=summary, **described)(handler)
 
-    written = {"body": family.body, "answer": family.answer}
-    listed = list[family.answer]  # type: ignore[name-defined]
-    add("GET", f"/v1/acl/{family.plural.replace(' ', '-')}", family.read_all, family.plural, listing, answer=listed)
+    written = {"body": family.body, "response": family.response}
+    listed = list[family.response]  # type: ignore[name-defined]
+    add("GET", f"/v1/acl/{family.plural.replace(' ', '-')}", family.read_all, family.plural, listing, response=listed)
     add("PUT", path, family.create, f"create {what}", f"Create {a_row}", **written)
     if family.named:
         by_name = f"{path}/name/{{name:.+}}"
-        add("GET", by_name, family.read, f"{what} by name", f"{a_row.capitalize()} by name", answer=family.answer)
-    add("GET", one, family.read, what, f"{a_row.capitalize()} by {family.key}", answer=family.answer)
+        add("GET", by_name, family.read, f"{what} by name", f"{a_row.capitalize()} by name", response=family.response)
+    add("GET", one, family.read, what, f"{a_row.capitalize()} by {family.key}", response=family.response)
     add("PUT", one, family.update, f"update {what}", f"Replace {a_row}", **written)
-    add("DELETE", one, family.remove, f"delete {what}", deletion, answer=bool)
+    add("DELETE", one, family.remove, f"delete {what}", deletion, response=bool)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from node.http.acl.middleware import shown_token
-from node.http.answers.acl import AuthUrlRow, TokenRow
+from node.http.acl.middleware import request_token
 from node.http.context import OPEN_WHOLE, Context, Routes
 from node.http.endpoints.acl.families import when_enabled
 from node.http.endpoints.acl.tokens import show_token
 from node.http.respond import json_response
+from node.http.responses.acl import AuthUrlRow, TokenRow
 from node.http.writing import body_as
 from node.tokens import calling_with
 from node.verbs import Login, LoginCallback, LoginUrl, Logout, NewToken, Verb, ask
@@ -50,20 +50,20 @@ async def _token(ctx: Context, request: web.Request, asked: Verb[NewToken]) -> w
         return await show_token(ctx, request, made["accessor_id"], made["secret"])
 
 
-@routes.add("POST", "/v1/acl/login", body=LoginBody, answer=TokenRow)
+@routes.add("POST", "/v1/acl/login", body=LoginBody, response=TokenRow)
 async def login(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Exchange an external bearer token for an ACL token, using an auth method and its binding rules."""
     body = await body_as(ctx, request, LoginBody)
     return await _token(ctx, request, Login(body.auth_method, body.bearer_token, body.meta or {}))
 
 
-@routes.add("POST", "/v1/acl/logout", answer=bool)
+@routes.add("POST", "/v1/acl/logout", response=bool)
 async def logout(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete the request's own token, if it was created by a login."""
-    return json_response(await ask(ctx.backend, Logout(shown_token(request))))
+    return json_response(await ask(ctx.backend, Logout(request_token(request))))
 
 
-@routes.add("POST", "/v1/acl/oidc/auth-url", body=AuthUrlBody, answer=AuthUrlRow)
+@routes.add("POST", "/v1/acl/oidc/auth-url", body=AuthUrlBody, response=AuthUrlRow)
 async def auth_url(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Return the URL at which a browser logs in to an auth method's OIDC provider."""
     body = await body_as(ctx, request, AuthUrlBody)
@@ -71,7 +71,7 @@ async def auth_url(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response({"AuthURL": await ask(ctx.backend, asked)})
 
 
-@routes.add("POST", "/v1/acl/oidc/callback", body=CallbackBody, answer=TokenRow)
+@routes.add("POST", "/v1/acl/oidc/callback", body=CallbackBody, response=TokenRow)
 async def callback(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Exchange an OIDC authorization code for an ACL token."""
     body = await body_as(ctx, request, CallbackBody)

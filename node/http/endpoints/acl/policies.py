@@ -6,11 +6,11 @@ from collections.abc import Sequence
 
 from aiohttp import web
 
-from node.http.answers.acl import PolicyRow, RoleRow
 from node.http.context import ACL_READ, ACL_WRITE, Context, Routes
 from node.http.endpoints.acl.families import Family, add_endpoints, policy_names, when_enabled
 from node.http.endpoints.acl.shapes import PolicyBody, RoleBody, made_policy, made_role, policy_row, role_row
 from node.http.errors import BadRequest
+from node.http.responses.acl import PolicyRow, RoleRow
 from raftstate.model.acl import Policy, Role
 from raftstate.state import commands as c
 

@@ -12,9 +12,9 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from node.http.answers.acl import LinkRow, PolicyRow, RoleRow, ServiceIdentityRow, TemplatedPolicyRow, TokenRow
 from node.http.body import ReadBack
 from node.http.errors import BadRequest
+from node.http.responses.acl import LinkRow, PolicyRow, RoleRow, ServiceIdentityRow, TemplatedPolicyRow, TokenRow
 from raftstate.acl import TEMPLATES, BadRules, BadTemplate, parse_rules, rules_of
 from raftstate.model.acl import (
     ANONYMOUS_ID,

@@ -6,12 +6,12 @@ import hashlib
 
 from aiohttp import web
 
-from node.http.answers.acl import PolicyRow, PolicyTemplateRow
 from node.http.context import ACL_READ, Context, Routes
 from node.http.endpoints.acl.families import when_enabled
 from node.http.endpoints.acl.shapes import policy_row
 from node.http.errors import BadRequest
 from node.http.respond import json_response
+from node.http.responses.acl import PolicyRow, PolicyTemplateRow
 from node.http.writing import body_as
 from raftstate.acl import TEMPLATES, BadTemplate, rules_of
 from raftstate.acl.templates import NAME, NAME_SCHEMA, PolicyTemplate, template
@@ -36,20 +36,20 @@ def _template(name: str) -> PolicyTemplate:
         raise BadRequest(f"Invalid templated policy Name: {error}") from None
 
 
-@routes.add("GET", "/v1/acl/templated-policies", answer=dict[str, PolicyTemplateRow])
+@routes.add("GET", "/v1/acl/templated-policies", response=dict[str, PolicyTemplateRow])
 async def templated_policies(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All policy templates by name."""
     return json_response({name: _shape(name, row) for name, row in TEMPLATES.items()})
 
 
-@routes.add("GET", "/v1/acl/templated-policy/name/{name:.+}", answer=PolicyTemplateRow)
+@routes.add("GET", "/v1/acl/templated-policy/name/{name:.+}", response=PolicyTemplateRow)
 async def templated_policy(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A policy template by name."""
     name = request.match_info["name"]
     return json_response(_shape(name, _template(name)))
 
 
-@routes.add("POST", "/v1/acl/templated-policy/preview/{name:.+}", body=TemplateVariables, answer=PolicyRow)
+@routes.add("POST", "/v1/acl/templated-policy/preview/{name:.+}", body=TemplateVariables, response=PolicyRow)
 async def preview(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Preview the policy that a template produces with these variables, without writing it."""
     name = request.match_info["name"]

@@ -12,8 +12,7 @@ from typing import Never
 import msgspec
 from aiohttp import web
 
-from node.http.acl.middleware import shown_token
-from node.http.answers.acl import Replication, TokenRow
+from node.http.acl.middleware import request_token
 from node.http.context import ACL_READ, ACL_WRITE, OPEN, OPEN_WHOLE, Context, Routes
 from node.http.endpoints.acl.families import (
     given_id,
@@ -36,8 +35,9 @@ from node.http.endpoints.acl.shapes import (
 )
 from node.http.errors import BadRequest, HttpError, NotFound, NotSupported
 from node.http.ids import new_id
-from node.http.reading import answer, read
+from node.http.reading import query_response, read
 from node.http.respond import in_parts, json_list, json_response
+from node.http.responses.acl import Replication, TokenRow
 from node.http.writing import body_as
 from node.tokens import NOT_FOUND, calling_with, hash_of
 from raftstate.clock import utc_now
@@ -63,7 +63,7 @@ class BootstrapBody(Wire, frozen=True):
     bootstrap_secret: str = ""
 
 
-@routes.add("PUT", "/v1/acl/bootstrap", access=OPEN_WHOLE, body=BootstrapBody, answer=TokenRow)
+@routes.add("PUT", "/v1/acl/bootstrap", access=OPEN_WHOLE, body=BootstrapBody, response=TokenRow)
 async def bootstrap(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create the initial management token. Allowed only once, and only over loopback."""
     if not _from_this_host(request):
@@ -115,7 +115,7 @@ async def _read_token(ctx: Context, request: web.Request, accessor_id: str, secr
     """Respond with a token, honoring the request's query options."""
     reading = await read(ctx, request, "acl.token", {"accessor_id": accessor_id}, rows=False)
     row = _live(reading.optional(Token), reading.headers)
-    return answer(reading, await _shown(ctx, request, row, secret))
+    return query_response(reading, await _shown(ctx, request, row, secret))
 
 
 async def _shown(ctx: Context, request: web.Request, row: Token, secret: str) -> TokenRow:
@@ -165,7 +165,7 @@ def _live(row: Token | None, headers: dict[str, str] | None = None) -> Token:
     return row
 
 
-@routes.add("GET", "/v1/acl/tokens", answer=list[TokenRow])
+@routes.add("GET", "/v1/acl/tokens", response=list[TokenRow])
 async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All tokens, optionally filtered by ``?policy=``, ``?role=``, ``?authmethod=`` and ``?servicename=``."""
     reading = await read(ctx, request, "acl.list", rows=False)
@@ -187,10 +187,10 @@ async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
         rows += found
         secrets |= await _secrets(ctx, request, found)
     shown = await json_list(rows, lambda row: token_row(row, policies, roles, secrets.get(row.accessor_id, "")))
-    return answer(reading, shown)
+    return query_response(reading, shown)
 
 
-@routes.add("PUT", "/v1/acl/token", body=TokenBody, answer=TokenRow)
+@routes.add("PUT", "/v1/acl/token", body=TokenBody, response=TokenRow)
 async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create a token."""
     body = await body_as(ctx, request, TokenBody, optional=True)
@@ -267,11 +267,11 @@ def _expiration(body: TokenBody) -> str:
     return (utc_now() + datetime.timedelta(seconds=ttl_s)).isoformat().replace("+00:00", "Z")
 
 
-@routes.add("GET", "/v1/acl/token/self", access=OPEN_WHOLE, answer=TokenRow)
+@routes.add("GET", "/v1/acl/token/self", access=OPEN_WHOLE, response=TokenRow)
 async def own(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The request's own token."""
     assert ctx.access is not None
-    secret = shown_token(request)
+    secret = request_token(request)
     bearer = await ctx.access.bearer(secret)
     accessor_id = bearer.accessor_id
     if not accessor_id:  # this host's acl_token_file secret, which is valid regardless of cluster state
@@ -285,7 +285,7 @@ async def own(ctx: Context, request: web.Request) -> web.StreamResponse:
     return await _read_token(ctx, request, accessor_id, secret)
 
 
-@routes.add("PUT", "/v1/acl/token/{id}/clone", body=TokenBody, answer=TokenRow)
+@routes.add("PUT", "/v1/acl/token/{id}/clone", body=TokenBody, response=TokenRow)
 async def clone(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create a token with another token's permissions; a description may be given."""
     old = await _token(ctx, given_id(request, "token"))
@@ -311,13 +311,13 @@ async def clone(ctx: Context, request: web.Request) -> web.StreamResponse:
     return await show_token(ctx, request, row.accessor_id, secret)
 
 
-@routes.add("GET", "/v1/acl/token/{id}", answer=TokenRow)
+@routes.add("GET", "/v1/acl/token/{id}", response=TokenRow)
 async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A token by its accessor id; ``?expanded`` shows its policies and roles in full."""
     return await _read_token(ctx, request, given_id(request, "token"))
 
 
-@routes.add("PUT", "/v1/acl/token/{id}", body=TokenBody, answer=TokenRow)
+@routes.add("PUT", "/v1/acl/token/{id}", body=TokenBody, response=TokenRow)
 async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Replace a token's permissions. Its secret and expiration time do not change."""
     body = await body_as(ctx, request, TokenBody)
@@ -340,7 +340,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     return await show_token(ctx, request, accessor)
 
 
-@routes.add("DELETE", "/v1/acl/token/{id}", answer=bool)
+@routes.add("DELETE", "/v1/acl/token/{id}", response=bool)
 async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete a token, on all nodes at once."""
     id = given_id(request, "token")
@@ -349,20 +349,20 @@ async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
         held = found.decode(Token)
         id = held.accessor_id
         assert ctx.access is not None
-        if held.secret_hash and held.secret_hash == ctx.access.hash_for(shown_token(request)):
+        if held.secret_hash and held.secret_hash == ctx.access.hash_for(request_token(request)):
             warn("this request deletes its own token: further requests with it will be denied")
     if not await write(ctx, request, c.DeleteToken(id)):
         raise NotFound("Cannot find token to delete")
     return json_response(True)
 
 
-@routes.add("GET", "/v1/acl/replication", access=OPEN, answer=Replication)
+@routes.add("GET", "/v1/acl/replication", access=OPEN, response=Replication)
 async def replication(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The ACL replication status: always disabled, because there is only one datacenter."""
     return json_response(Replication())
 
 
-@routes.add("GET PUT POST DELETE", "/v1/acl/{path:.*}", access=OPEN, answer=Never)
+@routes.add("GET PUT POST DELETE", "/v1/acl/{path:.*}", access=OPEN, response=Never)
 async def left_out(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Reject an unsupported ACL endpoint or method."""
     path = request.match_info["path"]

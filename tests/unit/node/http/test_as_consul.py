@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from node.http.answers.catalog import CatalogServiceRow, HealthRow
+from node.http.responses.catalog import CatalogServiceRow, HealthRow
 from node.http.selectors import row_filter
 from raftstate.model.catalog import Check
 from raftstate.model.filter import BadFilter

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.http.protocols import faults
+from node.http.protocols import violations
 
 HTTP = {"Kind": "service-defaults", "Protocol": "http"}
 
@@ -30,9 +30,9 @@ HTTP = {"Kind": "service-defaults", "Protocol": "http"}
 )
 def test_to_whom_requests_can_be_copied(others: list[dict[str, Any]], refused: str) -> None:
     tests = {"Kind": "request-tests", "Name": "api", "Mirrors": [{"Service": "next"}]}
-    found = faults({(one["Kind"], one["Name"]): one for one in (tests, *others)}, ())
+    found = violations({(one["Kind"], one["Name"]): one for one in (tests, *others)}, ())
     assert "cannot mirror requests to itself" in str(
-        faults({("request-tests", "next"): tests | {"Name": "next"}}, ())
+        violations({("request-tests", "next"): tests | {"Name": "next"}}, ())
     )
     assert [refused in one for one in found] == ([True] if refused else [])
 
@@ -45,10 +45,10 @@ def test_a_gateway_for_connections_alone_limits_no_requests() -> None:
         ("ingress-gateway", [{"Port": 1}], True),
         ("api-gateway", [], False),
     ):
-        assert bool(faults(limits | {(kind, "edge"): {"Listeners": listeners}}, ())) is refused
+        assert bool(violations(limits | {(kind, "edge"): {"Listeners": listeners}}, ())) is refused
 
 
 def test_a_fault_at_a_gateway_cannot_name_callers() -> None:
     tests = {"Kind": "request-tests", "Name": "edge", "Faults": [{"Status": 503, "Callers": ["web"]}]}
     entries = {("request-tests", "edge"): tests, ("api-gateway", "edge"): {"Kind": "api-gateway", "Name": "edge"}}
-    assert "the clients of a gateway are not services" in str(faults(entries, ()))
+    assert "the clients of a gateway are not services" in str(violations(entries, ()))

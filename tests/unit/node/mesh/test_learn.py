@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.mesh.learn import learnt
+from node.mesh.learn import learned_intentions
 from node.mesh.merge import time_text
 from proxy.authz import Request, compile_policy
 from raftstate.model.identity import Identity
@@ -41,7 +41,7 @@ def short(found: list[Intention]) -> list[tuple[str, str, Any]]:
 
 
 def test_each_pair_that_called_within_the_time_is_allowed() -> None:
-    found = learnt(
+    found = learned_intentions(
         seen(
             pair("web", "api"),
             pair("web", "db", at=HOUR_AGO - 1),
@@ -56,7 +56,7 @@ def test_each_pair_that_called_within_the_time_is_allowed() -> None:
 
 def test_requests_are_allowed_by_method_and_path_only_where_all_are_known() -> None:
     known = (("GET", "/a"), ("POST", "/a"), ("GET", "/b%20c"))
-    found = learnt(
+    found = learned_intentions(
         seen(
             pair("web", "api", *known),
             pair("cart", "api", *known, ("", "")),
@@ -81,10 +81,10 @@ def test_what_denies_stays_and_so_do_permissions_that_have_covered_all_calls() -
     denied = Intention("cart", "api", id="2", action="deny")
     wide = Intention("*", "*", id="3", action="allow")
     whole = seen(pair("web", "api"), pair("cart", "api"), pair("web", "db"))
-    found = learnt(whole, (narrow, denied, wide), HOUR_AGO)
+    found = learned_intentions(whole, (narrow, denied, wide), HOUR_AGO)
     assert found == [denied, narrow, Intention("web", "db", action="allow")]
     audited = seen(pair("web", "api", ("GET", "/v2"), LastAudited=time_text(NOW)))
-    (learned,) = learnt(audited, (narrow,), HOUR_AGO)
+    (learned,) = learned_intentions(audited, (narrow,), HOUR_AGO)
     assert short([learned]) == [("web", "api", [("/v2", ("GET",))])], "the audit has shown that they are too narrow"
 
 
@@ -95,8 +95,8 @@ def test_intentions_for_services_that_do_not_count_calls_stay() -> None:
         Intention("cli", "*", action="allow"),
     ]
     rows = seen(pair("web", "db"), pair("cart", "api"))
-    assert short(learnt(rows, held, HOUR_AGO)) == [("cart", "api", "allow"), ("web", "db", "allow")]
-    found = learnt({**rows, "Uncounted": ["api"]}, held, HOUR_AGO)
+    assert short(learned_intentions(rows, held, HOUR_AGO)) == [("cart", "api", "allow"), ("web", "db", "allow")]
+    found = learned_intentions({**rows, "Uncounted": ["api"]}, held, HOUR_AGO)
     assert short(found) == [
         ("cli", "*", "allow"),
         ("cart", "api", "allow"),
@@ -115,11 +115,13 @@ JWT = JwtRequirement((ProviderUse("login"),))
 )
 def test_denials_and_jwts_stay_in_force(source: str, requests: list[tuple[str, str]], guard: Permission) -> None:
     held = Intention(source, "api", permissions=(guard,), jwt=JWT)
-    (learned,) = learnt(seen(pair("web", "api", *requests, LastAudited=time_text(NOW))), [held], HOUR_AGO)
+    (learned,) = learned_intentions(seen(pair("web", "api", *requests, LastAudited=time_text(NOW))), [held], HOUR_AGO)
     assert (learned.permissions[0], learned.jwt) == (guard, JWT)
     assert len(learned.permissions) == (3 if len(requests) == 2 else 1)
 
 
 def test_a_new_source_needs_the_jwt_that_all_others_need() -> None:
-    (learned,) = learnt(seen(pair("web", "api")), [Intention("app", "api", action="allow", jwt=JWT)], HOUR_AGO)
+    (learned,) = learned_intentions(
+        seen(pair("web", "api")), [Intention("app", "api", action="allow", jwt=JWT)], HOUR_AGO
+    )
     assert learned.jwt == JWT

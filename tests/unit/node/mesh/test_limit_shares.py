@@ -90,4 +90,4 @@ def test_one_place_alone_and_a_limit_that_is_not_reached_have_no_shares() -> Non
     shares.take("one", ("a 0",), (), 3.0)
     assert shares.of("one", ("a 0",), 3.0) == ()
     shares.forget(60.0)
-    assert (shares._limits, shares._places) == ({}, {})
+    assert (shares._limits, shares._proxies) == ({}, {})

@@ -7,7 +7,7 @@ import pytest
 from node.mesh.restart import restart_command
 from raftstate.model.catalog import ENVOY_NOTE, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
 from tests.ui import meshes
-from tests.unit.node.mesh.test_troubles import found
+from tests.unit.node.mesh.test_problems import found
 
 WEB = ServiceInstance("n1", "web-1", "web")
 EDGE = ServiceInstance("n1", "edge-2", "edge", kind="api-gateway")

@@ -8,12 +8,12 @@ from collections.abc import Mapping
 from aiohttp import web
 
 from node.access.needs import Need, intention_need
-from node.http.answers.mesh import OutsideWay
 from node.http.context import BODY, Context, Routes
-from node.http.endpoints.gateways import ways_to
+from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.why import explained
 from node.http.permit import permit
 from node.http.respond import json_response
+from node.http.responses.mesh import IngressRouteStatus
 from node.mesh.parties import Reason
 from node.mesh.why import CAUSES
 from node.queries.gateways import certificate_statuses_of, entries_of
@@ -26,13 +26,13 @@ from raftstate.model.wire import made_from
 routes = Routes("outside", read=BODY)
 
 
-@routes.add("GET", "/v1/mesh/outside/{service}", answer=list[OutsideWay])
+@routes.add("GET", "/v1/mesh/outside/{service}", response=list[IngressRouteStatus])
 async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The ingress routes to a service by gateway, listener and route, each with any problem that blocks it."""
     service = request.match_info["service"]
     permit(request, Need("service", READ, service), intention_need(service, READ))
     entries = await entries_of(ctx.whole)
-    ways = [way for way in await ways_to(ctx, service, entries) if ctx.may_read("service", way.gateway)]
+    ways = [way for way in await ingress_routes_to(ctx, service, entries) if ctx.may_read("service", way.gateway)]
     pairs = list(dict.fromkeys((way.gateway, way.service) for way in ways))
     found = await asyncio.gather(*(explained(ctx, (gateway, ""), (to, ""), None) for gateway, to in pairs))
     reasons = dict(zip(pairs, (reason for _, reason in found), strict=True))
@@ -55,6 +55,6 @@ def _certificate(way: WayIn, entries: Entries, lacking: Mapping[str, Certificate
     return None
 
 
-def _row(way: WayIn, reason: Reason) -> OutsideWay:
+def _row(way: WayIn, reason: Reason) -> IngressRouteStatus:
     said = {"cause": reason.cause, "text": reason.text, "remedy": reason.remedy}
-    return made_from(OutsideWay, way, status=CAUSES[reason.cause], **said)
+    return made_from(IngressRouteStatus, way, status=CAUSES[reason.cause], **said)

@@ -9,7 +9,7 @@ from typing import Any, Literal, TypedDict
 
 from msgspec import UNSET, UnsetType, field
 
-from node.http.answers.common import Answer, Empty
+from node.http.responses.common import Empty, ResponseBody
 from raftstate.model.catalog import CatalogService, Check, Node, Weights
 from raftstate.model.expose import ExposedPath
 from raftstate.model.wire import Wire
@@ -24,7 +24,7 @@ class NodeRow(Node, frozen=True, kw_only=True):
     meta: dict[str, str] | None  # type: ignore[assignment]
 
 
-class UpstreamRow(Answer, frozen=True, kw_only=True):
+class UpstreamRow(ResponseBody, frozen=True, kw_only=True):
     """One upstream of a proxy."""
 
     destination_type: str
@@ -38,13 +38,13 @@ class UpstreamRow(Answer, frozen=True, kw_only=True):
     destination_port: int = 0
 
 
-class ExposeRow(Answer, frozen=True, kw_only=True):
+class ExposeRow(ResponseBody, frozen=True, kw_only=True):
     """The paths that a sidecar exposes. Only its own agent returns them."""
 
     paths: tuple[ExposedPath, ...] = ()
 
 
-class ProxyRow(Answer, frozen=True, kw_only=True):
+class ProxyRow(ResponseBody, frozen=True, kw_only=True):
     """The Proxy field of a service; almost empty if the service is not a proxy."""
 
     mode: str
@@ -58,13 +58,13 @@ class ProxyRow(Answer, frozen=True, kw_only=True):
     upstreams: tuple[UpstreamRow, ...] = ()
 
 
-class ConnectRow(Answer, frozen=True, kw_only=True):
+class ConnectRow(ResponseBody, frozen=True, kw_only=True):
     """Whether a service is Connect-native."""
 
     native: bool = False
 
 
-class _Service(Answer, frozen=True, kw_only=True):
+class _Service(ResponseBody, frozen=True, kw_only=True):
     id: str
     service: str
     tags: tuple[str, ...]
@@ -125,7 +125,7 @@ class CheckDefinitionRow(Wire, frozen=True):
     deregister_critical_service_after: str = "0s"
 
 
-class AgentHealthCheckRow(Answer, frozen=True, kw_only=True):
+class AgentHealthCheckRow(ResponseBody, frozen=True, kw_only=True):
     """A check in ``/v1/agent/health/service/…``: its result without its definition, as in Consul."""
 
     node: str

@@ -13,7 +13,7 @@ import msgspec
 from raftstate.model.wire import consul_name
 
 
-class Answer(
+class ResponseBody(
     msgspec.Struct, frozen=True, kw_only=True, rename=consul_name, omit_defaults=True, forbid_unknown_fields=True
 ):
     """Base class of responses.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TypedDict
 
-from node.http.answers.common import Empty
+from node.http.responses.common import Empty
 from raftstate.model.wire import Wire
 
 DIMENSIONS = 8

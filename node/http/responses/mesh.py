@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TypedDict
 
 from node.mesh.parties import Reason
-from node.mesh.troubles import Trouble
+from node.mesh.problems import Problem
 from raftstate.chain.ways_in import WayIn
 from raftstate.model.request_tests import CopyCounts
 from raftstate.model.sidecar import Tried
@@ -92,10 +92,10 @@ class MeshStatus(TypedDict):
     Services: int
     Sidecars: int
     ExternalNodes: int
-    Troubles: list[Trouble]
+    Troubles: list[Problem]
 
 
-class Trial(Tried, frozen=True, kw_only=True):
+class InstanceProbe(Tried, frozen=True, kw_only=True):
     """A probe of one instance. An empty cause means that a call would be accepted."""
 
     instance: str
@@ -106,11 +106,11 @@ class Why(Reason, frozen=True, kw_only=True):
     """``/v1/mesh/why``: the first problem that blocks calls."""
 
     status: int
-    tried: tuple[Trial, ...]
+    tried: tuple[InstanceProbe, ...]
     troubles: list[str]
 
 
-class OutsideWay(WayIn, frozen=True, kw_only=True):
+class IngressRouteStatus(WayIn, frozen=True, kw_only=True):
     """``/v1/mesh/outside``: an ingress route to a service, and any problem that blocks it."""
 
     cause: str
@@ -119,7 +119,7 @@ class OutsideWay(WayIn, frozen=True, kw_only=True):
     status: int
 
 
-class PortTrial(TypedDict):
+class PortProbe(TypedDict):
     """A test connection from another host to a sidecar. An empty cause means that it succeeded."""
 
     From: str

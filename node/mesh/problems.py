@@ -13,9 +13,9 @@ from typing import Any
 import msgspec
 
 from node.mesh import credentials
-from node.mesh.older import Entries, not_in_force
+from node.mesh.older import Entries, unapplied_settings
 from node.mesh.pairs import errors_per_s, failing_per_s, refusals_per_s
-from node.mesh.parties import Party, hindrances, party_of, stands_for, token_error, token_reason, unfitness
+from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id, token_error, token_reason
 from node.mesh.why import CLOCK_REMEDY, limit_remedy, tests_remedy
 from raftstate.chain.certificate_status import REMEDY, CertificateStatus
 from raftstate.model.catalog import (
@@ -49,7 +49,7 @@ OLDER_REVOKED = "our own identity is revoked"
 """How sidecars before 0.4.0 report the reason ``revoked``."""
 
 
-class Trouble(Wire, frozen=True):
+class Problem(Wire, frozen=True):
     """A problem in the mesh, with its cause."""
 
     cause: str
@@ -102,13 +102,13 @@ class Mesh:
     """None if the caller may not read certificates and JWT providers."""
 
 
-def troubles(mesh: Mesh) -> list[Trouble]:
+def find_problems(mesh: Mesh) -> list[Problem]:
     """Return the problems in the mesh, worst first."""
     found = {**_of_nodes(mesh), **_of_services(mesh), **_of_gateways(mesh)}
-    blamed = _Blame(mesh, found)
+    attribution = _Attribution(mesh, found)
     for pair in mesh.traffic["Pairs"]:
-        blamed.add(pair)
-    rows = [*blamed.troubles(), *_left_out(mesh, blamed.known), *_notes(mesh, found)]
+        attribution.add(pair)
+    rows = [*attribution.problems(), *_ejected(mesh, attribution.known), *_notes(mesh, found)]
     return sorted(rows, key=lambda one: (one.level, one.cause != "quorum", -one.failing_per_second, one.text))
 
 
@@ -121,10 +121,10 @@ def _start(mesh: Mesh, node: str) -> str:
     return "lictor cluster up" if mesh.is_local else f"on {node}: systemctl start lictor-agent"
 
 
-def _of_nodes(mesh: Mesh) -> dict[Key, Trouble]:
-    found: dict[Key, Trouble] = {}
+def _of_nodes(mesh: Mesh) -> dict[Key, Problem]:
+    found: dict[Key, Problem] = {}
     if mesh.lost_quorum:
-        found["quorum",] = Trouble(
+        found["quorum",] = Problem(
             "quorum",
             STOPPED,
             f"{mesh.lost_quorum}. Writes will fail until a majority of the servers is running; mesh traffic is "
@@ -137,7 +137,7 @@ def _of_nodes(mesh: Mesh) -> dict[Key, Trouble]:
     for server in () if mesh.lost_quorum else sorted(mesh.silent_servers | (silent.keys() & mesh.servers)):
         needed = f"{len(mesh.servers) // 2 + 1} of {len(mesh.servers)} servers"
         text = f"server {server} is down; the cluster is still available, and needs {needed} for quorum"
-        found["node", server] = Trouble("server", WEAKENED, text, _start(mesh, server), node=server)
+        found["node", server] = Problem("server", WEAKENED, text, _start(mesh, server), node=server)
     for check in silent.values():
         if check.node not in mesh.servers:
             text = (
@@ -145,11 +145,11 @@ def _of_nodes(mesh: Mesh) -> dict[Key, Trouble]:
                 f"{_words(check.output)}"
             )
             remedy = f"{_start(mesh, check.node)}; if it is running, check its log and port 8300"
-            found["node", check.node] = Trouble("agent", WEAKENED, text, remedy, node=check.node)
+            found["node", check.node] = Problem("agent", WEAKENED, text, remedy, node=check.node)
     return found
 
 
-def _of_services(mesh: Mesh) -> dict[Key, Trouble]:
+def _of_services(mesh: Mesh) -> dict[Key, Problem]:
     """Return the problems of services with failing instances. Those caused by an agent are later merged into its
     node's.
     """
@@ -160,63 +160,65 @@ def _of_services(mesh: Mesh) -> dict[Key, Trouble]:
             proxies.setdefault(row.service.proxy.destination_service_name, []).append(row)
         elif not row.service.kind:
             apps.setdefault(row.service.service, []).append(row)
-    found: dict[Key, Trouble] = {}
+    found: dict[Key, Problem] = {}
     for service, rows in apps.items():
         own = proxies.get(service, ())
         parties = [_party(row, own) for row in rows]
-        ill = [one for one in parties if one.agent or one.sidecar or one.failing]
-        if ill:
-            found["service", service] = _of_service(service, ill, len(parties), any(row.service.port for row in rows))
+        failing = [one for one in parties if one.agent or one.sidecar or one.failing]
+        if failing:
+            found["service", service] = _of_service(
+                service, failing, len(parties), any(row.service.port for row in rows)
+            )
     return found
 
 
-def _of_gateways(mesh: Mesh) -> dict[Key, Trouble]:
+def _of_gateways(mesh: Mesh) -> dict[Key, Problem]:
     """Return the gateways whose ACL token was rejected."""
     kinds = {(row.node.node, row.service.id): row.service.kind for row in mesh.instances}
-    found: dict[Key, Trouble] = {}
+    found: dict[Key, Problem] = {}
     for row in mesh.instances:
         node, proxy = row.node.node, row.service.proxy
-        kind = kinds.get((node, stands_for(row)))
+        kind = kinds.get((node, proxied_id(row)))
         if proxy is not None and kind in ALL_GATEWAYS and (error := token_error(row.checks)):
-            reason = token_reason(f"the gateway {stands_for(row)} on {node}", node, error)
+            reason = token_reason(f"the gateway {proxied_id(row)} on {node}", node, error)
             level, effect = (
                 (WEAKENED, "keeps serving its last known routes") if kind in GATEWAYS else (STOPPED, "rejects calls")
             )
             name = proxy.destination_service_name
             text = f"{reason.text}. It {effect}"
-            found["service", name] = Trouble(reason.cause, level, text, reason.remedy, name, node=node)
+            found["service", name] = Problem(reason.cause, level, text, reason.remedy, name, node=node)
     return found
 
 
 def _party(app: InstanceHealth, proxies: Sequence[InstanceHealth]) -> Party:
     found = party_of(app, proxies)
-    has_sidecar = any(row.node.node == app.node.node and stands_for(row) == app.service.id for row in proxies)
+    has_sidecar = any(row.node.node == app.node.node and proxied_id(row) == app.service.id for row in proxies)
     return found if has_sidecar else msgspec.structs.replace(found, sidecar="")  # it is not part of the mesh
 
 
-def _of_service(service: str, ill: Sequence[Party], count: int, has_port: bool) -> Trouble:
-    first = min(ill, key=lambda one: (bool(one.agent), not one.failing, one.node, one.id))
-    reason = next(hindrances(first, service), None)
+def _of_service(service: str, failing: Sequence[Party], count: int, has_port: bool) -> Problem:
+    first = min(failing, key=lambda one: (bool(one.agent), not one.failing, one.node, one.id))
+    reason = next(blockers(first, service), None)
     if first.agent:
         cause, why, remedy = "agent", f"the agent on {first.node} is not responding", reason.remedy if reason else ""
     elif first.acl_token and reason is not None:
         cause, why, remedy = reason.cause, reason.text, reason.remedy
-    elif (unfit := unfitness(first, service)) is not None:
+    elif (unfit := health_problem(first, service)) is not None:
         cause, why, remedy = unfit.cause, unfit.text, unfit.remedy
     else:
         cause, why = "sidecar", f"the sidecar of {first.named} is down: {first.sidecar}"
         remedy = reason.remedy if reason else ""
-    if len(ill) < count:
-        level, text = WEAKENED, f"{len(ill)} of {count} instances of {service} are unavailable: {why}"
+    if len(failing) < count:
+        level, text = WEAKENED, f"{len(failing)} of {count} instances of {service} are unavailable: {why}"
     else:
-        more = f" (and {len(ill) - 1} more with a problem)" if len(ill) > 1 else ""
+        more = f" (and {len(failing) - 1} more with a problem)" if len(failing) > 1 else ""
         lost = f"nobody can call {service}"
         if cause == "unhealthy":
             lost = f"no instance of {service} is healthy"  # sidecars still call them
         elif cause == "sidecar" and not has_port:
             lost = f"{service} cannot reach its upstreams"
         level, text = STOPPED, f"{lost}: {why}{more}"
-    return Trouble(cause, level, text, remedy, service, node=first.node)
+    return Problem(cause, level, text, remedy, service, node=first.node)
 
 
 def _allow_remedy(mesh: Mesh, source: str, destination: str) -> str:
@@ -238,17 +240,17 @@ def _lacks_tokens(pair: Mapping[str, Any]) -> bool:
 
 
 @dataclass
-class _Blame:
+class _Attribution:
     """Attributes failed calls to their root causes."""
 
     mesh: Mesh
-    known: dict[Key, Trouble]
+    known: dict[Key, Problem]
     failing: dict[Key, float] = field(default_factory=dict)
     callers: dict[Key, set[str]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         sidecars = self.mesh.traffic["Sidecars"]
-        self._outside = {one["Service"] for sidecar in sidecars for one in sidecar.get("Outside", ())}
+        self._external = {one["Service"] for sidecar in sidecars for one in sidecar.get("Outside", ())}
         self._from: dict[str, list[Mapping[str, Any]]] = {}
         for pair in self.mesh.traffic["Pairs"]:
             if failing_per_s(pair):
@@ -285,14 +287,14 @@ class _Blame:
         if reason["Reason"] == "limited":  # rate limiting is intentional
             text = text.rstrip(".")
             key: Key = ("limited", text)
-            trouble = Trouble("limited", NOTED, text, limit_remedy(text), destination, source)
+            problem = Problem("limited", NOTED, text, limit_remedy(text), destination, source)
         elif _lacks_tokens(pair):
             key = ("token", destination, source)
-            trouble = Trouble("denied", REFUSED, text, look, destination, source)
+            problem = Problem("denied", REFUSED, text, look, destination, source)
         elif _is_denied(pair):
             key = ("denied", destination, reason["IntentionID"] or source)
             remedy = _allow_remedy(self.mesh, source, destination)
-            trouble = Trouble("denied", REFUSED, text or "these calls are denied", remedy, destination, source)
+            problem = Problem("denied", REFUSED, text or "these calls are denied", remedy, destination, source)
         elif (known := self._service(destination)) is not None:
             return known
         else:
@@ -304,8 +306,8 @@ class _Blame:
                     f"{source} cannot reach its upstreams: its identity is revoked: {why.partition(': ')[2]}",
                     source,
                 )
-            trouble = Trouble("unclear", STOPPED, text, look, service)
-        self.known.setdefault(key, trouble)
+            problem = Problem("unclear", STOPPED, text, look, service)
+        self.known.setdefault(key, problem)
         return key
 
     def _service(self, service: str) -> Key | None:
@@ -327,13 +329,13 @@ class _Blame:
             self.known[key] = self._errors(service)
         return key
 
-    def _errors(self, service: str) -> Trouble:
+    def _errors(self, service: str) -> Problem:
         into = [pair for pair in self.mesh.traffic["Pairs"] if pair["Destination"] == service]
         calls, errors = sum(pair["CallsPerSecond"] for pair in into), sum(map(errors_per_s, into))
         share = errors / calls if calls else 1.0
         text = f"{_percent(share)} of the calls to {service} are failing"
         last = max(into, key=lambda pair: str(pair["LastError"]))
-        if "took no connection" in last["FailedBy"] and service in self._outside:
+        if "took no connection" in last["FailedBy"] and service in self._external:
             remedy = f"lictor why {last['Source']} {service}"
         elif "on purpose" in last["FailedBy"]:
             remedy = tests_remedy(service)
@@ -351,43 +353,43 @@ class _Blame:
         else:
             remedy = f"check the application's log, and watch its calls: lictor tap {service}"
         text += f"; last error: {last['FailedBy']}" if last["FailedBy"] else ""
-        return Trouble("errors", STOPPED if share >= ERRORS_MANY else WEAKENED, text, remedy, service)
+        return Problem("errors", STOPPED if share >= ERRORS_MANY else WEAKENED, text, remedy, service)
 
-    def troubles(self) -> Iterator[Trouble]:
+    def problems(self) -> Iterator[Problem]:
         """Yield all problems, each with the calls that fail because of it."""
         lost: dict[Key, list[str]] = {}
-        for key, trouble in tuple(self.known.items()):
-            node = ("node", trouble.node)
-            if key[0] == "service" and trouble.cause == "agent" and node in self.known:
+        for key, problem in tuple(self.known.items()):
+            node = ("node", problem.node)
+            if key[0] == "service" and problem.cause == "agent" and node in self.known:
                 del self.known[key]  # the node is the root cause
                 self.failing[node] = self.failing.get(node, 0.0) + self.failing.pop(key, 0.0)
                 self.callers.setdefault(node, set()).update(self.callers.pop(key, ()))
-                if trouble.level == STOPPED:
-                    lost.setdefault(node, []).append(trouble.service)
-        for key, trouble in self.known.items():
-            yield self._whole(key, trouble, sorted(lost.get(key, ())))
+                if problem.level == STOPPED:
+                    lost.setdefault(node, []).append(problem.service)
+        for key, problem in self.known.items():
+            yield self._whole(key, problem, sorted(lost.get(key, ())))
 
-    def _whole(self, key: Key, trouble: Trouble, lost: Sequence[str]) -> Trouble:
+    def _whole(self, key: Key, problem: Problem, lost: Sequence[str]) -> Problem:
         callers = tuple(sorted(self.callers.get(key, ())))
-        text = trouble.text
-        if trouble.cause == "denied":
-            text = f"calls from {named(callers)} to {trouble.service} are denied: {text}"
+        text = problem.text
+        if problem.cause == "denied":
+            text = f"calls from {named(callers)} to {problem.service} are denied: {text}"
         elif lost:
             text += f". Unreachable as a result: {named(lost)}"
-        if callers and trouble.cause not in ("denied", "limited"):
+        if callers and problem.cause not in ("denied", "limited"):
             text += (
-                f". {'Calls' if trouble.level == STOPPED or lost else 'Some calls'} from {named(callers)} are failing"
+                f". {'Calls' if problem.level == STOPPED or lost else 'Some calls'} from {named(callers)} are failing"
             )
         return msgspec.structs.replace(
-            trouble,
-            level=STOPPED if lost else trouble.level,
+            problem,
+            level=STOPPED if lost else problem.level,
             text=text,
             callers=callers,
             failing_per_second=round(self.failing.get(key, 0.0), 3),
         )
 
 
-def _left_out(mesh: Mesh, found: Mapping[Key, Trouble]) -> Iterator[Trouble]:
+def _ejected(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
     """Yield the instances that callers have ejected, unless another problem already explains the failures."""
     callers: dict[tuple[str, str, str], set[str]] = {}
     for sidecar in mesh.traffic["Sidecars"]:
@@ -403,55 +405,55 @@ def _left_out(mesh: Mesh, found: Mapping[Key, Trouble]) -> Iterator[Trouble]:
             "instances"
         )
         remedy = f"check the application's log, and watch the failing requests: lictor tap {service} -status 5xx"
-        yield Trouble("left-out", WEAKENED, text, remedy, service)
+        yield Problem("left-out", WEAKENED, text, remedy, service)
 
 
-def _notes(mesh: Mesh, found: Mapping[Key, Trouble]) -> Iterator[Trouble]:
+def _notes(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
     """Yield warnings: problems that cause no failed calls, or that are known only from a status report."""
     for status in mesh.certificates:
         if status.problem or not status.shown:
             level = NOTED if not status.problem else WEAKENED if status.shown else STOPPED
             text = f"the certificate {status.name}: {status.text}"
-            yield Trouble("certificate", level, text, REMEDY if status.problem else "")
+            yield Problem("certificate", level, text, REMEDY if status.problem else "")
     if mesh.exposed_keys is not None:
         for text, remedy in credentials.exposed_keys(mesh.exposed_keys, mesh.entries):
-            yield Trouble("exposed-key", WEAKENED, text, remedy)
+            yield Problem("exposed-key", WEAKENED, text, remedy)
         for text, remedy in credentials.missing_references(mesh.entries):
-            yield Trouble("missing-entry", WEAKENED, text, remedy)
+            yield Problem("missing-entry", WEAKENED, text, remedy)
     for check in mesh.checks:
         if check.check_id.startswith(NODE_WARNING):
             remedy = CLOCK_REMEDY if check.check_id == f"{NODE_WARNING}clock" else f"on {check.node}: lictor check"
-            yield Trouble("warning", NOTED, f"{check.node}: {_words(check.output)}", remedy, node=check.node)
+            yield Problem("warning", NOTED, f"{check.node}: {_words(check.output)}", remedy, node=check.node)
     for why in sorted(set(mesh.unchecked.values())):
         nodes = sorted(node for node, reason in mesh.unchecked.items() if reason == why)
         remedy = 'set external_checks = "on" for an agent in cluster.toml, then on its host: lictor reload'
-        yield Trouble(
+        yield Problem(
             "warning", NOTED, f"no agent runs the health checks of {named(nodes)}: {why}", remedy, node=nodes[0]
         )
     for one in mesh.traffic["Sidecars"]:
-        service, node, trouble = one["Service"], one["Node"], _words(one["Trouble"])
-        if ("service", service) in found or ("node", node) in found or (one["Ready"] and not trouble):
+        service, node, problem = one["Service"], one["Node"], _words(one["Trouble"])
+        if ("service", service) in found or ("node", node) in found or (one["Ready"] and not problem):
             continue
-        text = f"the sidecar of {one['Instance']} on {node}: {trouble or 'it is not ready'}"
-        yield Trouble("sidecar", NOTED, text, f"check its log on {node}", service, node=node)
-    for service, node, text in not_in_force(mesh.traffic["Sidecars"], mesh.entries):
-        yield Trouble("older", NOTED, text, "upgrade that host, and restart its sidecars", service, node=node)
+        text = f"the sidecar of {one['Instance']} on {node}: {problem or 'it is not ready'}"
+        yield Problem("sidecar", NOTED, text, f"check its log on {node}", service, node=node)
+    for service, node, text in unapplied_settings(mesh.traffic["Sidecars"], mesh.entries):
+        yield Problem("older", NOTED, text, "upgrade that host, and restart its sidecars", service, node=node)
     yield from _tested(mesh.traffic["Sidecars"])
-    yield from _outside(mesh)
+    yield from _external(mesh)
     down = {check.node for check in mesh.checks if check.check_id == SERF_HEALTH}
     for node in mesh.traffic["Silent"]:
         if node not in down and node not in mesh.lost_quorum:
             text = f"the agent on {node} has not reported recently, so the traffic of its sidecars is unknown"
-            yield Trouble("silent", NOTED, text, f"check its log on {node}", node=node)
+            yield Problem("silent", NOTED, text, f"check its log on {node}", node=node)
     for pair in mesh.traffic["Pairs"]:
         if _is_audited(pair, mesh):
             source, destination = pair["Source"], pair["Destination"]
             text = f"calls from {source} to {destination} are allowed only by audit mode: {pair['AuditedBy']['Text']}"
             remedy = _allow_remedy(mesh, source, destination)
-            yield Trouble("audited", NOTED, text, remedy, destination, source)
+            yield Problem("audited", NOTED, text, remedy, destination, source)
 
 
-def _outside(mesh: Mesh) -> Iterator[Trouble]:
+def _external(mesh: Mesh) -> Iterator[Problem]:
     """Yield the external services that are unreachable or whose certificates expire soon."""
     gateways: dict[tuple[str, str, int], set[str]] = {}
     for sidecar in mesh.traffic["Sidecars"]:
@@ -465,7 +467,7 @@ def _outside(mesh: Mesh) -> Iterator[Trouble]:
         remedy = (
             "check the external service and its settings in the terminating-gateway entry; see docs/tasks/egress.md"
         )
-        yield Trouble(
+        yield Problem(
             "outside",
             level,
             f"external service {service} (reported by {named(sorted(names))}): {text}",
@@ -474,7 +476,7 @@ def _outside(mesh: Mesh) -> Iterator[Trouble]:
         )
 
 
-def _tested(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Trouble]:
+def _tested(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
     """Yield active fault injection and mirroring, with the results of the mirrored requests."""
     found: dict[str, tuple[str, list[CopyCounts]]] = {}
     for one in sidecars:
@@ -484,10 +486,10 @@ def _tested(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Trouble]:
     for service, (tested, copied) in sorted(found.items()):
         joined = joined_copies(copied)
         text = "; ".join((f"{service}: {tested}", *(one.words for one in joined)))
-        vain = [one.service for one in joined if one.lost and not (one.same or one.other)]
+        unreachable = [one.service for one in joined if one.lost and not (one.same or one.other)]
         entry = tested.rpartition("request-tests ")[2].strip("'")  # a gateway applies its external services' entries
-        remedy = f"lictor why {service} {vain[0]}" if vain else tests_remedy(entry)
-        yield Trouble("tested", NOTED, text, remedy, service)
+        remedy = f"lictor why {service} {unreachable[0]}" if unreachable else tests_remedy(entry)
+        yield Problem("tested", NOTED, text, remedy, service)
 
 
 def _is_audited(pair: Mapping[str, Any], mesh: Mesh) -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from node.mesh.troubles import NOTED, REFUSED, STOPPED, WEAKENED, Mesh, Trouble, troubles
+from node.mesh.problems import NOTED, REFUSED, STOPPED, WEAKENED, Mesh, Problem, find_problems
 from raftstate.model.catalog import (
     CRITICAL,
     KIND_CONNECT_PROXY,
@@ -51,10 +51,10 @@ def unavailable(source: str, destination: str, refusals: float) -> dict[str, Any
 
 def found(
     pairs: Iterable[dict[str, Any]] = (), instances: Iterable[InstanceHealth] = (), **more: Any
-) -> list[Trouble]:
+) -> list[Problem]:
     """Return what is wrong in a mesh."""
     more = {"now": time.time(), "traffic": meshes.traffic(list(pairs))} | more
-    return troubles(Mesh(instances=tuple(instances), **more))
+    return find_problems(Mesh(instances=tuple(instances), **more))
 
 
 def test_a_calm_mesh_has_no_trouble() -> None:
@@ -240,7 +240,7 @@ def test_what_only_warns_comes_last() -> None:
 
 
 def test_services_outside_are_named_that_are_not_reached_or_whose_certificate_ends() -> None:
-    def outside(**more: Any) -> list[Trouble]:
+    def outside(**more: Any) -> list[Problem]:
         one = {"Service": "bank", "Trouble": "", "CertificateExpires": "2099-01-01T00:00:00Z"} | more
         return found(traffic=meshes.traffic([], [meshes.sidecar("egress") | {"Outside": [one]}] * 2), now=time.time())
 
@@ -253,7 +253,7 @@ def test_services_outside_are_named_that_are_not_reached_or_whose_certificate_en
 
 
 def test_what_is_done_on_purpose_is_named_with_how_copies_compare_and_why_they_are_lost() -> None:
-    def tested(*copied: CopyCounts) -> Trouble:
+    def tested(*copied: CopyCounts) -> Problem:
         done = {
             "Tested": "all requests are copied to next, by request-tests 'api'",
             "Copied": [msgspec.to_builtins(one) for one in copied],

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Literal, NotRequired, TypedDict
 
-from node.http.answers.common import Empty
+from node.http.responses.common import Empty
 
 
 class ChainResolver(TypedDict):
@@ -85,7 +85,7 @@ class Chain(TypedDict):
     Error: NotRequired[str]
 
 
-class ChainAnswer(TypedDict):
+class ChainResponse(TypedDict):
     """``/v1/discovery-chain/:service``."""
 
     Chain: Chain

@@ -7,7 +7,7 @@ from typing import Any, TypedDict
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from node.http.answers.common import Answer
+from node.http.responses.common import ResponseBody
 from raftstate.model.certificates import CARoot
 from raftstate.model.intention import HeaderMatch, HTTPMatch
 from raftstate.model.jwt import JwtRequirement
@@ -20,7 +20,7 @@ class Authorization(TypedDict):
     Reason: str
 
 
-class SidecarStartup(Answer, frozen=True, kw_only=True):
+class SidecarStartup(ResponseBody, frozen=True, kw_only=True):
     """``/v1/agent/connect/startup``."""
 
     reserved_ports: list[int]
@@ -42,7 +42,7 @@ class RootRow(CARoot, frozen=True, kw_only=True):
     private_key_bits: int = 256
 
 
-class Roots(Answer, frozen=True, kw_only=True):
+class Roots(ResponseBody, frozen=True, kw_only=True):
     """The trust bundle."""
 
     active_root_id: str
@@ -50,7 +50,7 @@ class Roots(Answer, frozen=True, kw_only=True):
     roots: list[RootRow]
 
 
-class AuthorityConfig(Answer, frozen=True, kw_only=True):
+class CAConfigRow(ResponseBody, frozen=True, kw_only=True):
     """``/v1/connect/ca/configuration``."""
 
     provider: str
@@ -71,7 +71,7 @@ class HttpMatchRow(HTTPMatch, frozen=True, omit_defaults=True):
     header: tuple[HeaderMatchRow, ...] = ()
 
 
-class PermissionRow(Answer, frozen=True, kw_only=True):
+class PermissionRow(ResponseBody, frozen=True, kw_only=True):
     """One rule for HTTP requests."""
 
     action: str
@@ -79,7 +79,7 @@ class PermissionRow(Answer, frozen=True, kw_only=True):
     jwt: JwtRequirement | UnsetType = msgspec.field(default=UNSET, name="JWT")
 
 
-class IntentionRow(Answer, frozen=True, kw_only=True):
+class IntentionRow(ResponseBody, frozen=True, kw_only=True):
     """An intention, with either an action or permissions.
 
     An instance's service (a Lictor field) is included if set.

@@ -6,7 +6,7 @@ from typing import Any, TypedDict
 
 from msgspec import UNSET, UnsetType, field
 
-from node.http.answers.common import Answer
+from node.http.responses.common import ResponseBody
 from raftstate.model.acl import NodeIdentity, ServiceIdentity, TemplatedPolicy, TemplateVariables
 from raftstate.model.auth_method import BindingRule
 from raftstate.model.wire import Wire
@@ -14,7 +14,7 @@ from raftstate.model.wire import Wire
 NEVER = "0001-01-01T00:00:00Z"
 
 
-class LinkRow(Answer, frozen=True, kw_only=True):
+class LinkRow(ResponseBody, frozen=True, kw_only=True):
     """A policy or role."""
 
     id: str
@@ -29,7 +29,7 @@ class TemplatedPolicyRow(TemplatedPolicy, frozen=True, omit_defaults=True):
     """A policy template with its variables."""
 
 
-class PolicyTemplateRow(Answer, frozen=True, kw_only=True):
+class PolicyTemplateRow(ResponseBody, frozen=True, kw_only=True):
     """A builtin policy template."""
 
     template_name: str
@@ -38,7 +38,7 @@ class PolicyTemplateRow(Answer, frozen=True, kw_only=True):
     description: str
 
 
-class PolicyRow(Answer, frozen=True, kw_only=True):
+class PolicyRow(ResponseBody, frozen=True, kw_only=True):
     """A policy. Lists omit the rules."""
 
     id: str
@@ -51,7 +51,7 @@ class PolicyRow(Answer, frozen=True, kw_only=True):
     modify_index: int
 
 
-class RoleRow(Answer, frozen=True, kw_only=True):
+class RoleRow(ResponseBody, frozen=True, kw_only=True):
     """A role."""
 
     id: str
@@ -66,7 +66,7 @@ class RoleRow(Answer, frozen=True, kw_only=True):
     modify_index: int
 
 
-class TokenRow(Answer, frozen=True, kw_only=True):
+class TokenRow(ResponseBody, frozen=True, kw_only=True):
     """A token. The secret is shown only with ``acl:write``; the last four fields require ``?expanded``."""
 
     accessor_id: str
@@ -105,7 +105,7 @@ class Replication(Wire, frozen=True):
     last_error_message: str = ""
 
 
-class AuthMethodRow(Answer, frozen=True, kw_only=True):
+class AuthMethodRow(ResponseBody, frozen=True, kw_only=True):
     """An auth method. ``Config`` contains the fields that were set, and is omitted in lists."""
 
     name: str
