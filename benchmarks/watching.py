@@ -27,7 +27,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from cli.client import Api
 from cli.sidecar.config_stream import UpdateStream
-from cli.sidecar.startup import PatientApi
+from cli.sidecar.startup import RetryingApi
 from cli.sidecar.traffic_reports import TrafficReports
 from proxy.config.configuration import Configuration
 from proxy.roles.report import ProxyReport
@@ -124,7 +124,7 @@ def main() -> None:
             try:
                 with contextlib.suppress(KeyboardInterrupt):
                     address = f"127.0.0.1:{http}"
-                    PatientApi(address, patience_s=READY_S).get("/v1/agent/services")
+                    RetryingApi(address, patience_s=READY_S).get("/v1/agent/services")
                     asyncio.run(measure(address, psutil.Process(process.pid), options))
             finally:
                 process.terminate()

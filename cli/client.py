@@ -30,7 +30,7 @@ from cli.connection import (
     token_of,
     wants_https,
 )
-from cli.errors import AgentDown, CliError, NoAgent, NoLeader, OutcomeUnknown, Refused, UsageError
+from cli.errors import AgentDown, CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected, UsageError
 from cli.flags import Args, Flag, duration
 from cli.output import note
 from raftstate.model.input_warnings import WARNING_HEADER, warn
@@ -71,7 +71,7 @@ READ_FLAGS = (Flag("json", "print the API response as JSON", switch=True), *QUER
 
 
 @dataclass(frozen=True)
-class Answer:
+class Response:
     """A successful response: its status (200, or 404 if the caller allows it), headers and body."""
 
     status: int
@@ -152,13 +152,13 @@ class Api:
         return {name: value for name, value in headers.items() if value}
 
     def rows(self, path: str, params: Params = (), *, allow_404: bool = False) -> Any:
-        """Read and decode a list; see :meth:`mention_hidden`. With ``allow_404``, a 404 is an empty list."""
+        """Read and decode a list; see :meth:`report_filtered`. With ``allow_404``, a 404 is an empty list."""
         answer = self.get(path, params, allow_404=allow_404)
         rows = answer.json() if answer.status == 200 else []
-        self.mention_hidden(answer, nothing_left=not rows)
+        self.report_filtered(answer, nothing_left=not rows)
         return rows
 
-    def mention_hidden(self, answer: Answer, *, nothing_left: bool) -> None:
+    def report_filtered(self, answer: Response, *, nothing_left: bool) -> None:
         """Print a note if ACLs filtered the response.
 
         Raises :class:`CliError` if nothing is left, because an empty table would suggest that nothing exists.
@@ -183,7 +183,7 @@ class Api:
         allow_404: bool = False,
         accepted: tuple[int, ...] = (),
         held_s: float = 0.0,
-    ) -> Answer:
+    ) -> Response:
         """Send a GET. A status other than 200 is an error unless ``allow_404`` or ``accepted`` permits it.
 
         ``held_s`` is the wait time of a blocking query, which is added to the timeout.
@@ -191,7 +191,7 @@ class Api:
         statuses = (200, *accepted, *([404] if allow_404 else ()))
         return self._ask(Request("GET", path, params), statuses, held_s=held_s)
 
-    def put(self, path: str, body: Any = None, params: Params = ()) -> Answer:
+    def put(self, path: str, body: Any = None, params: Params = ()) -> Response:
         """Write with PUT; ``body`` is sent as JSON unless it is bytes."""
         return self.write("PUT", path, body, params)
 
@@ -204,7 +204,7 @@ class Api:
         *,
         allow_404: bool = False,
         once: bool = False,
-    ) -> Answer:
+    ) -> Response:
         """Send a write, retrying until it is confirmed or the deadline passes. The request id makes retries safe.
 
         Set `once` if a second attempt would undo the first: the write is then not retried if it may have been
@@ -220,13 +220,13 @@ class Api:
                 if silence_s is None and connection.sock is not None:
                     connection.sock.settimeout(None)
                 if response.status != 200:
-                    raise _refusal(response.status, response.read())
+                    raise _error_for(response.status, response.read())
                 while chunk := response.read1(65536):
                     yield chunk
         except _Broken as error:
             raise CliError(f"the response was cut short: {error}; nothing usable was received") from None
 
-    def put_file(self, path: str, file: BinaryIO) -> Answer:
+    def put_file(self, path: str, file: BinaryIO) -> Response:
         """PUT a file's content."""
         try:
             with self._exchange(Request("PUT", path, body=file), timeout_s=120.0) as (_, response):
@@ -234,13 +234,15 @@ class Api:
         except _Broken as error:
             raise self._lost("PUT", str(error)) from None
         if response.status != 200:
-            raise _refusal(response.status, body)
-        return Answer(200, response.headers, body)
+            raise _error_for(response.status, body)
+        return Response(200, response.headers, body)
 
-    def _ask(self, request: Request, accepted: tuple[int, ...], *, once: bool = False, held_s: float = 0.0) -> Answer:
+    def _ask(
+        self, request: Request, accepted: tuple[int, ...], *, once: bool = False, held_s: float = 0.0
+    ) -> Response:
         writes = request.method != "GET"
         deadline = time.monotonic() + self.wait_s
-        pause_s, sent, told = 0.05, False, False
+        pause_s, sent, noted = 0.05, False, False
         while True:
             left_s = max(deadline - time.monotonic(), 0.5)
             problem: CliError
@@ -256,14 +258,14 @@ class Api:
                 problem = self._lost(request.method, str(error))
             else:
                 if response.status in accepted:
-                    return Answer(response.status, response.headers, content)
-                problem = _refusal(response.status, content, response.getheader(REASON_HEADER))
+                    return Response(response.status, response.headers, content)
+                problem = _error_for(response.status, content, response.getheader(REASON_HEADER))
                 if isinstance(problem, _TimedOut) and writes:
                     problem = OutcomeUnknown(f"{problem}; the write may or may not have been applied")
                 if not isinstance(problem, NoLeader | OutcomeUnknown | _Busy):
                     raise problem
-                if not told and DOWN in str(problem):
-                    told = True
+                if not noted and DOWN in str(problem):
+                    noted = True
                     note(f"{problem}. Retrying until -wait expires")
                 sent = sent or isinstance(problem, OutcomeUnknown)
             if time.monotonic() + pause_s >= deadline or (once and sent):
@@ -387,7 +389,7 @@ def _describe(error: BaseException) -> str:
     return str(error) or type(error).__name__
 
 
-def _refusal(status: int, body: bytes, reason: str | None = None) -> CliError:
+def _error_for(status: int, body: bytes, reason: str | None = None) -> CliError:
     """Convert an error response. Consul's API uses status 500 for many errors, so the text has to identify them."""
     text = body.decode("utf-8", "replace").strip() or http.client.responses.get(status, str(status))
     lowered = text.lower()
@@ -413,4 +415,4 @@ def _refusal(status: int, body: bytes, reason: str | None = None) -> CliError:
         text += (
             ". To enable ACLs, set acl_enabled = true in cluster.toml, then restart each agent (docs/tasks/acl.md)"
         )
-    return Refused(text, status, reason_code(reason, text))
+    return Rejected(text, status, reason_code(reason, text))

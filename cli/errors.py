@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-EXIT_REFUSED, EXIT_USAGE, EXIT_NO_AGENT, EXIT_NO_LEADER, EXIT_UNKNOWN = 1, 2, 3, 4, 5
+EXIT_FAILED, EXIT_USAGE, EXIT_NO_AGENT, EXIT_NO_LEADER, EXIT_UNKNOWN = 1, 2, 3, 4, 5
 EXIT_CODES = {
     0: "done",
-    EXIT_REFUSED: "rejected or failed",
+    EXIT_FAILED: "rejected or failed",
     EXIT_USAGE: "usage error",
     EXIT_NO_AGENT: "no agent reachable",
     EXIT_NO_LEADER: "timed out waiting for a leader",
@@ -16,7 +16,7 @@ EXIT_CODES = {
 class CliError(Exception):
     """A CLI error. Its message goes to stderr, and the command exits with ``exit_code``."""
 
-    exit_code = EXIT_REFUSED
+    exit_code = EXIT_FAILED
 
 
 class UsageError(CliError):
@@ -25,7 +25,7 @@ class UsageError(CliError):
     exit_code = EXIT_USAGE
 
 
-class Refused(CliError):
+class Rejected(CliError):
     """The agent rejected the request. ``status`` is the HTTP status, ``reason`` its reason code if it has one."""
 
     def __init__(self, text: str, status: int, reason: str = "") -> None:

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from cli.absent import flag_reason
 from cli.errors import UsageError
+from cli.unsupported import flag_reason
 from raftstate.model.input_warnings import warn
 from raftstate.model.similar import most_similar
 

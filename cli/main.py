@@ -12,9 +12,8 @@ import traceback
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from cli.absent import reason_of
 from cli.compiled import warning
-from cli.errors import EXIT_CODES, EXIT_REFUSED, EXIT_USAGE, CliError, NoAgent, UsageError
+from cli.errors import EXIT_CODES, EXIT_FAILED, EXIT_USAGE, CliError, NoAgent, UsageError
 from cli.flags import (
     HELP,
     Command,
@@ -28,6 +27,7 @@ from cli.flags import (
 )
 from cli.output import called_as_consul, note, say, warning_printer
 from cli.standard_streams import StdoutError, discard_stdout, prepare_streams
+from cli.unsupported import reason_of
 from raftstate.model.input_warnings import WarningsTo
 
 HELP_WORDS = (*HELP, "help")
@@ -242,12 +242,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     except StdoutError as error:
         discard_stdout()
         note(f"Error: cannot write to stdout: {error.strerror}. The output is incomplete")
-        return EXIT_REFUSED
+        return EXIT_FAILED
     except Exception as error:
         if os.environ.get(TRACEBACK):
             raise
         note(f"Error: {_bug(error)}")
-        return EXIT_REFUSED
+        return EXIT_FAILED
 
 
 def _bug(error: Exception) -> str:

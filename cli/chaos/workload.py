@@ -116,13 +116,13 @@ class Client:
         error.
         """
         try:
-            async with http.request(method, url, **sent) as answer:
-                text = await answer.text()
+            async with http.request(method, url, **sent) as response:
+                text = await response.text()
         except (aiohttp.ClientError, TimeoutError) as error:
             self.recorder.count_error(type(error).__name__)
             return None
-        if answer.status == 200 or (answer.status == 404 and method == "GET"):
-            return answer, text
+        if response.status == 200 or (response.status == 404 and method == "GET"):
+            return response, text
         self.recorder.count_error(text)
         return None
 
@@ -130,15 +130,15 @@ class Client:
         began_s = self.recorder.now_s()
         # aiohttp resends a PUT if a keep-alive connection breaks, so without an id it could be applied twice.
         headers = {REQUEST_ID_HEADER: uuid.uuid4().hex}
-        answer = await self._ask(http, "PUT", url, data=op.value, headers=headers)
+        response = await self._ask(http, "PUT", url, data=op.value, headers=headers)
         # Even a refused connection proves nothing: it may have been the second attempt.
-        known = answer is not None
+        known = response is not None
         self.recorder.operations.append(
             replace(
                 op,
                 invoked_s=began_s,
                 returned_s=self.recorder.now_s() if known else FOREVER,
-                succeeded=answer is None or answer[1].strip() == "true",
+                succeeded=response is None or response[1].strip() == "true",
                 node=node,
             )
         )
@@ -152,10 +152,10 @@ class Client:
         found = await self._ask(http, "GET", f"{base}/v1/kv/{key}" + ("" if mode == "default" else f"?{mode}"))
         if found is None:
             return None
-        answer, text = found
-        row: dict[str, Any] = json.loads(text)[0] if answer.status == 200 else {"Value": "", "ModifyIndex": 0}
-        value = base64.b64decode(row["Value"] or "").decode() if answer.status == 200 else None
-        index = int(answer.headers.get("X-Consul-Index", "0"))
+        response, text = found
+        row: dict[str, Any] = json.loads(text)[0] if response.status == 200 else {"Value": "", "ModifyIndex": 0}
+        value = base64.b64decode(row["Value"] or "").decode() if response.status == 200 else None
+        index = int(response.headers.get("X-Consul-Index", "0"))
         self.recorder.operations.append(
             Operation(
                 self.name, key, READ, began_s, self.recorder.now_s(), value=value, mode=mode, node=node, index=index
@@ -190,10 +190,10 @@ async def missing(address: str, recorder: Recorder, *, timeout_s: float) -> list
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=5)) as http:
         while True:
             try:
-                async with http.get(f"http://{address}/v1/catalog/services?consistent") as answer:
-                    services = await answer.json() if answer.status == 200 else None
-                async with http.get(f"http://{address}/v1/connect/intentions?consistent") as answer:
-                    intentions = await answer.json() if answer.status == 200 else None
+                async with http.get(f"http://{address}/v1/catalog/services?consistent") as response:
+                    services = await response.json() if response.status == 200 else None
+                async with http.get(f"http://{address}/v1/connect/intentions?consistent") as response:
+                    intentions = await response.json() if response.status == 200 else None
             except (aiohttp.ClientError, TimeoutError):
                 services = intentions = None
             if services is not None and intentions is not None:

@@ -95,9 +95,9 @@ def raft(health: Mapping[str, Any]) -> Iterator[Finding]:
         yield Finding("raft", WARNING, text, "run three servers, all of them healthy")
 
 
-def roots(answer: Mapping[str, Any], now: datetime.datetime) -> Finding:
+def roots(response: Mapping[str, Any], now: datetime.datetime) -> Finding:
     """Evaluate ``/v1/connect/ca/roots``."""
-    active = next((one for one in answer["Roots"] or [] if one["Active"]), None)
+    active = next((one for one in response["Roots"] or [] if one["Active"]), None)
     if active is None:
         return Finding(
             "authority", FAILED, "there is no active root: no service can get a certificate", "lictor ca rotate"
@@ -112,7 +112,7 @@ def roots(answer: Mapping[str, Any], now: datetime.datetime) -> Finding:
 def sidecars(traffic: Mapping[str, Any], now: datetime.datetime) -> Iterator[Finding]:
     """Evaluate ``/v1/mesh/traffic``: the state of the sidecars and their certificates."""
     rows = traffic["Sidecars"] or []
-    well = 0
+    healthy = 0
     for row in rows:
         where = f"{row['Instance']} on {row['Node']}"
         expires = row["CertificateExpires"]
@@ -127,10 +127,10 @@ def sidecars(traffic: Mapping[str, Any], now: datetime.datetime) -> Iterator[Fin
         elif row["Trouble"]:
             yield Finding("sidecars", WARNING, f"the sidecar of {where}: {row['Trouble']}", "see its log")
         else:
-            well += 1
-    if well == len(rows):
+            healthy += 1
+    if healthy == len(rows):
         yield Finding(
-            "sidecars", OK, f"{counted(well, 'sidecar')}, all ready" if rows else "there are no sidecars yet"
+            "sidecars", OK, f"{counted(healthy, 'sidecar')}, all ready" if rows else "there are no sidecars yet"
         )
 
 

@@ -13,7 +13,7 @@ from cli.check import cluster, host
 from cli.check.finding import FAILED, OK, SKIPPED, WARNING, Finding
 from cli.client import API_FLAGS, Api
 from cli.connection import setting
-from cli.errors import EXIT_NO_AGENT, EXIT_REFUSED, CliError, NoAgent, NoLeader, Refused, UsageError
+from cli.errors import EXIT_FAILED, EXIT_NO_AGENT, CliError, NoAgent, NoLeader, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, one_line, print_json, say
 from node.config import ANY_ADDRESS, ClusterConfig, NodeConfig
@@ -54,7 +54,7 @@ def check(args: Args) -> int:
         say_now(finding)
         answers = answers and finding.name != NO_AGENT
     failures = sum(one.status == FAILED for one in found)
-    code = EXIT_REFUSED if failures else 0 if answers else EXIT_NO_AGENT
+    code = EXIT_FAILED if failures else 0 if answers else EXIT_NO_AGENT
     if args.on("json"):
         rows = [{"Name": one.name, "Status": one.status, "Text": one.text, "Hint": one.hint} for one in found]
         print_json({"Status": code, "Findings": rows})
@@ -143,11 +143,11 @@ def _cluster(api: Api, own: dict[str, Any], *, here: bool) -> Iterator[Finding]:
         members.extend(rows)
         return cluster.members(rows)
 
-    yield from _asked(api, "agents", "/v1/agent/members", agents)
-    yield from _asked(api, "nodes", "/v1/health/state/warning", cluster.warnings)
-    yield from _asked(api, "raft", "/v1/operator/autopilot/health", cluster.raft, accepted=(429,))
-    yield from _asked(api, "authority", "/v1/connect/ca/roots", lambda answer: [cluster.roots(answer, now)])
-    yield from _asked(api, "sidecars", "/v1/mesh/traffic", partial(cluster.sidecars, now=now))
+    yield from _query(api, "agents", "/v1/agent/members", agents)
+    yield from _query(api, "nodes", "/v1/health/state/warning", cluster.warnings)
+    yield from _query(api, "raft", "/v1/operator/autopilot/health", cluster.raft, accepted=(429,))
+    yield from _query(api, "authority", "/v1/connect/ca/roots", lambda response: [cluster.roots(response, now)])
+    yield from _query(api, "sidecars", "/v1/mesh/traffic", partial(cluster.sidecars, now=now))
     if not here:
         return
     name = own["DebugConfig"]["NodeName"]
@@ -157,15 +157,15 @@ def _cluster(api: Api, own: dict[str, Any], *, here: bool) -> Iterator[Finding]:
         if one["Name"] != name and (one.get("Tags") or {}).get("role") == "consul" and one["Status"] == cluster.ALIVE
     ]
     yield from host.servers(servers, may_be_down=False)
-    yield from _asked(api, "sidecar ports", "/v1/mesh/ports", cluster.incoming)
+    yield from _query(api, "sidecar ports", "/v1/mesh/ports", cluster.incoming)
 
 
-def _asked(
-    api: Api, name: str, path: str, judge: Callable[[Any], Iterable[Finding]], accepted: tuple[int, ...] = ()
+def _query(
+    api: Api, name: str, path: str, evaluate: Callable[[Any], Iterable[Finding]], accepted: tuple[int, ...] = ()
 ) -> Iterator[Finding]:
     """Query the agent and evaluate the response. A rejected request is a finding too."""
     try:
-        yield from judge(api.get(path, accepted=accepted).json())
+        yield from evaluate(api.get(path, accepted=accepted).json())
     except NoLeader as error:
         yield Finding(
             name,
@@ -173,7 +173,7 @@ def _asked(
             str(error),
             "make sure that a majority of the servers is running: docs/tasks/operations.md#lost-quorum",
         )
-    except Refused as error:
+    except Rejected as error:
         hint = "pass a token with read access: -token-file FILE" if error.status == 403 else ""
         yield Finding(name, SKIPPED, str(error), hint)
     except CliError as error:
@@ -185,13 +185,13 @@ def names(port: int, address: str) -> Finding:
     from dnslib import DNSRecord
 
     try:
-        answer = DNSRecord.parse(
+        response = DNSRecord.parse(
             DNSRecord.question("consul.service.consul").send(address, port, timeout=DNS_TIMEOUT_S)
         )
     except (OSError, ValueError) as error:
         return Finding(
             "dns", FAILED, f"DNS does not respond at {address}:{port}: {error}", "see the log of the agent"
         )
-    if not answer.rr:
+    if not response.rr:
         return Finding("dns", WARNING, f"DNS responds at {address}:{port}, but returns no servers", "lictor members")
     return Finding("dns", OK, f"DNS responds at {address}:{port}, and resolves the servers")

@@ -60,10 +60,10 @@ def clock() -> Finding:
         state = ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES))
     except (OSError, AttributeError):
         state = -1
-    return judged_clock(state)
+    return clock_finding(state)
 
 
-def judged_clock(state: int) -> Finding:
+def clock_finding(state: int) -> Finding:
     """Return the finding for a result of adjtimex(2)."""
     if state < 0:
         return Finding("clock", SKIPPED, "this system does not report whether its clock is synchronised")

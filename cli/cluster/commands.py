@@ -8,7 +8,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 from cli.cluster.layout import DEFAULT_DIR, Layout, Plan, write_plan
-from cli.cluster.ports import PortsTaken, free_offset, port_offset, refuse_taken_ports
+from cli.cluster.ports import PortsTaken, free_offset, port_offset, require_free_ports
 from cli.cluster.processes import DEAD, PAUSED, forget_children
 from cli.cluster.supervisor import Supervisor, remove
 from cli.connection import CONNECTION_FLAGS, token_of
@@ -59,13 +59,13 @@ def up(args: Args) -> None:
     layout = _layout(args)
     if layout.config.exists():
         supervisor = _supervisor(args)
-        _refuse_other_shape(args, supervisor)
+        _reject_conflicting_flags(args, supervisor)
     else:
         plan = _plan(args)
         write_plan(layout, plan)
         try:
             supervisor = _supervisor(args)
-            refuse_taken_ports(supervisor.config.nodes.values())
+            require_free_ports(supervisor.config.nodes.values())
         except PortsTaken as error:
             remove(layout)  # the next attempt may choose other ports
             free = free_offset(plan.servers, plan.clients)
@@ -118,13 +118,13 @@ def _note_partition(layout: Layout, cut_off: Sequence[str]) -> None:
         )
 
 
-def _refuse_other_shape(args: Args, supervisor: Supervisor) -> None:
-    if problem := next(_contradictions(args, supervisor), ""):
+def _reject_conflicting_flags(args: Args, supervisor: Supervisor) -> None:
+    if problem := next(_conflicts(args, supervisor), ""):
         advice = "Use another -dir, or lictor cluster down -remove first"
         raise UsageError(f"{supervisor.layout.config} {problem}. {advice}")
 
 
-def _contradictions(args: Args, supervisor: Supervisor) -> Iterator[str]:
+def _conflicts(args: Args, supervisor: Supervisor) -> Iterator[str]:
     """Yield the conflicts between an existing cluster and the flags."""
     servers = len(supervisor.config.servers())
     clients = len(supervisor.names) - servers

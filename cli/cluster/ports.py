@@ -45,7 +45,7 @@ def owner_of(port: int) -> str:
     return ""
 
 
-def refuse_taken_ports(nodes: Iterable[NodeConfig]) -> None:
+def require_free_ports(nodes: Iterable[NodeConfig]) -> None:
     """Raise a :class:`CliError` that lists these nodes' ports that are in use, one line per owner."""
     taken: dict[tuple[str, str], list[str]] = {}
     for node in nodes:

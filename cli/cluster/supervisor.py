@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 from cli.client import Api
 from cli.cluster.layout import DEFAULT_DIR, Layout
-from cli.cluster.ports import refuse_taken_ports
+from cli.cluster.ports import require_free_ports
 from cli.cluster.processes import DEAD, LICTOR, PAUSED, RUNNING, Process, spawn
-from cli.errors import CliError, NoAgent, Refused, UsageError
+from cli.errors import CliError, NoAgent, Rejected, UsageError
 
 if TYPE_CHECKING:
     from node.config import ClusterConfig
@@ -116,7 +116,7 @@ class Supervisor:
         starting = [name for name in names if self.state(name) == DEAD]
         if all(self.state(name) == DEAD for name in self.names):
             self.layout.partition.unlink(missing_ok=True)  # it ended with the processes
-        refuse_taken_ports(self.config.nodes[name] for name in starting)
+        require_free_ports(self.config.nodes[name] for name in starting)
         ensure_local_pki(self.config)
         for name in starting:
             arguments = ["agent", "-config", str(self.layout.config.absolute()), "-node", name]
@@ -286,7 +286,7 @@ class Supervisor:
         api = self._api(name, 0.0)
         try:
             return bool(api.get("/v1/status/leader").json()) and bool(api.get("/v1/agent/self").json())
-        except Refused:
+        except Rejected:
             return True  # ACLs are enabled: the node is up and checks tokens
         except CliError:
             return False

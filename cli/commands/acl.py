@@ -7,7 +7,7 @@ from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands import acl_families, acl_tokens
-from cli.commands.acl_rows import ANSWER, print_row, print_rows, variables
+from cli.commands.acl_rows import WRITE_FLAGS, print_row, print_rows, variables
 from cli.commands.files import text_of
 from cli.commands.rows import Columns
 from cli.commands.template_file import templated_policies
@@ -20,7 +20,7 @@ commands = Commands()
 
 @commands.add(
     "acl bootstrap",
-    *ANSWER,
+    *WRITE_FLAGS,
     words="[SECRET | @FILE | -]",
     example="-json",
 )
@@ -89,7 +89,7 @@ def read(args: Args) -> None:
     Flag("name", "template name, such as builtin/service", "NAME"),
     Flag("file", "file with the template name and variables, instead of -name", "FILE"),
     Flag("var", "template variable", "NAME:VALUE", many=True),
-    *ANSWER,
+    *WRITE_FLAGS,
     example="-name builtin/service -var name:web",
 )
 def preview(args: Args) -> None:

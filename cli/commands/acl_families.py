@@ -8,11 +8,11 @@ from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands.acl_rows import (
-    ANSWER,
     APPEND,
     DESCRIPTION,
     LINKS,
     MERGE,
+    WRITE_FLAGS,
     changed_links,
     identities,
     names,
@@ -72,10 +72,10 @@ class Family:
                 rows = api.get(f"/v1/acl/{self.plural.replace(' ', '-')}").json()
                 id = only_match([row["ID"] for row in rows], self.word, id)
             path += f"/{quote(id)}"
-        answer = api.get(path, allow_404=True)
-        if answer.status == 404:
+        response = api.get(path, allow_404=True)
+        if response.status == 404:
             raise CliError(f"no {self.what} {name or args.text('id')!r}; see: lictor acl {self.word} list")
-        row: dict[str, Any] = answer.json()
+        row: dict[str, Any] = response.json()
         return row
 
     def _named(self, api: Api, args: Args) -> dict[str, Any]:
@@ -123,14 +123,14 @@ class Family:
         a_row, shows = f"{'an' if self.what[0] in 'aeiou' else 'a'} {self.what}", (*self.which, *READ_FLAGS)
         found = {
             "create": Command(
-                f"Create {a_row}{self.purpose}", self.create_row, (*create[0], *ANSWER), example=create[1]
+                f"Create {a_row}{self.purpose}", self.create_row, (*create[0], *WRITE_FLAGS), example=create[1]
             ),
             "list": Command(f"List the {self.plural}", self.list_rows, (*narrowing, *READ_FLAGS), example="-json"),
             "read": Command(f"Show one {self.what}", self.read_row, shows, example=self.example),
             "update": Command(
                 f"Update {a_row}; omitted fields keep their values",
                 self.update_row,
-                (*self.which, *update[0], *ANSWER),
+                (*self.which, *update[0], *WRITE_FLAGS),
                 details="With -id, -name is the new name." if self.which == _ID_OR_NAME else "",
                 example=update[1],
             ),

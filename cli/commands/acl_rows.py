@@ -160,7 +160,7 @@ def _node_identity(text: str) -> dict[str, Any]:
     return {"NodeName": name, "Datacenter": datacenter}
 
 
-ANSWER = (Flag("json", "print the API response as JSON", switch=True), *API_FLAGS)
+WRITE_FLAGS = (Flag("json", "print the API response as JSON", switch=True), *API_FLAGS)
 DESCRIPTION = Flag("description", "description")
 LINKS = (
     Flag("policy-name", "a policy, by name", "NAME", many=True),

@@ -7,11 +7,11 @@ from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands.acl_rows import (
-    ANSWER,
     APPEND,
     DESCRIPTION,
     MERGE,
     TOKEN_LINKS,
+    WRITE_FLAGS,
     changed_links,
     identities,
     links,
@@ -60,7 +60,7 @@ def _accessor(args: Args, api: Api) -> str:
     Flag("accessor", "accessor id (default: generated)", "UUID"),
     Flag("secret", "secret id (default: generated, which is recommended)", "UUID"),
     Flag("local", "mark the token as local to this datacenter", switch=True),
-    *ANSWER,
+    *WRITE_FLAGS,
     example="-description 'web servers' -service-identity web",
 )
 def create(args: Args) -> None:
@@ -107,7 +107,7 @@ def read(args: Args) -> None:
     *TOKEN_LINKS,
     *APPEND,
     *MERGE,
-    *ANSWER,
+    *WRITE_FLAGS,
     example="-id 5e0f -append-policy-name web",
 )
 def update(args: Args) -> None:
@@ -119,7 +119,9 @@ def update(args: Args) -> None:
     print_row(api.put(path, body).json(), args)
 
 
-@commands.add("acl token clone", _ACCESSOR, DESCRIPTION, *ANSWER, example="-id 5e0f -description 'second web server'")
+@commands.add(
+    "acl token clone", _ACCESSOR, DESCRIPTION, *WRITE_FLAGS, example="-id 5e0f -description 'second web server'"
+)
 def clone(args: Args) -> None:
     """Create a token with the permissions of another."""
     api = Api.of(args)

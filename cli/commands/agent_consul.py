@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from cli.commands.agent_flags import lists_of, values_of
 from cli.commands.agent_reload import reloading
 from cli.commands.agent_watches import Watchers, address_of, watches_of
-from cli.commands.files import files_in, left_out, read_object
+from cli.commands.files import files_in, read_object, skipped_files
 from cli.commands.hcl_entry import entry_of
 from cli.commands.this_host import this_host
 from cli.errors import CliError, UsageError
@@ -43,7 +43,10 @@ def unread_files(args: Args) -> list[Path]:
     if args.given("config-format"):
         return []
     return [
-        file for path in map(Path, args.many("config")) if os.path.isdir(path) for file in left_out(path, SUFFIXES)
+        file
+        for path in map(Path, args.many("config"))
+        if os.path.isdir(path)
+        for file in skipped_files(path, SUFFIXES)
     ]
 
 

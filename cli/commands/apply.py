@@ -10,10 +10,10 @@ from cli.client import API_FLAGS, QUERY_FLAGS, Api
 from cli.commands.apply_entry_jwt import plan_with_entry_jwts
 from cli.commands.apply_formats import SUFFIXES, EmptyFile, read_documents, write_document
 from cli.commands.apply_plan import Change, body, joined, lines_of, parts_of, summary
-from cli.commands.apply_rows import IsStored, Row, Wanted, document_of, rows_of
-from cli.commands.apply_state import EXPORTED, StoredRows, export_rows, held_rows
+from cli.commands.apply_rows import DesiredState, IsStored, Row, document_of, rows_of
+from cli.commands.apply_state import EXPORTED, StoredRows, current_rows, export_rows
 from cli.commands.files import HCL, files_of, named
-from cli.errors import CliError, Refused, UsageError
+from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, note, output_name, print_json, say
 
@@ -43,7 +43,7 @@ def apply(args: Args) -> int:
         raise UsageError("lictor apply: -detailed-exitcode requires -dry-run")
     api = Api.of(args)
     wanted = read_wanted(sources, api, prune=args.on("prune"))
-    held = held_rows(api, wanted, prune=args.on("prune"))
+    held = current_rows(api, wanted, prune=args.on("prune"))
     changes = plan_with_entry_jwts(api, wanted, held, prune=args.on("prune"))
     _require_together(changes, held)
     if not args.on("json"):
@@ -57,7 +57,7 @@ def apply(args: Args) -> int:
     return EXIT_DIFFERENT if changes and args.on("detailed-exitcode") else 0
 
 
-def read_wanted(paths: Iterable[str], api: Api, *, prune: bool) -> Wanted:
+def read_wanted(paths: Iterable[str], api: Api, *, prune: bool) -> DesiredState:
     """Return the rows of files and directories, and print warnings about them. Raises :class:`UsageError`."""
     files = list(files_of(paths, SUFFIXES))
     wanted = joined(_read_files(files, StoredRows(api).has))
@@ -68,7 +68,7 @@ def read_wanted(paths: Iterable[str], api: Api, *, prune: bool) -> Wanted:
     return wanted
 
 
-def _read_files(files: list[str], is_stored: IsStored) -> Iterator[tuple[str, Wanted]]:
+def _read_files(files: list[str], is_stored: IsStored) -> Iterator[tuple[str, DesiredState]]:
     """Yield the rows of each document. Empty files are an error only if there are no others."""
     empty = 0
     for file in files:
@@ -78,7 +78,7 @@ def _read_files(files: list[str], is_stored: IsStored) -> Iterator[tuple[str, Wa
             empty += 1
             if empty == len(files):
                 raise
-            yield file, Wanted(empty_files=[file])
+            yield file, DesiredState(empty_files=[file])
 
 
 def write(api: Api, changes: list[Change]) -> None:
@@ -94,7 +94,7 @@ def write(api: Api, changes: list[Change]) -> None:
         except CliError as error:
             if written:
                 note(f"{written} of {len(changes)} changes were written.")
-            raise _advised(error) if isinstance(error, Refused) else error from None
+            raise _advised(error) if isinstance(error, Rejected) else error from None
         written += len(part)
         if len(parts) > 1:
             note(f"Part {number} of {len(parts)}: {written} of {len(changes)} changes")
@@ -141,13 +141,13 @@ def _require_together(changes: list[Change], held: list[Row]) -> None:
             raise CliError(problem)
 
 
-def _advised(error: Refused) -> CliError:
+def _advised(error: Rejected) -> CliError:
     text = str(error)
     if error.status == 409:
         text += ". Run the command again to compute a new plan"
     elif error.status == 413:
         text += ". Apply the files one after another, or raise limits.command_bytes_max"
-    return Refused(text, error.status)
+    return Rejected(text, error.status)
 
 
 @commands.add(

@@ -12,8 +12,8 @@ from typing import Any
 
 from cli.client import Api
 from cli.commands.apply_plan import Change, plan
-from cli.commands.apply_rows import INTENTION, Row, Wanted, body_of, entry_jwt_of
-from cli.errors import Refused
+from cli.commands.apply_rows import INTENTION, DesiredState, Row, body_of, entry_jwt_of
+from cli.errors import Rejected
 from raftstate.chain import INTENTIONS
 from raftstate.model.intention import DENY
 
@@ -26,7 +26,7 @@ def entry_jwts(api: Api) -> Iterator[Row]:
     return (entry_jwt_of(one["Name"], one["JWT"]) for one in api.rows(f"/v1/config/{INTENTIONS}") if one.get("JWT"))
 
 
-def plan_with_entry_jwts(api: Api, wanted: Wanted, held: list[Row], *, prune: bool) -> list[Change]:
+def plan_with_entry_jwts(api: Api, wanted: DesiredState, held: list[Row], *, prune: bool) -> list[Change]:
     """As `plan`, including the changes of top-level JWTs."""
     before = {row.name: row.fields["JWT"] for row in entry_jwts(api)} if INTENTION in wanted.kinds else {}
     services = sorted({*before, *(name for name, jwt in wanted.entry_jwts.items() if jwt)})
@@ -58,12 +58,12 @@ def _can_store(api: Api, service: str) -> bool:
     """Whether the agent and all servers are new enough to store a top-level JWT apart from the sources."""
     try:
         api.put("/v1/batch/check", [body_of(entry_jwt_of(service, None))])
-    except Refused as error:
+    except Rejected as error:
         return error.status not in (400, 409)  # a token that may only read gets 403, also in a dry run
     return True
 
 
-def _final(wanted: Wanted, before: Jwts, *, prune: bool) -> Jwts:
+def _final(wanted: DesiredState, before: Jwts, *, prune: bool) -> Jwts:
     """Return the top-level JWTs afterwards. Pruning keeps one that all sources in the files have anyway."""
     sources = _sources(wanted.rows)
     kept = {
@@ -72,7 +72,7 @@ def _final(wanted: Wanted, before: Jwts, *, prune: bool) -> Jwts:
     return kept | wanted.entry_jwts
 
 
-def _inheriting(wanted: Wanted, held: list[Row], before: Jwts, after: Jwts) -> Wanted:
+def _inheriting(wanted: DesiredState, held: list[Row], before: Jwts, after: Jwts) -> DesiredState:
     """Return the files' rows with the entry's JWT on each source that has none. Sources that only the cluster has
     are added if they must follow a change of it."""
     named = {row.name for row in wanted.rows if row.kind == INTENTION}

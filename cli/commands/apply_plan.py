@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from cli.commands.apply_rows import INTENTION, KEY, POLICY, ROLE, Row, Wanted, body_of
+from cli.commands.apply_rows import INTENTION, KEY, POLICY, ROLE, DesiredState, Row, body_of
 from cli.errors import UsageError
 from raftstate.chain import INTENTIONS
 
@@ -41,9 +41,9 @@ class Change:
         return ADD if self.before is None else DELETE if self.after is None else CHANGE
 
 
-def joined(parts: Iterable[tuple[str, Wanted]]) -> Wanted:
+def joined(parts: Iterable[tuple[str, DesiredState]]) -> DesiredState:
     """Merge the contents of several files. Raises :class:`UsageError` for a duplicate row."""
-    whole = Wanted()
+    whole = DesiredState()
     source_of: dict[tuple[str, str], str] = {}
     for source, wanted in parts:
         for row in wanted.rows:
@@ -58,7 +58,7 @@ def joined(parts: Iterable[tuple[str, Wanted]]) -> Wanted:
     return whole
 
 
-def plan(wanted: Wanted, held: Iterable[Row], *, prune: bool = False) -> list[Change]:
+def plan(wanted: DesiredState, held: Iterable[Row], *, prune: bool = False) -> list[Change]:
     """Return the changes that make the cluster match the files, in dependency order."""
     prune = prune and not wanted.empty_files
     there = {(row.kind, row.name): row for row in held}

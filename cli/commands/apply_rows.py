@@ -33,7 +33,7 @@ INTENTION, POLICY, ROLE, KEY = "intention", "policy", "role", "key"
 """Row kinds. A configuration entry uses its own kind, such as ``service-router``."""
 SECTIONS = ("Intentions", "ConfigEntries", "Policies", "Roles", "KV")
 """The parts of a document, in the order in which a file is written."""
-_NOT_SAID = ("Kind", "Name", "CreateIndex", "ModifyIndex", "Status")
+_METADATA = ("Kind", "Name", "CreateIndex", "ModifyIndex", "Status")
 """Fields that name an entry, or that servers add when it is read."""
 
 
@@ -59,7 +59,7 @@ class Row:
 
 
 @dataclass
-class Wanted:
+class DesiredState:
     """The desired state, as read from the files."""
 
     rows: list[Row] = field(default_factory=list)
@@ -122,7 +122,7 @@ class _Document(Wire, frozen=True):
     kv: dict[str, Any] | None = msgspec.field(default=None, name="KV")
 
 
-def rows_of(document: Mapping[str, Any], source: str, is_stored: IsStored = never_stored) -> Wanted:
+def rows_of(document: Mapping[str, Any], source: str, is_stored: IsStored = never_stored) -> DesiredState:
     """Return the rows of a document: its sections, or one configuration entry. Raises :class:`UsageError`.
 
     A row that is stored exactly as written is neither validated nor normalized: the release that stored it may have
@@ -136,7 +136,7 @@ def rows_of(document: Mapping[str, Any], source: str, is_stored: IsStored = neve
         raise UsageError(f"{source}: {str(error).removeprefix(f'{source} {source!r}: ')}") from None
 
 
-class _Wrong(ValueError):
+class _InvalidRow(ValueError):
     """A row is invalid; the message identifies it."""
 
 
@@ -145,8 +145,8 @@ def _typed(value: Mapping[str, Any], kind: type[Any], name: str) -> Any:
     return converted(given_entry(value, shape_of(kind), name, name), kind, name, name)
 
 
-def _sections(document: _Document, written: Mapping[str, Any], is_stored: IsStored) -> Wanted:
-    wanted = _entries(document.config_entries, is_stored) if document.config_entries is not None else Wanted()
+def _sections(document: _Document, written: Mapping[str, Any], is_stored: IsStored) -> DesiredState:
+    wanted = _entries(document.config_entries, is_stored) if document.config_entries is not None else DesiredState()
     sections: tuple[tuple[str, Any, Any, Callable[[Any], Row], Callable[[Any], Row]], ...] = (
         (INTENTION, document.intentions, written.get("Intentions"), _intention, _unchecked_intention),
         (POLICY, document.policies, written.get("Policies"), _policy, _policy),
@@ -179,20 +179,20 @@ def _checked_unless_stored(checked: Callable[[], Row], literal: Row | None, is_s
     return literal if literal is not None and literal != row and is_stored(literal) else row
 
 
-def _entries(given: Any, is_stored: IsStored) -> Wanted:
+def _entries(given: Any, is_stored: IsStored) -> DesiredState:
     entries = [given] if isinstance(given, Mapping) else given
     if not isinstance(entries, list) or not all(isinstance(one, Mapping) for one in entries):
-        raise _Wrong("ConfigEntries must be objects with Kind and Name")
-    wanted = Wanted(kinds=set() if entries else set(stored_kinds()))
+        raise _InvalidRow("ConfigEntries must be objects with Kind and Name")
+    wanted = DesiredState(kinds=set() if entries else set(stored_kinds()))
     for entry in entries:
         named = {str(key).lower(): value for key, value in entry.items()}
         if "apiversion" in named:
-            raise _Wrong(
+            raise _InvalidRow(
                 "apiVersion: this is a Kubernetes resource; move the fields of its spec next to Kind and Name"
             )
         if not named.get("kind") or not named.get("name"):
             one = named.get("kind") or named.get("name") or ""
-            raise _Wrong(f"the configuration entry {one!r} needs a Kind and a Name")
+            raise _InvalidRow(f"the configuration entry {one!r} needs a Kind and a Name")
         if str(named["kind"]).strip() != INTENTIONS:
             row = _checked_unless_stored(partial(_entry, entry), _literal_entry(entry), is_stored)
             wanted.kinds.add(row.kind)
@@ -206,7 +206,7 @@ def _entries(given: Any, is_stored: IsStored) -> Wanted:
     return wanted
 
 
-def _add_intentions(wanted: Wanted, entry: Mapping[str, Any]) -> None:
+def _add_intentions(wanted: DesiredState, entry: Mapping[str, Any]) -> None:
     """Add a ``service-intentions`` entry with its sources."""
     _, name, fields = stored_entry(entry)
     wanted.kinds.add(INTENTION)
@@ -227,13 +227,13 @@ def _literal_entry_jwt(entry: Mapping[str, Any]) -> Row | None:
 
 def entry_jwt_of(service: str, jwt: Mapping[str, Any] | None) -> Row:
     """Return the top-level JWT of a service's ``service-intentions`` entry as a row."""
-    return Row(INTENTIONS, service, {"JWT": _said(msgspec.convert(jwt, JwtRequirement))} if jwt else {})
+    return Row(INTENTIONS, service, {"JWT": _set_fields(msgspec.convert(jwt, JwtRequirement))} if jwt else {})
 
 
 def _entry(entry: Mapping[str, Any]) -> Row:
     kind, name, fields = stored_entry(entry)
     if kind not in KINDS:
-        raise _Wrong(unknown_kind(kind))
+        raise _InvalidRow(unknown_kind(kind))
     return Row(kind, name, _entry_fields(kind, fields))
 
 
@@ -252,7 +252,7 @@ def _entry_fields(kind: str, entry: Mapping[str, Any]) -> dict[str, Any]:
     return {
         name: value
         for name, value in entry.items()
-        if name not in _NOT_SAID and value is not None and (value or name not in shown_empty)
+        if name not in _METADATA and value is not None and (value or name not in shown_empty)
     }
 
 
@@ -269,48 +269,50 @@ def _of_entry(name: str, entry: Mapping[str, Any]) -> Iterator[Row]:
 
 def _intention(part: _Intention) -> Row:
     if not part.source or not part.destination:
-        raise _Wrong("an intention needs a Source and a Destination")
+        raise _InvalidRow("an intention needs a Source and a Destination")
     name = f"{part.source} => {part.destination}"
     if bool(part.action) == bool(part.permissions):
-        raise _Wrong(f"intention {name} needs either an Action or Permissions")
+        raise _InvalidRow(f"intention {name} needs either an Action or Permissions")
     if part.action not in ("", "allow", "deny"):
-        raise _Wrong(f"intention {name}: Action must be allow or deny, not {part.action!r}")
+        raise _InvalidRow(f"intention {name}: Action must be allow or deny, not {part.action!r}")
     for at, text in unserved_in(part.jwt, "JWT"):
-        raise _Wrong(f"intention {name}: {at}: {text}")
+        raise _InvalidRow(f"intention {name}: {at}: {text}")
     for number, permission in enumerate(part.permissions):
         from proxy.authz import check_permission  # imports a regex library that few intentions need
 
         if problem := check_permission(permission):
-            raise _Wrong(f"intention {name}: Permissions[{number}]: {problem}")
+            raise _InvalidRow(f"intention {name}: Permissions[{number}]: {problem}")
     return _unchecked_intention(part)
 
 
 def _unchecked_intention(part: _Intention) -> Row:
-    return Row(INTENTION, f"{part.source} => {part.destination}", _said(part, "Source", "Destination"))
+    return Row(INTENTION, f"{part.source} => {part.destination}", _set_fields(part, "Source", "Destination"))
 
 
 def _policy(part: _Policy) -> Row:
     if not part.name:
-        raise _Wrong("a policy needs a Name")
-    return Row(POLICY, part.name, _said(part, "Name"))
+        raise _InvalidRow("a policy needs a Name")
+    return Row(POLICY, part.name, _set_fields(part, "Name"))
 
 
 def _role(part: _Role) -> Row:
     if not part.name:
-        raise _Wrong("a role needs a Name")
-    return Row(ROLE, part.name, _said(msgspec.structs.replace(part, policies=tuple(sorted(part.policies))), "Name"))
+        raise _InvalidRow("a role needs a Name")
+    return Row(
+        ROLE, part.name, _set_fields(msgspec.structs.replace(part, policies=tuple(sorted(part.policies))), "Name")
+    )
 
 
 def _key(name: str, value: Any) -> Row:
     if isinstance(value, str):
-        return Row(KEY, name, _said(_Key(value)))
+        return Row(KEY, name, _set_fields(_Key(value)))
     if not isinstance(value, Mapping):
-        raise _Wrong(f"KV {name!r} must be a quoted string, or an object with Value or Base64, and Flags")
+        raise _InvalidRow(f"KV {name!r} must be a quoted string, or an object with Value or Base64, and Flags")
     part = _typed(value, _Key, f"KV {name}")
     try:
         data = base64.b64decode(part.base64, validate=True) if part.base64 else part.value.encode()
     except ValueError:
-        raise _Wrong(f"KV {name!r}: Base64 is not base64") from None
+        raise _InvalidRow(f"KV {name!r}: Base64 is not base64") from None
     return _stored_key(name, data, part.flags)
 
 
@@ -319,10 +321,10 @@ def _stored_key(name: str, data: bytes, flags: int, index: int = 0) -> Row:
         part = _Key(data.decode(), "", flags)
     except UnicodeDecodeError:
         part = _Key("", base64.b64encode(data).decode(), flags)
-    return Row(KEY, name, _said(part), index=index)
+    return Row(KEY, name, _set_fields(part), index=index)
 
 
-def _said(part: msgspec.Struct, *left_out: str) -> dict[str, Any]:
+def _set_fields(part: msgspec.Struct, *left_out: str) -> dict[str, Any]:
     """Return a struct's fields without those that have their defaults."""
     values = ((known.encode_name, getattr(part, known.name)) for known in msgspec.structs.fields(part))
     return {name: _plain(value) for name, value in values if value and name not in left_out}
@@ -331,7 +333,7 @@ def _said(part: msgspec.Struct, *left_out: str) -> dict[str, Any]:
 def _plain(value: Any) -> Any:
     if isinstance(value, tuple):
         return [_plain(one) for one in value]
-    return _said(value) if isinstance(value, msgspec.Struct) else value
+    return _set_fields(value) if isinstance(value, msgspec.Struct) else value
 
 
 # Rows from API responses

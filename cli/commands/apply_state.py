@@ -16,8 +16,8 @@ from cli.commands.apply_rows import (
     KEY,
     POLICY,
     ROLE,
+    DesiredState,
     Row,
-    Wanted,
     entry_of,
     intention_of,
     is_builtin,
@@ -25,11 +25,11 @@ from cli.commands.apply_rows import (
     policy_of,
     role_of,
 )
-from cli.errors import CliError, Refused
+from cli.errors import CliError, Rejected
 from raftstate.chain import INTENTIONS, stored_kinds
 
 
-def held_rows(api: Api, wanted: Wanted, *, prune: bool) -> list[Row]:
+def current_rows(api: Api, wanted: DesiredState, *, prune: bool) -> list[Row]:
     """Return the cluster's rows that the files may change."""
     rows: list[Row] = []
     if INTENTION in wanted.kinds:
@@ -63,7 +63,7 @@ class StoredRows:
             try:
                 rows = list(reader(self._api) if reader else _entries_of_kind(self._api, row.kind))
             except CliError:
-                rows = []  # an error in the file is reported first; otherwise `held_rows` reports this one
+                rows = []  # an error in the file is reported first; otherwise `current_rows` reports this one
             self._kinds[row.kind] = {one.name: one for one in rows}
         return self._kinds[row.kind].get(row.name) == row
 
@@ -84,7 +84,7 @@ def _entries_of_kind(api: Api, kind: str) -> Iterator[Row]:
     """Yield the entries of one kind; none if the agent runs an older release that does not know the kind."""
     try:
         stored = api.rows(f"/v1/config/{kind}")
-    except Refused as error:
+    except Rejected as error:
         if error.status == 400 and "invalid config entry kind" in str(error):
             return
         raise
@@ -109,9 +109,9 @@ def keys(api: Api, names: Iterable[str]) -> Iterator[Row]:
     """Yield those of the keys that exist."""
     for name in names:
         prefix = _addressable_prefix(name)
-        answer = api.get(f"/v1/kv/{quote(prefix)}", {} if prefix == name else {"recurse": ""}, allow_404=True)
-        if answer.status == 200:
-            yield from (key_of(row) for row in answer.json() if row["Key"] == name)
+        response = api.get(f"/v1/kv/{quote(prefix)}", {} if prefix == name else {"recurse": ""}, allow_404=True)
+        if response.status == 200:
+            yield from (key_of(row) for row in response.json() if row["Key"] == name)
 
 
 def _names_in(api: Api, folder: str) -> list[str]:
@@ -143,7 +143,7 @@ def export_rows(api: Api, kinds: Collection[str]) -> list[Row]:
             continue
         try:
             found += reader(api)
-        except Refused as error:
+        except Rejected as error:
             if kinds or error.status != 401:
                 raise
     return found

@@ -53,12 +53,12 @@ def write(args: Args) -> None:
 def read(args: Args) -> None:
     """Print an entry."""
     kind, name = _required(args, "kind"), _required(args, "name")
-    answer = Api.of(args).get(_path(kind, name), allow_404=True)
-    if answer.status == 404:
+    response = Api.of(args).get(_path(kind, name), allow_404=True)
+    if response.status == 404:
         raise CliError(
             f"there is no config entry {kind}/{name}. To list the entries: lictor config list -kind {kind}"
         )
-    print_json(answer.json())
+    print_json(response.json())
 
 
 @commands.add(
@@ -109,8 +109,8 @@ def delete(args: Args) -> None:
 @commands.add("config chain", *READ_FLAGS, words="SERVICE", example="web")
 def chain(args: Args) -> None:
     """Show a service's discovery chain: the routes, splits and targets that result from all entries."""
-    answer = Api.of(args).get(f"/v1/discovery-chain/{quote(args.words[0])}").json()
+    response = Api.of(args).get(f"/v1/discovery-chain/{quote(args.words[0])}").json()
     if args.on("json"):
-        print_json(answer)
+        print_json(response)
     else:
-        say("\n".join(lines_of(answer["Chain"])))
+        say("\n".join(lines_of(response["Chain"])))

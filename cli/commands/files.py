@@ -28,7 +28,7 @@ def files_in(directory: Path, endings: Collection[str]) -> list[Path]:
     return [file for file in _entries(directory) if not endings or file.suffix in endings]
 
 
-def left_out(directory: Path, endings: Collection[str]) -> list[Path]:
+def skipped_files(directory: Path, endings: Collection[str]) -> list[Path]:
     """Return the files that `files_in` skips because of their extension."""
     return [file for file in _entries(directory) if endings and file.suffix not in endings]
 

@@ -45,9 +45,9 @@ def _name(subject: dict[str, str]) -> str:
 def revoke(args: Args) -> None:
     """Revoke an identity: its calls are rejected and its open connections are closed."""
     subject = _subject(args, "revoke")
-    answer = Api.of(args).put(REVOCATIONS, {**subject, "Reason": args.text("reason")})
+    response = Api.of(args).put(REVOCATIONS, {**subject, "Reason": args.text("reason")})
     say(f"Revoked: {_name(subject)}")
-    if answer.headers.get(UNREGISTERED_HEADER):
+    if response.headers.get(UNREGISTERED_HEADER):
         note(
             f"Note: no {subject['Kind']} is registered as {subject['Value']!r}, so no calls are affected. If this "
             "was a mistake, run lictor identity restore, then revoke the right one"

@@ -12,7 +12,7 @@ from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands import intentions_seen
 from cli.commands.files import lower_keys, read_object
 from cli.commands.rows import print_if_json
-from cli.errors import EXIT_USAGE, CliError, Refused, UsageError
+from cli.errors import EXIT_USAGE, CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, called_as_consul, note, print_table, say
 
@@ -121,7 +121,7 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
             api.write(
                 "POST", "/v1/connect/intentions", {**body, "SourceName": source, "DestinationName": destination}
             )
-        except Refused as error:
+        except Rejected as error:
             if "already" in str(error) or "duplicate" in str(error).lower():
                 raise CliError(
                     f"an intention {source} => {destination} already exists; -replace overwrites it, and lictor "
@@ -135,10 +135,10 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
 
 def _note_unknown_services(api: Api, source: str, destination: str) -> None:
     """Print a note for each name that is not a registered service, since it may be a misspelt instance id."""
-    answer = api.get(EXACT, _pair(source, destination), allow_404=True)
-    if answer.status != 200:
+    response = api.get(EXACT, _pair(source, destination), allow_404=True)
+    if response.status != 200:
         return
-    row = answer.json()
+    row = response.json()
     services = api.get("/v1/catalog/services").json()
     for side, typed in (("Source", source), ("Destination", destination)):
         name = row.get(f"{side}Name", typed)
@@ -155,15 +155,15 @@ def _one_row(api: Api, args: Args, command: str) -> tuple[dict[str, Any], str]:
             raise UsageError(
                 f"lictor intentions {command}: {args.words[0]!r} is not an intention's id; give two names"
             )
-        answer = api.get(f"/v1/connect/intentions/{quote(args.words[0])}", allow_404=True)
+        response = api.get(f"/v1/connect/intentions/{quote(args.words[0])}", allow_404=True)
         called = args.words[0]
     else:
         source, destination = _sides(args, command)
-        answer = api.get(EXACT, _pair(source, destination), allow_404=True)
+        response = api.get(EXACT, _pair(source, destination), allow_404=True)
         called = f"{source} => {destination}"
-    if answer.status == 404:
+    if response.status == 404:
         raise CliError(f"there is no intention {called}. See: lictor intentions list")
-    return answer.json(), called
+    return response.json(), called
 
 
 @commands.add("intentions delete", *_SIDES, *API_FLAGS, words=f"{_PAIR} | ID", example="web api")

@@ -25,7 +25,7 @@ _COLOURS = {"cut": "red", "allowed": "green", "depends": "yellow"}
 commands = Commands()
 
 
-def _look(api: Api) -> None:
+def _request_fresh_reports(api: Api) -> None:
     """Have the sidecars report what they have counted since their last report."""
     index = api.get("/v1/mesh/traffic").headers.get("X-Consul-Index", "0")
     for _ in range(2):  # from the sidecars to their agents, and from these to the servers
@@ -54,7 +54,7 @@ def learn(args: Args) -> None:
     from cli.commands.apply import show, write
     from cli.commands.apply_formats import SUFFIXES, write_document
     from cli.commands.apply_plan import plan
-    from cli.commands.apply_rows import INTENTION, Wanted, document_of, intention_of
+    from cli.commands.apply_rows import INTENTION, DesiredState, document_of, intention_of
     from cli.commands.files import JSON
     from node.mesh.learn import learned_intentions
     from raftstate.model.intention import Intention
@@ -67,7 +67,7 @@ def learn(args: Args) -> None:
     if args.on("prune") and not args.on("apply"):
         raise UsageError("lictor intentions learn: -prune requires -apply")
     api = Api.of(args)
-    _look(api)
+    _request_fresh_reports(api)
     seen, since = api.get("/v1/mesh/seen").json(), time.time() - args.seconds("since", SINCE_S)
     stored = api.rows("/v1/connect/intentions")
     found = learned_intentions(seen, msgspec.convert(stored, list[Intention]), since)
@@ -80,7 +80,7 @@ def learn(args: Args) -> None:
     for text in _notes(seen, since, rows, held, pruned=args.on("prune")):
         note(f"Note: {text}")
     if args.on("apply"):
-        changes = plan(Wanted(rows, {INTENTION}), held, prune=args.on("prune"))
+        changes = plan(DesiredState(rows, {INTENTION}), held, prune=args.on("prune"))
         show(changes)
         if changes:
             write(api, changes)
@@ -171,7 +171,7 @@ def simulate(args: Args) -> int:
     wanted = read_wanted(args.words, api, prune=args.on("prune"))
     if args.words and INTENTION not in wanted.kinds:
         raise UsageError(f"{', '.join(args.words)} has no intentions")
-    _look(api)
+    _request_fresh_reports(api)
     wanted.rows = [row for row in wanted.rows if row.kind == INTENTION]
     changes = plan(wanted, intentions(api), prune=args.on("prune"))
     asked = {

@@ -47,13 +47,13 @@ def get(args: Args) -> None:
     if args.on("keys"):
         _print_names(api, key, args)
         return
-    answer = api.get(key_path(key), {"recurse": ""} if args.on("recurse") else {}, allow_404=True)
-    api.mention_hidden(answer, nothing_left=answer.status == 404)
-    if answer.status == 404:
+    response = api.get(key_path(key), {"recurse": ""} if args.on("recurse") else {}, allow_404=True)
+    api.report_filtered(response, nothing_left=response.status == 404)
+    if response.status == 404:
         if args.on("recurse") and called_as_consul():
             return
         raise CliError(f"no key begins with {key!r}" if args.on("recurse") else f"No key exists at: {key}")
-    rows = answer.json()
+    rows = response.json()
     if args.on("json"):
         print_json(rows)
     elif args.on("detailed"):

@@ -22,7 +22,7 @@ KILL_AFTER_S = 5.0
 """How long a program has to exit after SIGTERM."""
 CHILD_FAILED = 2
 """The exit code for ``-child-exit-code``, as in Consul."""
-_HANDED_ON = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_FORWARDED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 commands = Commands()
 
@@ -45,11 +45,11 @@ def _signals(child: list[subprocess.Popen[bytes]]) -> Iterator[None]:
         if number != signal.SIGINT:
             child[0].send_signal(number)
 
-    before = [signal.signal(number, handle) for number in _HANDED_ON]
+    before = [signal.signal(number, handle) for number in _FORWARDED]
     try:
         yield
     finally:
-        for number, handler in zip(_HANDED_ON, before, strict=True):
+        for number, handler in zip(_FORWARDED, before, strict=True):
             signal.signal(number, handler)
 
 
@@ -160,9 +160,9 @@ def lock(args: Args) -> int:
     with _signals(child):
         api, name = Api.of(args), args.text("name", f"lictor lock for {prefix}")
         held: SessionLock = (
-            Lock(api, prefix, ttl_s, name, _HANDED_ON)
+            Lock(api, prefix, ttl_s, name, _FORWARDED)
             if limit == 1
-            else Semaphore(api, prefix, ttl_s, name, _HANDED_ON, limit)
+            else Semaphore(api, prefix, ttl_s, name, _FORWARDED, limit)
         )
         try:
             say_step(f"Waiting for the lock {held.key}")

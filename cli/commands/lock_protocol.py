@@ -22,14 +22,14 @@ from dataclasses import replace
 from typing import Any
 
 from cli.client import Api, key_path
-from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Refused
+from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected
 from cli.output import note
 
 LOCK_FLAGS = 0x2DDCCBC058A50C18
 SEMAPHORE_FLAGS = 0xE0F69A2BAA414DE0
 """The values by which Consul's client library recognises its keys."""
 RETRY_S = 0.5
-PASSING = (NoLeader, NoAgent, OutcomeUnknown)
+RETRYABLE = (NoLeader, NoAgent, OutcomeUnknown)
 """Errors that are worth retrying."""
 
 
@@ -43,12 +43,12 @@ class SessionLock(ABC):
     behavior = "release"
     """What the servers do with the session's keys when it ends."""
 
-    def __init__(self, api: Api, prefix: str, ttl_s: float, name: str, hand_on: Iterable[signal.Signals]) -> None:
+    def __init__(self, api: Api, prefix: str, ttl_s: float, name: str, forwarded: Iterable[signal.Signals]) -> None:
         self.api = replace(api, wait_s=ttl_s / 3, query={})
         self.prefix, self.key, self.ttl_s = prefix, f"{prefix}/.lock", ttl_s
         self._patient_api = api
         self._name = name
-        self._blocked = tuple(hand_on)
+        self._blocked = tuple(forwarded)
         self.good_until = 0.0
         """The monotonic time until which the session is certain to be valid."""
         self.session = ""
@@ -85,7 +85,7 @@ class SessionLock(ABC):
                 held, index = self._try(index, min(self.ttl_s / 4, max(give_up_at - time.monotonic(), 0.0)))
                 if held:
                     return
-            except PASSING as error:
+            except RETRYABLE as error:
                 if time.monotonic() > self.good_until:
                     raise
                 note(f"still waiting for {self.key}: {error}")
@@ -99,8 +99,8 @@ class SessionLock(ABC):
     def renew(self) -> None:
         """Renew the session. Raises :class:`CliError` if it has expired."""
         sent_at = time.monotonic()
-        answer = self.api.write("PUT", f"/v1/session/renew/{self.session}", allow_404=True)
-        if answer.status == 404:
+        response = self.api.write("PUT", f"/v1/session/renew/{self.session}", allow_404=True)
+        if response.status == 404:
             raise CliError(f"the session of {self.key} has ended, and the lock with it")
         self.good_until = sent_at + self.ttl_s
 
@@ -113,7 +113,7 @@ class SessionLock(ABC):
                 held, index = self._holds(index, self.ttl_s / 4)
                 if not held:
                     return "its key was released or deleted"
-            except PASSING as error:
+            except RETRYABLE as error:
                 if time.monotonic() + RETRY_S > self.good_until:
                     return f"the servers were unreachable for {self.ttl_s:g} s ({error})"
                 over.wait(RETRY_S)
@@ -127,7 +127,7 @@ class SessionLock(ABC):
             return
         try:
             self._give_back()
-        except (Refused, *PASSING) as error:
+        except (Rejected, *RETRYABLE) as error:
             note(f"the lock {self.key} was not released ({error}); it expires in {self.ttl_s:g} s")
 
     def _put(self, key: str, value: bytes, flags: int, **params: str) -> bool:
@@ -138,8 +138,8 @@ class SessionLock(ABC):
         params = {"consistent": "", **params}
         if index:
             params |= {"index": str(index), "wait": f"{wait_s * 1000:.0f}ms"}
-        answer = self.api.get(path, params, allow_404=True)
-        return answer.json() if answer.status == 200 else [], int(answer.headers.get("X-Consul-Index", "0"))
+        response = self.api.get(path, params, allow_404=True)
+        return response.json() if response.status == 200 else [], int(response.headers.get("X-Consul-Index", "0"))
 
     def _check_flags(self, row: dict[str, Any] | None, flags: int) -> None:
         if row is not None and row["Flags"] != flags:
@@ -180,9 +180,9 @@ class Semaphore(SessionLock):
     behavior = "delete"
 
     def __init__(
-        self, api: Api, prefix: str, ttl_s: float, name: str, hand_on: Iterable[signal.Signals], limit: int
+        self, api: Api, prefix: str, ttl_s: float, name: str, forwarded: Iterable[signal.Signals], limit: int
     ) -> None:
-        super().__init__(api, prefix, ttl_s, name, hand_on)
+        super().__init__(api, prefix, ttl_s, name, forwarded)
         self.limit = limit
 
     def _try(self, index: int, wait_s: float) -> tuple[bool, int]:

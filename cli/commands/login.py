@@ -71,13 +71,13 @@ class _Callback(HTTPServer):
     """Waits for the provider to redirect the browser back."""
 
     def __init__(self, host: str, port: int) -> None:
-        super().__init__((host, port), _Answer)
+        super().__init__((host, port), _CallbackHandler)
         self.state = ""
         self.code = ""
         self.failure = ""
 
 
-class _Answer(BaseHTTPRequestHandler):
+class _CallbackHandler(BaseHTTPRequestHandler):
     timeout = 10.0
     server: _Callback
 
@@ -88,16 +88,16 @@ class _Answer(BaseHTTPRequestHandler):
         if url.path != CALLBACK or not secrets.compare_digest(
             given.get("state", "").encode(), self.server.state.encode()
         ):
-            self._say(404, "This request does not belong to the lictor login in progress.")
+            self._respond(404, "This request does not belong to the lictor login in progress.")
         elif given.get("code"):
             self.server.code = given["code"]
-            self._say(200, "Logged in. You can close this page and go back to the terminal.")
+            self._respond(200, "Logged in. You can close this page and go back to the terminal.")
         else:
             why = given.get("error_description") or given.get("error") or "no authorization code was returned"
             self.server.failure = one_line(why)[:300]
-            self._say(403, "The login failed. See the terminal for details.")
+            self._respond(403, "The login failed. See the terminal for details.")
 
-    def _say(self, status: int, text: str) -> None:
+    def _respond(self, status: int, text: str) -> None:
         self.send_response(status)
         self.send_header("Content-Type", "text/plain; charset=utf-8")
         self.send_header("Content-Length", str(len(text)))

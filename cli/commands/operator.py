@@ -147,12 +147,12 @@ def transfer(args: Args) -> None:
 @commands.add("operator autopilot health", *READ_FLAGS, example="-json")
 def autopilot(args: Args) -> int:
     """Show server health and failure tolerance (exit code 1 if a server is unhealthy)."""
-    answer = Api.of(args).get("/v1/operator/autopilot/health", accepted=(429,)).json()
+    response = Api.of(args).get("/v1/operator/autopilot/health", accepted=(429,)).json()
     if args.on("json"):
-        print_json(answer)
+        print_json(response)
     else:
-        say(f"Healthy:           {_lower(answer['Healthy'])}")
-        say(f"Failure tolerance: {answer['FailureTolerance']}")
+        say(f"Healthy:           {_lower(response['Healthy'])}")
+        say(f"Failure tolerance: {response['FailureTolerance']}")
         columns: Columns = {
             "Node": "Name",
             "Address": "Address",
@@ -160,24 +160,24 @@ def autopilot(args: Args) -> int:
             "Healthy": _healthy,
             "LastIndex": "LastIndex",
         }
-        print_rows(args, answer["Servers"], columns)
-    return 0 if answer["Healthy"] else 1
+        print_rows(args, response["Servers"], columns)
+    return 0 if response["Healthy"] else 1
 
 
 @commands.add("operator autopilot state", *READ_FLAGS, example="-json")
 def state(args: Args) -> None:
     """Show the leader, the voters, and how long each server has been stable."""
-    answer = Api.of(args).get("/v1/operator/autopilot/state").json()
-    if print_if_json(args, answer):
+    response = Api.of(args).get("/v1/operator/autopilot/state").json()
+    if print_if_json(args, response):
         return
-    say(f"Healthy:           {_lower(answer['Healthy'])}")
-    say(f"Failure tolerance: {answer['FailureTolerance']}")
-    names = {id_: row["Name"] for id_, row in answer["Servers"].items()}
-    say(f"Leader:            {names.get(answer['Leader'], answer['Leader'])}")
-    say(f"Voters:            {', '.join(names.get(voter, voter) for voter in answer['Voters'])}")
+    say(f"Healthy:           {_lower(response['Healthy'])}")
+    say(f"Failure tolerance: {response['FailureTolerance']}")
+    names = {id_: row["Name"] for id_, row in response["Servers"].items()}
+    say(f"Leader:            {names.get(response['Leader'], response['Leader'])}")
+    say(f"Voters:            {', '.join(names.get(voter, voter) for voter in response['Voters'])}")
     columns: Columns = {"Node": "Name", "Address": "Address", "Status": "Status", "Node Status": "NodeStatus"}
     print_rows(
-        args, list(answer["Servers"].values()), {**columns, "Healthy": _healthy, "Stable Since": "StableSince"}
+        args, list(response["Servers"].values()), {**columns, "Healthy": _healthy, "Stable Since": "StableSince"}
     )
 
 

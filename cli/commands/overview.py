@@ -22,10 +22,10 @@ def shown(api: Api) -> Iterator[tuple[str, str]]:
         yield f"Cannot get the status of services and calls: {error}", "yellow"
         return
     yield ", ".join(_counts(found)), ""
-    yield from troubles(found["Troubles"]) if found["Troubles"] else [("All is well.", "green")]
+    yield from problem_lines(found["Troubles"]) if found["Troubles"] else [("All is well.", "green")]
 
 
-def troubles(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:
+def problem_lines(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:
     """Yield (line, colour) pairs for each problem and its fix."""
     for one in rows[:SHOWN_MAX]:
         yield f"- {one_line(one['Text'])}", COLOURS[min(one["Level"], len(COLOURS) - 1)]

@@ -10,7 +10,7 @@ from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands.catalog import not_registered
 from cli.commands.files import read_object
 from cli.commands.health import HEAD, rows_of
-from cli.commands.overview import troubles
+from cli.commands.overview import problem_lines
 from cli.commands.rows import print_if_json
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
@@ -179,7 +179,7 @@ def show(args: Args) -> None:
     count = len(instances)
     protocol = entry.get("Protocol") or "tcp (none is declared)"
     say(one_line(f"{name}: {count} instance{'' if count == 1 else 's'}, protocol {protocol}"))
-    for line, colour in troubles(found):
+    for line, colour in problem_lines(found):
         say(Styled(line, colour) if colour else line)
     say("")
     print_table(HEAD, rows_of(api, name, instances))

@@ -86,8 +86,8 @@ def create(args: Args) -> None:
 @commands.add("session renew", *API_FLAGS, words="ID", example=_ID)
 def renew(args: Args) -> None:
     """Renew a session's TTL."""
-    answer = Api.of(args).write("PUT", f"/v1/session/renew/{quote(args.words[0])}", allow_404=True)
-    if answer.status == 404:
+    response = Api.of(args).write("PUT", f"/v1/session/renew/{quote(args.words[0])}", allow_404=True)
+    if response.status == 404:
         raise CliError(f"no session {args.words[0]!r}: it has ended; its locks are free. See: lictor session create")
     say(f"Session renewed: {args.words[0]}")
 

@@ -99,7 +99,7 @@ def status(args: Args) -> int:
     return 0 if leader else EXIT_NO_LEADER
 
 
-def _is_well(sidecar: dict[str, Any]) -> bool:
+def _is_healthy(sidecar: dict[str, Any]) -> bool:
     return sidecar["Ready"] and not sidecar["Trouble"] and sidecar["Configuration"] != "old"
 
 
@@ -122,7 +122,7 @@ def sidecars(args: Args) -> None:
     The Configuration column shows whether the sidecar has applied the latest changes.
     """
     found: list[dict[str, Any]] = Api.of(args).get("/v1/mesh/traffic").json()["Sidecars"]
-    found.sort(key=lambda one: (_is_well(one), one["Service"], one["Instance"]))
+    found.sort(key=lambda one: (_is_healthy(one), one["Service"], one["Instance"]))
     print_rows(args, found, _SIDECAR, empty="No service has a sidecar yet. See: lictor connect -help")
 
 
@@ -194,13 +194,13 @@ def join(args: Args) -> None:
     api = Api.of(args)
     known = {one["Addr"] for one in api.rows("/v1/agent/members")}
     # An agent without members is still waiting to join a cluster.
-    strangers = [address for address in args.words if known and not known & _resolved(address)]
+    non_members = [address for address in args.words if known and not known & _resolved(address)]
     for address in args.words:
-        if address not in strangers:
+        if address not in non_members:
             api.put(f"/v1/agent/join/{quote(address)}")
-    if strangers:
+    if non_members:
         raise CliError(
-            f"no member of this agent's cluster has the address {', '.join(strangers)}. An agent joins when it"
+            f"no member of this agent's cluster has the address {', '.join(non_members)}. An agent joins when it"
             " starts: lictor agent -join HOST:PORT -token-file FILE"
         )
     say(f"Successfully joined cluster by contacting {len(args.words)} nodes.")

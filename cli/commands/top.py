@@ -57,17 +57,17 @@ def view_of(traffic: dict[str, Any], leader: str) -> View:
             service[name] = round(service[name] + pair[name], 3)
         for name in ("P50Ms", "P99Ms"):
             service[name] = max(service[name], pair[name])
-    refused = sorted((pair for pair in traffic["Pairs"] if last_refusal(pair)), key=last_refusal, reverse=True)
-    services = sorted(found.values(), key=lambda one: (not in_trouble(one), -one["CallsPerSecond"], one["Service"]))
+    refused = sorted((pair for pair in traffic["Pairs"] if last_denial(pair)), key=last_denial, reverse=True)
+    services = sorted(found.values(), key=lambda one: (not has_problems(one), -one["CallsPerSecond"], one["Service"]))
     return View(leader, services, refused, traffic["Silent"])
 
 
-def in_trouble(service: dict[str, Any]) -> bool:
+def has_problems(service: dict[str, Any]) -> bool:
     """Whether a sidecar of a service is missing, or calls to it fail."""
     return bool(service["Ready"] < service["Sidecars"] or service["ErrorsPerSecond"] or service["RefusalsPerSecond"])
 
 
-def last_refusal(pair: dict[str, Any]) -> str:
+def last_denial(pair: dict[str, Any]) -> str:
     """Return when intentions last denied a pair's call, including denials that audit mode let through."""
     return max(str(pair["LastRefusal"]), str(pair["LastAudited"]))
 
@@ -93,13 +93,13 @@ def _alarming(rate: float) -> str:
     return Styled(f"{rate:.1f}", "red") if rate else "0.0"
 
 
-def refusal(pair: dict[str, Any]) -> str:
+def denial_line(pair: dict[str, Any]) -> str:
     """Return the line for a denied pair."""
     audited = pair["LastAudited"] > pair["LastRefusal"]
     count, by = (pair["Audited"], pair["AuditedBy"]) if audited else (pair["Refusals"], pair["RefusedBy"])
     outcome = "Allowed only by audit mode" if audited else "Refused"
     times = f"{count} time{'' if count == 1 else 's'}"
-    return one_line(f"{last_refusal(pair)[11:19]}  {by['Text']} {outcome} {times}.")
+    return one_line(f"{last_denial(pair)[11:19]}  {by['Text']} {outcome} {times}.")
 
 
 @commands.add(
@@ -140,9 +140,9 @@ def _views(api: Api, held_s: float) -> Iterator[View]:
     index = "0"
     while True:
         held = {"index": index, "wait": f"{held_s:.0f}s"} if index != "0" else {}
-        answer = api.get("/v1/mesh/traffic", held, held_s=held_s if held else 0.0)
-        index = answer.headers.get("X-Consul-Index", "0")
-        yield view_of(answer.json(), _leader(api))
+        response = api.get("/v1/mesh/traffic", held, held_s=held_s if held else 0.0)
+        index = response.headers.get("X-Consul-Index", "0")
+        yield view_of(response.json(), _leader(api))
 
 
 def _leader(api: Api) -> str:
@@ -163,7 +163,7 @@ def _print(view: View) -> None:
     if view.refused:
         say("\nRefused:")
         for pair in view.refused:
-            say(f"  {refusal(pair)}")
+            say(f"  {denial_line(pair)}")
     if view.silent:
         say(f"\nNo report from the agents of: {', '.join(view.silent)}")
 
@@ -210,10 +210,12 @@ def picture(view: View, height: int) -> RenderableType:
         table,
     ]
     if hidden:
-        troubled = sum(map(in_trouble, hidden))
-        lines.append(Text(f"… and {len(hidden)} more" + (f", {troubled} of them with problems" if troubled else "")))
+        unhealthy = sum(map(has_problems, hidden))
+        lines.append(
+            Text(f"… and {len(hidden)} more" + (f", {unhealthy} of them with problems" if unhealthy else ""))
+        )
     if refused:
-        lines += [Text(), Text("Refused", style="bold"), *_lines(text(refusal(pair)) for pair in refused)]
+        lines += [Text(), Text("Refused", style="bold"), *_lines(text(denial_line(pair)) for pair in refused)]
     if view.silent:
         lines += [Text(), text(Styled(f"No report from the agents of: {', '.join(view.silent)}", "yellow"))]
     return Group(*lines)

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from cli.client import API_FLAGS, Api, quote
 from cli.commands.lock import program
-from cli.errors import CliError, Refused, UsageError
+from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.member_versions import mixed_versions, version_of
 from cli.output import note, print_table, say
@@ -20,7 +20,7 @@ from cli.output import note, print_table, say
 PROGRESS_FILE = "lictor-upgrade.json"
 WITHIN_S = 300.0
 POLL_S = 1.0
-LOOKS = 3
+HEALTHY_POLLS = 3
 """Consecutive healthy polls that are required, because a node's failure takes a moment to show."""
 EXIT_STOPPED = 130
 _ALIVE = 1
@@ -66,7 +66,7 @@ def failing_checks(api: Api, node: str) -> dict[str, str]:
     return {row["CheckID"]: str(row["Output"]) for row in rows if row["Status"] == "critical"}
 
 
-def trouble(api: Api, node: str, known: dict[str, str]) -> str:
+def health_problem(api: Api, node: str, known: dict[str, str]) -> str:
     """Return why the next node must wait; empty if healthy. ``known``: checks of ``node`` that already failed."""
     members, silent = members_of(api)
     if silent:
@@ -85,20 +85,20 @@ def trouble(api: Api, node: str, known: dict[str, str]) -> str:
     return ""
 
 
-def await_well(api: Api, node: str, known: dict[str, str], within_s: float) -> None:
+def wait_until_healthy(api: Api, node: str, known: dict[str, str], within_s: float) -> None:
     """Wait until the cluster is healthy. Raises CliError with the reason on timeout."""
     deadline, good, reason = time.monotonic() + within_s, 0, ""
-    while good < LOOKS:
+    while good < HEALTHY_POLLS:
         try:
-            reason = trouble(api, node, known)
-        except Refused:
+            reason = health_problem(api, node, known)
+        except Rejected:
             raise
         except CliError as error:  # this host's own agent may be the one that is restarted
             reason = str(error)
         good = 0 if reason else good + 1
         if reason and time.monotonic() > deadline:
             raise CliError(reason)
-        if good < LOOKS:
+        if good < HEALTHY_POLLS:
             time.sleep(POLL_S)
 
 
@@ -193,7 +193,7 @@ def _state(one: Member, progress: Progress) -> str:
 def _upgrade_one(api: Api, one: Member, command: Sequence[str], within_s: float) -> None:
     known = failing_checks(api, one.name)
     try:
-        await_well(api, one.name, known, 0.0)
+        wait_until_healthy(api, one.name, known, 0.0)
     except CliError as error:
         raise CliError(f"cannot upgrade {one.name} while {error}. Fix this, then run the same command") from None
     say(f"{one.name}: upgrading")
@@ -207,7 +207,7 @@ def _upgrade_one(api: Api, one: Member, command: Sequence[str], within_s: float)
     if code:
         raise CliError(f"{one.name}: the command exited with code {code}. {again}")
     try:
-        await_well(api, one.name, known, within_s)
+        wait_until_healthy(api, one.name, known, within_s)
     except CliError as error:
         raise CliError(f"{one.name}: not healthy {within_s:g} s after its upgrade: {error}. {again}") from None
     version = next((member.version for member in members_of(api)[0] if member.name == one.name), one.version)

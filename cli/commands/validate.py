@@ -12,7 +12,7 @@ from cli.commands.apply_plan import joined
 from cli.commands.apply_rows import SECTIONS, rows_of
 from cli.commands.files import files_of, first_line, object_in, read_text
 from cli.commands.services import service_name
-from cli.errors import EXIT_REFUSED, CliError, UsageError
+from cli.errors import EXIT_FAILED, CliError, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import note, say
 from raftstate.model.input_warnings import warn
@@ -212,4 +212,4 @@ def validate(args: Args) -> int:
         note(problem)
     if not found and not args.on("quiet"):
         say("Configuration is valid!")
-    return EXIT_REFUSED if found else 0
+    return EXIT_FAILED if found else 0

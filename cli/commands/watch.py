@@ -74,7 +74,7 @@ def changes(
         seen = [("hash", content_hash)] if content_hash else [("index", str(index))] if index else []
         held = [*seen, ("wait", f"{HELD_S:.0f}s")] if seen else []
         try:
-            answer = api.get(path, [*params, *held], allow_404=True, held_s=HELD_S if held else 0.0)
+            response = api.get(path, [*params, *held], allow_404=True, held_s=HELD_S if held else 0.0)
         except (NoAgent, NoLeader) as error:
             if not held:
                 raise
@@ -85,11 +85,11 @@ def changes(
             pause_s = min(pause_s * 2, RETRY_S_MAX)
             continue
         pause_s = RETRY_S
-        found = answer.json() if answer.status == 200 else None
+        found = response.json() if response.status == 200 else None
         if one and found is not None:
             found = found[0]
-        content_hash = answer.headers.get("X-Consul-ContentHash", "")  # agent-local data has a hash, not an index
-        new = int(answer.headers.get("X-Consul-Index", "0"))
+        content_hash = response.headers.get("X-Consul-ContentHash", "")  # agent-local data has a hash, not an index
+        new = int(response.headers.get("X-Consul-Index", "0"))
         index = new if new >= index else 0  # the index goes backwards after a snapshot restore
         if found != last:
             last = found

@@ -34,7 +34,7 @@ commands = Commands()
 def why(args: Args) -> int:
     """Diagnose why calls to a service fail, from another service or instance, or from external clients."""
     if len(args.words) == 1:
-        return _from_outside(args, args.words[0])
+        return _explain_ingress(args, args.words[0])
     source, destination = args.words
     if args.text("path") and not args.text("path").startswith("/"):
         raise UsageError("lictor why: -path must begin with /")
@@ -43,8 +43,8 @@ def why(args: Args) -> int:
     found = Api.of(args).get("/v1/mesh/why", params).json()
     if print_if_json(args, found):
         return int(found["Status"])
-    well = found["Cause"] == NOTHING
-    say(Styled(one_line(found["Text"]), "green" if well else "red"))
+    healthy = found["Cause"] == NOTHING
+    say(Styled(one_line(found["Text"]), "green" if healthy else "red"))
     if found["Remedy"]:
         say(f"To fix it: {one_line(found['Remedy'])}")
     others = [text for text in found["Troubles"] if text.partition(": ")[2] not in found["Text"]]
@@ -53,7 +53,7 @@ def why(args: Args) -> int:
     return int(found["Status"])
 
 
-def _from_outside(args: Args, service: str) -> int:
+def _explain_ingress(args: Args, service: str) -> int:
     """Show the gateways, listeners and routes through which external clients reach a service, and any problems."""
     if flag := next((name for name in ("method", "path") if args.text(name)), ""):
         raise UsageError(f"lictor why: -{flag} needs a source too, such as the gateway: lictor why GATEWAY {service}")

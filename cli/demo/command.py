@@ -15,8 +15,8 @@ from cli.client import Api
 from cli.cluster.layout import Layout
 from cli.cluster.ports import free_offset, free_ports
 from cli.cluster.supervisor import Supervisor
-from cli.demo.kept import tell
-from cli.demo.stage import DemoRunner, answers_plainly, app, calls, wait_until
+from cli.demo.instructions import print_instructions
+from cli.demo.stage import DemoRunner, app, calls, is_listening, wait_until
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, say
@@ -58,7 +58,7 @@ def run(args: Args) -> int:
         if args.on("keep"):
             story.call_on()
             running = [one for one in stage.backgrounds if one.process.poll() is None]
-            tell(stage.hosts, story.address, stage.directory, running)
+            print_instructions(stage.hosts, story.address, stage.directory, running)
             kept = True
         return 0
     except CliError as error:
@@ -173,7 +173,7 @@ class Demo:
             works, text = self._call()
             self.stage.require(not works, f"{what}, but a call got through: {text}")
         self.stage.require(
-            answers_plainly(self.ports[0]), "the echo server itself is down, so failed calls prove nothing"
+            is_listening(self.ports[0]), "the echo server itself is down, so failed calls prove nothing"
         )
         return text
 
@@ -211,7 +211,7 @@ class Demo:
             "echo-server", instance, host, port, "--", sys.executable, "-I", app("echo_server"),
             PORT=str(port),
         )  # fmt: skip
-        self.stage.require(wait_until(lambda: answers_plainly(port), SETTLE_S), f"{instance} does not listen")
+        self.stage.require(wait_until(lambda: is_listening(port), SETTLE_S), f"{instance} does not listen")
 
     def _sidecar(
         self, name: str, instance: str, host: int, port: int, *command: str, upstream: str = "", **variables: str

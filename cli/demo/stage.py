@@ -292,7 +292,7 @@ def wait_until(condition: Callable[[], T], timeout_s: float) -> T:
     return value
 
 
-def answers_plainly(port: int) -> bool:
+def is_listening(port: int) -> bool:
     """Whether an app listens on its own port."""
     try:
         socket.create_connection((HOST, port), 1).close()

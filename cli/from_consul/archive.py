@@ -48,7 +48,7 @@ def is_snapshot(address: str) -> bool:
     return Path(address).is_file()
 
 
-def answers_in(path: str) -> dict[str, Any]:
+def responses_in(path: str) -> dict[str, Any]:
     """Return the API responses by path. Raises :class:`CliError` if the file is not a valid Consul snapshot."""
     found: dict[str, Any] = {"/v1/kv/?recurse": [], "/v1/catalog/nodes": [], "/v1/health/state/any": []}
     found |= {name: [] for name in _LISTS.values()}

@@ -10,13 +10,13 @@ from typing import Any
 
 from cli.client import API_FLAGS, DEFAULT_WAIT_S, Api
 from cli.commands.apply_plan import Change, plan
-from cli.commands.apply_rows import INTENTION, KEY, Row, Wanted
+from cli.commands.apply_rows import INTENTION, KEY, DesiredState, Row
 from cli.connection import TlsSettings, token_of
-from cli.errors import CliError, Refused, UsageError
+from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag, duration
-from cli.from_consul.archive import answers_in, is_snapshot
-from cli.from_consul.read import Source, read_content, read_unserved
-from cli.from_consul.rows import NODE, QUERY, TOKEN, Content, LeftOut, with_results
+from cli.from_consul.archive import is_snapshot, responses_in
+from cli.from_consul.read import Source, read_content, read_unsupported
+from cli.from_consul.rows import NODE, QUERY, TOKEN, Content, Skipped, with_results
 from cli.from_consul.write import write_changes
 from cli.output import Styled, note, print_json, print_table, say
 from raftstate.chain import stored_kinds
@@ -65,7 +65,7 @@ def run(args: Args) -> int:
     if is_snapshot(args.text("from")):
         if args.on("watch"):
             raise UsageError("lictor import: -watch needs a running cluster, but -from is a file")
-        old = answers_in(args.text("from"))
+        old = responses_in(args.text("from"))
     else:
         old = _old(args)
         _require_two(old, new)
@@ -74,21 +74,21 @@ def run(args: Args) -> int:
             raise UsageError("lictor import: -watch cannot be used with -dry-run or -json")
         assert isinstance(old, Api)
         return _watch(args, old, new)
-    left_out = read_unserved(old)
+    skipped = read_unsupported(old)
     there, here = read_content(old), read_content(new)
     changes, absent = compare(there, here, prune=args.on("prune"))
-    refused: list[LeftOut] = []
+    rejected: list[Skipped] = []
     if not args.on("dry-run"):
         note(f"Writing {len(changes)} rows")
-        refused = write_changes(new, changes)
-    not_written = {(one.kind, one.name) for one in refused}
+        rejected = write_changes(new, changes)
+    not_written = {(one.kind, one.name) for one in rejected}
     made = [change for change in changes if (change.row.kind, change.row.name) not in not_written]
-    left_out += [*there.left_out, *absent, *refused]
+    skipped += [*there.skipped, *absent, *rejected]
     if args.on("json"):
-        print_json(_json(made, left_out, applied=not args.on("dry-run")))
+        print_json(_json(made, skipped, applied=not args.on("dry-run")))
     else:
-        _report(there, made, left_out, dry=args.on("dry-run"))
-    return 1 if any(one.failed for one in left_out) else 0
+        _report(there, made, skipped, dry=args.on("dry-run"))
+    return 1 if any(one.failed for one in skipped) else 0
 
 
 def _old(args: Args) -> Api:
@@ -112,28 +112,28 @@ def _require_two(old: Api, new: Api) -> None:
 def _about(api: Api) -> dict[str, Any]:
     """Return an agent's configuration; empty if the token may not read it."""
     try:
-        answer = api.get("/v1/agent/self", accepted=(404,))
-    except Refused:
+        response = api.get("/v1/agent/self", accepted=(404,))
+    except Rejected:
         return {}
-    return answer.json().get("Config") or {} if answer.status == 200 else {}
+    return response.json().get("Config") or {} if response.status == 200 else {}
 
 
-def compare(there: Content, here: Content, *, prune: bool) -> tuple[list[Change], list[LeftOut]]:
+def compare(there: Content, here: Content, *, prune: bool) -> tuple[list[Change], list[Skipped]]:
     """Return the changes that make ``here`` match ``there``, and the rows that cannot be imported."""
     secrets = {row.fields.get("SecretID"): row.name for row in here.rows if row.kind == TOKEN}
-    obstacles = [(row, _obstacle(row, here, secrets)) for row in there.rows]
-    served = [row for row, obstacle in obstacles if row.kind in here.kinds and not obstacle]
+    conflicts = [(row, _conflict(row, here, secrets)) for row in there.rows]
+    served = [row for row, conflict in conflicts if row.kind in here.kinds and not conflict]
     absent = Counter(row.kind for row in there.rows if row.kind not in here.kinds)
     reason = "cannot list them in this cluster: ACLs are disabled, or -token lacks permission"
-    left = [LeftOut(kind, f"{count} of them", reason, failed=True) for kind, count in absent.items()]
-    left += [LeftOut(row.kind, row.name, obstacle) for row, obstacle in obstacles if obstacle]
+    left = [Skipped(kind, f"{count} of them", reason, failed=True) for kind, count in absent.items()]
+    left += [Skipped(row.kind, row.name, conflict) for row, conflict in conflicts if conflict]
     held = {row.name: row for row in here.rows if row.kind == NODE}
     served = [with_results(row, held[row.name]) if row.kind == NODE and row.name in held else row for row in served]
-    changes = plan(Wanted(served), here.rows)
+    changes = plan(DesiredState(served), here.rows)
     if prune:
         # If a row could not be imported, keep this cluster's row of the same name.
-        kept = {(row.kind, row.name) for row in there.rows} | {(one.kind, one.name) for one in there.left_out}
-        whole = there.kinds - {one.kind for one in there.left_out if one.failed}
+        kept = {(row.kind, row.name) for row in there.rows} | {(one.kind, one.name) for one in there.skipped}
+        whole = there.kinds - {one.kind for one in there.skipped if one.failed}
         changes += [
             Change(row, None)
             for row in here.rows
@@ -142,7 +142,7 @@ def compare(there: Content, here: Content, *, prune: bool) -> tuple[list[Change]
     return changes, left
 
 
-def _obstacle(row: Row, here: Content, secrets: Mapping[str | None, str]) -> str:
+def _conflict(row: Row, here: Content, secrets: Mapping[str | None, str]) -> str:
     """Return why an existing object prevents importing a row, or "" if none does."""
     if row.kind == NODE and row.name in here.agents:
         return "a node with an agent already has this name here: rename the external node"
@@ -157,20 +157,20 @@ class Follower:
     def __init__(self, old: Api, new: Api, *, prune: bool) -> None:
         self._old, self._new, self._prune = old, new, prune
         self._known: set[tuple[str, str]] = set()
-        self._reported: set[LeftOut] = set()
+        self._reported: set[Skipped] = set()
 
-    def step(self) -> tuple[list[Change], list[LeftOut]]:
+    def step(self) -> tuple[list[Change], list[Skipped]]:
         """Make one pass. Returns the changes, and the newly skipped objects."""
         there, here = read_content(self._old), read_content(self._new)
-        changes, left_out = compare(there, here, prune=self._prune)
+        changes, skipped = compare(there, here, prune=self._prune)
         names = {(row.kind, row.name) for row in there.rows}
-        read = there.kinds - {one.kind for one in there.left_out if one.failed}
+        read = there.kinds - {one.kind for one in there.skipped if one.failed}
         gone = {key for key in self._known - names if key[0] in read}
         deleted = {(change.row.kind, change.row.name) for change in changes if change.after is None}
         changes += [Change(row, None) for row in here.rows if (row.kind, row.name) in gone - deleted]
-        left_out += [*there.left_out, *write_changes(self._new, changes)]
+        skipped += [*there.skipped, *write_changes(self._new, changes)]
         self._known = names | (self._known - gone)
-        new = [one for one in dict.fromkeys(left_out) if one not in self._reported]
+        new = [one for one in dict.fromkeys(skipped) if one not in self._reported]
         self._reported.update(new)
         return changes, new
 
@@ -178,12 +178,12 @@ class Follower:
 def _watch(args: Args, old: Api, new: Api) -> int:
     """Import until the command is stopped."""
     follower, pause_s = Follower(old, new, prune=args.on("prune")), args.seconds("every", PAUSE_S)
-    _tell((), read_unserved(old))
+    _print_pass((), read_unsupported(old))
     note(f"Importing every {pause_s:g} s; stop with Ctrl-C once your clients have migrated")
     try:
         while True:
             try:
-                _tell(*follower.step())
+                _print_pass(*follower.step())
             except CliError as error:
                 note(f"{_now()} {error}. Trying again in {pause_s:g} s")
             time.sleep(pause_s)
@@ -195,18 +195,18 @@ def _now() -> str:
     return datetime.datetime.now().astimezone().strftime("%H:%M:%S")
 
 
-def _tell(changes: Iterable[Change], left_out: Iterable[LeftOut]) -> None:
+def _print_pass(changes: Iterable[Change], skipped: Iterable[Skipped]) -> None:
     for change in changes:
         say(f"{_now()} {change.sign} {change.row.kind} {change.row.name}")
-    for one in left_out:
+    for one in skipped:
         say(Styled(f"{_now()} skipped: {one.kind} {one.name}: {one.reason}", "yellow"))
 
 
-def _report(there: Content, changes: Sequence[Change], left_out: Sequence[LeftOut], *, dry: bool) -> None:
+def _report(there: Content, changes: Sequence[Change], skipped: Sequence[Skipped], *, dry: bool) -> None:
     """Print the counts by kind, then the skipped objects with their reasons."""
     read = Counter(row.kind for row in there.rows)
     signs = Counter((change.row.kind, change.sign) for change in changes)
-    left = Counter(one.kind for one in left_out)
+    left = Counter(one.kind for one in skipped)
     kinds = dict.fromkeys([*read, *(change.row.kind for change in changes), *left])
     head = ("Kind", "Read", *(word.capitalize() for word in _WORDS.values()), "Skipped")
     print_table(
@@ -216,9 +216,9 @@ def _report(there: Content, changes: Sequence[Change], left_out: Sequence[LeftOu
         say()
         for change in changes:
             say(f"{change.sign} {change.row.kind} {change.row.name}")
-    if left_out:
+    if skipped:
         say("\nSkipped:")
-        for one in left_out:
+        for one in skipped:
             say(Styled(f"  {one.kind} {one.name}: {one.reason}", "red" if one.failed else "yellow"))
     say(
         "\nNothing was written."
@@ -229,13 +229,13 @@ def _report(there: Content, changes: Sequence[Change], left_out: Sequence[LeftOu
     )
 
 
-def _json(changes: Iterable[Change], left_out: Iterable[LeftOut], *, applied: bool) -> dict[str, Any]:
+def _json(changes: Iterable[Change], skipped: Iterable[Skipped], *, applied: bool) -> dict[str, Any]:
     return {
         "Changes": [
             {"Action": _WORDS[one.sign], "Kind": one.row.kind, "Name": one.row.name} for one in changes
         ],
         "LeftOut": [
-            {"Kind": one.kind, "Name": one.name, "Reason": one.reason, "Failed": one.failed} for one in left_out
+            {"Kind": one.kind, "Name": one.name, "Reason": one.reason, "Failed": one.failed} for one in skipped
         ],
         "Applied": applied,
     }  # fmt: skip

@@ -7,7 +7,7 @@ from typing import Any
 
 from cli.client import FILTERED_HEADER, RESTRICTED_HEADER, Api, quote
 from cli.commands.apply_rows import INTENTION, KEY, POLICY, ROLE, Row, is_builtin, key_of, policy_of, role_of
-from cli.errors import Refused
+from cli.errors import Rejected
 from cli.from_consul.rows import (
     METHOD,
     NODE,
@@ -15,7 +15,7 @@ from cli.from_consul.rows import (
     RULE,
     TOKEN,
     Content,
-    LeftOut,
+    Skipped,
     agent_nodes,
     entry_row,
     intention_row,
@@ -51,24 +51,24 @@ def read_content(source: Source) -> Content:
     return found
 
 
-def read_unserved(source: Source) -> list[LeftOut]:
+def read_unsupported(source: Source) -> list[Skipped]:
     """Return the old cluster's objects of unsupported kinds, which `read_content` does not report."""
     reader = _Reader(source, Content())
     left = [
-        LeftOut(kind, name_of(row), reason)
+        Skipped(kind, name_of(row), reason)
         for kind, reason in ABSENT.items()
         if reason
         for row in reader.rows(kind, f"/v1/config/{kind}") or ()
     ]
     for row in reader.rows("peering", "/v1/peerings") or ():
-        left.append(LeftOut("peering", name_of(row), "Lictor has one datacenter and does not support peering"))
+        left.append(Skipped("peering", name_of(row), "Lictor has one datacenter and does not support peering"))
     if sessions := reader.rows("session", "/v1/session/list"):
         reason = "clients must create new sessions and acquire their locks again"
-        left.append(LeftOut("session", f"{len(sessions)} of them", reason))
+        left.append(Skipped("session", f"{len(sessions)} of them", reason))
     authority = reader.rows("CA", "/v1/connect/ca/configuration")
     if isinstance(authority, Mapping) and authority.get("Provider"):
         left.append(
-            LeftOut(
+            Skipped(
                 "CA",
                 str(authority["Provider"]),
                 "its key cannot be read through the API; sidecars get certificates from Lictor's own CA",
@@ -89,19 +89,19 @@ class _Reader:
             return self._source.get(path)
         path, _, query = path.partition("?")
         try:
-            answer = self._source.get(path, {query: ""} if query else {}, accepted=_UNKNOWN)
-        except Refused as error:
+            response = self._source.get(path, {query: ""} if query else {}, accepted=_UNKNOWN)
+        except Rejected as error:
             if error.status != _NO_ACCESS_CONTROL:
-                self._found.left_out.append(LeftOut(kind, "all", f"not readable: {error}", failed=True))
+                self._found.skipped.append(Skipped(kind, "all", f"not readable: {error}", failed=True))
             return None
-        if answer.status == 404 and kind == KEY:
+        if response.status == 404 and kind == KEY:
             return []  # an empty store returns 404
-        if answer.status != 200:
+        if response.status != 200:
             return None
-        if answer.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in answer.headers:
+        if response.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in response.headers:
             reason = "ACLs hide some of them: use a token that can read everything"
-            self._found.left_out.append(LeftOut(kind, "some", reason, failed=True))
-        return answer.json() or []
+            self._found.skipped.append(Skipped(kind, "some", reason, failed=True))
+        return response.json() or []
 
     def take(
         self, kind: str, path: str, read: Callable[[Any], Row], whole: Callable[[Any], Any] = lambda row: row

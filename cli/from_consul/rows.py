@@ -28,11 +28,11 @@ _EXACT = ("Weights", "Weight", "Config", "Meta")
 _EMPTY: tuple[Any, ...] = (None, "", {}, [])
 _RESULT = ("Status", "Output")
 _STORED = frozenset(("CreateIndex", "ModifyIndex", "Hash", "CreateTime", "LocalityBlindingHash"))
-_PLACE = ("Namespace", "Partition", "Datacenter", "PeerName")
+_SCOPE = ("Namespace", "Partition", "Datacenter", "PeerName")
 
 
 @dataclass(frozen=True)
-class LeftOut:
+class Skipped:
     """An object that is not imported."""
 
     kind: str
@@ -47,7 +47,7 @@ class Content:
     """The data read from a cluster."""
 
     rows: list[Row] = field(default_factory=list)
-    left_out: list[LeftOut] = field(default_factory=list)
+    skipped: list[Skipped] = field(default_factory=list)
     kinds: set[str] = field(default_factory=set)
     """The kinds that were read. Of others nothing is known."""
     agents: set[str] = field(default_factory=set)
@@ -59,14 +59,14 @@ class Content:
         for row in rows:
             try:
                 self.rows.append(read(row))
-            except NotCarried as error:
-                self.left_out.append(LeftOut(kind, name_of(row), str(error)))
+            except NotImportable as error:
+                self.skipped.append(Skipped(kind, name_of(row), str(error)))
             except (UsageError, KeyError, TypeError, ValueError) as error:
                 reason = f"{error.args[0]} is missing" if isinstance(error, KeyError) else str(error)
-                self.left_out.append(LeftOut(kind, name_of(row), reason))
+                self.skipped.append(Skipped(kind, name_of(row), reason))
 
 
-class NotCarried(Exception):
+class NotImportable(Exception):
     """A row uses a feature that Lictor does not support; the message names it and the alternative."""
 
 
@@ -88,53 +88,53 @@ def _without_defaults(value: Any) -> Any:
     return _without_values(value, (*_EMPTY, False, 0, "0s"))
 
 
-def _without_values(value: Any, left_out: tuple[Any, ...]) -> Any:
+def _without_values(value: Any, skipped: tuple[Any, ...]) -> Any:
     if isinstance(value, Mapping):
         parts = {
-            key: one if key in _EXACT else _without_values(one, left_out)
+            key: one if key in _EXACT else _without_values(one, skipped)
             for key, one in value.items()
             if key not in _STORED
         }
-        return {key: one for key, one in parts.items() if one not in left_out}
-    return [_without_values(one, left_out) for one in value] if isinstance(value, list) else value
+        return {key: one for key, one in parts.items() if one not in skipped}
+    return [_without_values(one, skipped) for one in value] if isinstance(value, list) else value
 
 
-def _here_alone(row: Mapping[str, Any], *names: str) -> None:
-    """Raises :class:`NotCarried` for a row of another namespace, partition or peer."""
+def _require_default_scope(row: Mapping[str, Any], *names: str) -> None:
+    """Raises :class:`NotImportable` for a row of another namespace, partition or peer."""
     for name in names:
         if row.get(name) not in (None, "", "default"):
-            raise NotCarried(f"{name} is {row[name]!r}: {_ONE_DATACENTER}, and no namespaces")
+            raise NotImportable(f"{name} is {row[name]!r}: {_ONE_DATACENTER}, and no namespaces")
 
 
 def intention_row(row: Mapping[str, Any]) -> Row:
     """Return an intention."""
-    _here_alone(row, "SourceNS", "DestinationNS", "SourcePartition", "DestinationPartition", "SourcePeer")
+    _require_default_scope(row, "SourceNS", "DestinationNS", "SourcePartition", "DestinationPartition", "SourcePeer")
     if row.get("SourceSamenessGroup"):
-        raise NotCarried(_ONE_DATACENTER)
+        raise NotImportable(_ONE_DATACENTER)
     return imported_intention(row)
 
 
 def entry_row(row: Mapping[str, Any]) -> Row:
     """Return a configuration entry."""
-    _here_alone(row, "Namespace", "Partition")
+    _require_default_scope(row, "Namespace", "Partition")
     entry = {key: value for key, value in row.items() if key not in (*_STORED, "Namespace", "Partition")}
     kind, name = row["Kind"], row["Name"]
     try:
         (made,) = rows_of({"ConfigEntries": [entry]}, kind).rows
     except UsageError as error:
-        raise NotCarried(str(error).removeprefix(f"{kind}: ").removeprefix(f"{kind} {name!r}: ")) from None
+        raise NotImportable(str(error).removeprefix(f"{kind}: ").removeprefix(f"{kind} {name!r}: ")) from None
     return Row(made.kind, made.name, _without_defaults(made.fields), index=row.get("ModifyIndex", 0))
 
 
 def token_row(row: Mapping[str, Any]) -> Row:
     """Return a token with its secret."""
     if row.get("Legacy") or not row.get("AccessorID"):
-        raise NotCarried("it is a legacy ACL token: create a new one")
+        raise NotImportable("it is a legacy ACL token: create a new one")
     if row.get("AuthMethod"):
-        raise NotCarried("it was created by a login: its client must log in again")
+        raise NotImportable("it was created by a login: its client must log in again")
     secret = row.get("SecretID", "")
     if row["AccessorID"] != ANONYMOUS_ID and secret in ("", HIDDEN):
-        raise NotCarried("its secret is not readable: the token that reads the old cluster needs acl:write")
+        raise NotImportable("its secret is not readable: the token that reads the old cluster needs acl:write")
     fields = {
         "SecretID": "" if row["AccessorID"] == ANONYMOUS_ID else secret,
         "Description": row.get("Description"),
@@ -156,7 +156,7 @@ def _names(links: Sequence[Mapping[str, Any]] | None) -> list[str]:
 def method_row(row: Mapping[str, Any]) -> Row:
     """Return an auth method."""
     if row.get("Type") not in ("jwt", "oidc"):
-        raise NotCarried(f"its type is {row.get('Type')}: only jwt and oidc are supported")
+        raise NotImportable(f"its type is {row.get('Type')}: only jwt and oidc are supported")
     fields = {key: value for key, value in row.items() if key not in ("Name", "Namespace", "Partition")}
     return Row(METHOD, row["Name"], _without_defaults(fields), index=row.get("ModifyIndex", 0))
 
@@ -171,25 +171,25 @@ def rule_row(row: Mapping[str, Any]) -> Row:
 def query_row(row: Mapping[str, Any]) -> Row:
     """Return a prepared query."""
     if not row.get("Name"):
-        raise NotCarried("it has no name, and its id would change on import. Give it a name")
+        raise NotImportable("it has no name, and its id would change on import. Give it a name")
     if row.get("Session"):
-        raise NotCarried("it is tied to a session, and sessions are not imported")
+        raise NotImportable("it is tied to a session, and sessions are not imported")
     if row.get("Token") == HIDDEN:
-        raise NotCarried("its token is not readable: the token that reads the old cluster needs acl:write")
+        raise NotImportable("its token is not readable: the token that reads the old cluster needs acl:write")
     fields = {key: value for key, value in row.items() if key not in ("ID", "Name")}
     return Row(QUERY, row["Name"], bare(fields), row["ID"], row.get("ModifyIndex", 0))
 
 
 def node_row(node: Mapping[str, Any], services: Iterable[Mapping[str, Any]], checks: Iterable[Any]) -> Row:
     """Return a node without an agent, with its services and checks by their ids."""
-    shown = (*_STORED, "Node", "ServiceName", "ServiceTags", "ServiceID", "ExposedPort", "Type", *_PLACE)
-    _here_alone(node, "Partition", "PeerName")
+    shown = (*_STORED, "Node", "ServiceName", "ServiceTags", "ServiceID", "ExposedPort", "Type", *_SCOPE)
+    _require_default_scope(node, "Partition", "PeerName")
     fields = {
         "ID": node.get("ID"),
         "Address": node["Address"],
         "TaggedAddresses": node.get("TaggedAddresses"),
         "Meta": node.get("Meta"),
-        "Services": {one["ID"]: _without(one, _PLACE) for one in services},
+        "Services": {one["ID"]: _without(one, _SCOPE) for one in services},
         "Checks": {one["CheckID"]: _without(one, shown) | {"ServiceID": one.get("ServiceID", "")} for one in checks},
     }
     return Row(NODE, node["Node"], _without_defaults(fields), index=node.get("ModifyIndex", 0))

@@ -9,8 +9,8 @@ from cli.client import Api, quote
 from cli.commands.apply_entry_jwt import shared_jwt_changes
 from cli.commands.apply_plan import Change, body, parts_of
 from cli.commands.apply_rows import KEY, Row
-from cli.errors import Refused
-from cli.from_consul.rows import METHOD, NODE, QUERY, RULE, TOKEN, LeftOut, node_writes
+from cli.errors import Rejected
+from cli.from_consul.rows import METHOD, NODE, QUERY, RULE, TOKEN, Skipped, node_writes
 from raftstate.model.acl import ANONYMOUS_ID
 
 _PATHS = {TOKEN: "/v1/acl/token", QUERY: "/v1/query", METHOD: "/v1/acl/auth-method", RULE: "/v1/acl/binding-rule"}
@@ -18,41 +18,41 @@ _PATHS = {TOKEN: "/v1/acl/token", QUERY: "/v1/query", METHOD: "/v1/acl/auth-meth
 _CHANGED, _TOO_LARGE = 409, 413
 
 
-def write_changes(api: Api, changes: Sequence[Change]) -> list[LeftOut]:
+def write_changes(api: Api, changes: Sequence[Change]) -> list[Skipped]:
     """Write the changes. Returns those that the cluster rejected, with its error messages."""
-    refused: list[LeftOut] = []
+    rejected: list[Skipped] = []
     single = (NODE, *_PATHS)
     others = [one for one in changes if one.row.kind not in (*single, KEY)]
     for group in (others, shared_jwt_changes(api, others), [one for one in changes if one.row.kind == KEY]):
         for batch in parts_of(group):
-            refused += _write_batch(api, batch)
+            rejected += _write_batch(api, batch)
     for change in changes:
         if change.row.kind in single:
             try:
                 _write_single(api, change)
-            except Refused as error:
-                refused.append(_refusal(change, error))
-    return refused
+            except Rejected as error:
+                rejected.append(_rejection(change, error))
+    return rejected
 
 
-def _write_batch(api: Api, batch: list[Change]) -> list[LeftOut]:
+def _write_batch(api: Api, batch: list[Change]) -> list[Skipped]:
     """Write rows as a batch. If that is rejected, write them one by one, so that only invalid ones are skipped."""
     try:
         api.put("/v1/batch", body(batch))
-    except Refused as error:
+    except Rejected as error:
         if error.status in (401, 403) or len(batch) == 1:
-            return [_refusal(change, error) for change in batch]
+            return [_rejection(change, error) for change in batch]
         return [left for change in batch for left in _write_batch(api, [change])]
     return []
 
 
-def _refusal(change: Change, error: Refused) -> LeftOut:
+def _rejection(change: Change, error: Rejected) -> Skipped:
     text = str(error)
     if error.status == _CHANGED:
         text = f"it has changed here since it was read: import again ({text})"
     if error.status == _TOO_LARGE:
         text += "; see limits in the servers' configuration"
-    return LeftOut(change.row.kind, change.row.name, text, failed=True)
+    return Skipped(change.row.kind, change.row.name, text, failed=True)
 
 
 def _write_single(api: Api, change: Change) -> None:

@@ -14,8 +14,8 @@ from cli.sidecar.proxyfile import MAX_WORKERS, ProxyService, choose, read_proxy_
 from cli.sidecar.public_address import public_address
 from cli.sidecar.registered import as_proxy_service, kept, registered, sidecar_of
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
-from cli.sidecar.sign_of_life import SIDECAR_CHECK, register_check
-from cli.sidecar.startup import PatientApi, startup_of
+from cli.sidecar.startup import RetryingApi, startup_of
+from cli.sidecar.ttl_check import SIDECAR_CHECK, register_check
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment, merge, parse_upstreams, shell_exports
 from proxy.logs.serving_output import serving_output
 from raftstate.model.address import LOOPBACK, host_port, is_ip
@@ -119,8 +119,8 @@ def _app_check(entry: ProxyService) -> dict[str, Any]:
 
 def _instance(api: Api, instance: str) -> tuple[dict[str, Any], str]:
     """Return an instance's registration, and the address at which others reach its node."""
-    answer = api.get(f"/v1/agent/service/{quote(instance)}")
-    return answer.json(), answer.headers.get("X-Lictor-Node-Address", "")
+    response = api.get(f"/v1/agent/service/{quote(instance)}")
+    return response.json(), response.headers.get("X-Lictor-Node-Address", "")
 
 
 def _registered_sidecar(args: Args, api: Api) -> dict[str, Any]:
@@ -196,7 +196,7 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
 @serving_output()
 def connect(args: Args) -> int:
     """Run the sidecar of one service instance."""
-    api = PatientApi.waiting(Api.of(args), args)
+    api = RetryingApi.waiting(Api.of(args), args)
     typed_upstreams = parse_upstreams(args.text("upstreams"))
     metrics_address = _metrics_address(args.text("metrics-addr"))
     serving = replace(serving_options(args, "lictor connect"), metrics_address=metrics_address)
@@ -222,8 +222,8 @@ def connect(args: Args) -> int:
                 entry, app_port = declared, declared.port or app_port
         _report_dropped(row, upstreams)
 
-    signs = not app_port and (registered_here or _has_check(api, instance, SIDECAR_CHECK))
-    if signs:
+    needs_ttl_check = not app_port and (registered_here or _has_check(api, instance, SIDECAR_CHECK))
+    if needs_ttl_check:
         register_check(api, instance)
 
     from cli.sidecar.plan import SidecarPlan
@@ -250,7 +250,7 @@ def connect(args: Args) -> int:
         command=tuple(args.rest),
         wait_s=api.patience_s,
         deregister_app=registered_here and bool(args.rest),
-        signs_of_life=signs,
+        has_ttl_check=needs_ttl_check,
     )
     return run_sidecar(plan, Api.of(args), verbose=args.on("verbose"))
 

@@ -15,11 +15,11 @@ from typing import Any
 import msgspec
 
 from cli.client import Api, quote
-from cli.errors import CliError, NoAgent, NoLeader, Refused
-from cli.sidecar.departures import FormerInstances
+from cli.errors import CliError, NoAgent, NoLeader, Rejected
+from cli.sidecar.former_instances import FormerInstances
+from cli.sidecar.probes import Prober
 from cli.sidecar.startup import waiting_text
 from cli.sidecar.traffic_reports import TrafficReports
-from cli.sidecar.trial_calls import TrialCalls
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.reason_codes import REASON_HEADER, STREAM_HELD, TOKEN_UNVERIFIED, reason_code
 from raftstate.model.sidecar import SidecarAnswer, SidecarUpdate
@@ -63,7 +63,7 @@ class UpdateStream:
         sidecar_id: str,
         definition: dict[str, Any],
         traffic: TrafficReports,
-        trials: TrialCalls,
+        trials: Prober,
         *,
         say: Callable[[str], None],
         applied: Callable[[], None],
@@ -118,7 +118,7 @@ class UpdateStream:
             try:
                 self._response = await self._dial()
                 return
-            except Refused as error:
+            except Rejected as error:
                 until = {STREAM_HELD: began + HELD_WAIT_S, TOKEN_UNVERIFIED: deadline}.get(error.reason, began)
                 if loop.time() >= until:
                     raise
@@ -166,7 +166,7 @@ class UpdateStream:
                         self._upstreams_known |= update.upstreams is not None
                         self._answer()
                 news = "lost the agent: it closed the stream"
-            except Refused as error:
+            except Rejected as error:
                 news = f"the agent no longer accepts this sidecar: {error}"
                 if self._rejects_token(error) and not self.token_error:
                     self.token_error = f"the agent rejects its ACL token: {error}"
@@ -186,7 +186,7 @@ class UpdateStream:
             await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
             pause_s = min(pause_s * 1.6, LONGEST_PAUSE_S)
 
-    def _rejects_token(self, error: Refused) -> bool:
+    def _rejects_token(self, error: Rejected) -> bool:
         """Whether an error means that the token is not valid. A sidecar without one keeps serving: ACLs may have
         been enabled only just now."""
         return error.status == 403 and error.reason != TOKEN_UNVERIFIED and bool(self._api.token)
@@ -205,7 +205,7 @@ class UpdateStream:
         """Report at once when calls begin to fail."""
         if self._look is not None:
             self._look.cancel()
-        if self._traffic.is_looked_at:
+        if self._traffic.is_watched:
             self._look = asyncio.get_running_loop().call_later(LOOK_EVERY_S, self._look_on)
             if self._traffic.begins_to_fail():
                 self._answer_anew()
@@ -249,7 +249,7 @@ class UpdateStream:
             raise Broken(str(error) or type(error).__name__) from None
         if "no cluster leader" in text.lower() or response.status in (429, 503):
             raise NoLeader(text)
-        raise Refused(text or f"the agent returned status {response.status}", response.status, reason)
+        raise Rejected(text or f"the agent returned status {response.status}", response.status, reason)
 
     def _answer(self) -> None:
         """Acknowledge the last update, so that the agent can detect a hung sidecar. One acknowledgement may cover

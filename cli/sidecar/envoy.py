@@ -12,12 +12,12 @@ from typing import Any
 
 from cli.client import API_FLAGS, Api, quote
 from cli.connection import setting
-from cli.errors import CliError, Refused, UsageError
+from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Command, Flag, duration, port
 from cli.sidecar.envoy_bootstrap import Admin, MetricsEndpoint, bootstrap, needs_admin_port
 from cli.sidecar.public_address import public_address
 from cli.sidecar.registered import kept, registered
-from cli.sidecar.startup import PatientApi, Startup, briefly, is_temporary, note_cached, startup_of
+from cli.sidecar.startup import RetryingApi, Startup, briefly, is_temporary, note_cached, startup_of
 from cli.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
 from node.installation import envoy_install_command
 from raftstate.model.address import LOOPBACK, is_ip
@@ -100,7 +100,7 @@ def grpc_address(api: Api, given: str, *, tls: bool = False) -> tuple[str, int] 
         return host.strip("[]") or LOOPBACK, int(number)
     try:
         agent = api.get("/v1/agent/self").json()
-    except Refused as error:
+    except Rejected as error:
         if error.status != 403 or is_temporary(error):
             raise
         return LOOPBACK, GRPC_PORT  # the token may lack agent:read; -grpc-addr selects another port
@@ -142,13 +142,13 @@ def definition(api: Api, args: Args) -> tuple[dict[str, Any], str, bool, Startup
     The registration is the existing one with the flags applied, or a new one.
     """
     instance, held = _registered_proxy(api, args)
-    answer = api.get(f"/v1/agent/service/{quote(instance)}", allow_404=True)
-    if answer.status == 404:
+    response = api.get(f"/v1/agent/service/{quote(instance)}", allow_404=True)
+    if response.status == 404:
         raise CliError(
             f"the agent has no service {instance}. Register it first: lictor services register -name NAME -port PORT"
             f" -id {instance}"
         )
-    app = answer.json()
+    app = response.json()
     if app.get("Kind"):
         raise CliError(f"{instance} is a {app['Kind']}; -sidecar-for must name the app's own instance")
     startup = _startup(api, app["Service"], instance)
@@ -158,7 +158,7 @@ def definition(api: Api, args: Args) -> tuple[dict[str, Any], str, bool, Startup
     if args.given("protocol"):
         config["protocol"] = args.text("protocol")
     host = args.text("public-addr") or held.get("Address") or app.get("Address") or ""
-    listens = public_address(config, host, 0, answer.headers.get("X-Lictor-Node-Address", ""))
+    listens = public_address(config, host, 0, response.headers.get("X-Lictor-Node-Address", ""))
     proxy |= {
         "DestinationServiceName": app["Service"],
         "DestinationServiceID": instance,
@@ -184,7 +184,7 @@ def definition(api: Api, args: Args) -> tuple[dict[str, Any], str, bool, Startup
 def _startup(api: Api, service: str, instance: str) -> Startup:
     try:
         return startup_of(api, service, instance)
-    except Refused as error:
+    except Rejected as error:
         if error.status != 403 or is_temporary(error):
             raise
         return Startup()  # printing a bootstrap needs no write permission
@@ -197,13 +197,13 @@ def central_config(api: Api, row: dict[str, Any], cached: dict[str, Any] | None 
     """
     general: dict[str, Any] = {}
     try:
-        answer = (api if cached is None else briefly(api)).get("/v1/config/proxy-defaults/global", allow_404=True)
-        general = answer.json().get("Config") or {} if answer.status == 200 else {}
+        response = (api if cached is None else briefly(api)).get("/v1/config/proxy-defaults/global", allow_404=True)
+        general = response.json().get("Config") or {} if response.status == 200 else {}
     except CliError as error:
         if cached is not None and is_temporary(error):
             note_cached("proxy-defaults")
             general = cached
-        elif is_temporary(error) or not (isinstance(error, Refused) and error.status == 403):
+        elif is_temporary(error) or not (isinstance(error, Rejected) and error.status == 403):
             raise
     return {**settings_of(general), **settings_of(row["Proxy"]["Config"])}
 
@@ -263,7 +263,7 @@ def envoy(args: Args) -> int:
         raise UsageError(f"lictor connect envoy: -{gateway_only} requires -gateway. {_REGISTERED}")
     api = Api.of(args)
     if not args.on("bootstrap"):  # printing a bootstrap should fail rather than wait
-        api = PatientApi.waiting(api, args)
+        api = RetryingApi.waiting(api, args)
     proxy_id = args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
     if proxy_id and (kind := (registered(api, proxy_id) or {}).get("Kind")) in ALL_GATEWAYS:
         from cli.sidecar.gateway import gateway_as_consul

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, TextIO
 
 from cli.client import Api, quote
-from cli.errors import CliError, Refused
+from cli.errors import CliError, Rejected
 from cli.output import say
 from cli.ready_line import READY
 from cli.sidecar.run import DEREGISTER_WAIT_S
@@ -28,7 +28,7 @@ from proxy.logs.serving_output import serving_output
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.address import LOOPBACK, host_port
 
-WITHDRAWAL_S = 1
+LISTENER_DRAIN_S = 1
 """Envoy's drain time: how long the connections of a replaced listener stay open, and so how long a revocation takes.
 """
 ADMIN_TIMEOUT_S = 2.0
@@ -100,7 +100,7 @@ class EnvoyRun:
             command = [
                 self.plan.binary, "--config-path", path, "--use-dynamic-base-id",
                 "--admin-address-path", str(self._admin_file), "--log-level", "warning",
-                "--drain-time-s", str(WITHDRAWAL_S), "--drain-strategy", "immediate", *self.plan.arguments,
+                "--drain-time-s", str(LISTENER_DRAIN_S), "--drain-strategy", "immediate", *self.plan.arguments,
             ]  # fmt: skip
             try:
                 # Use a separate session, so that Ctrl-C in a terminal does not stop Envoy before it has drained.
@@ -115,7 +115,7 @@ class EnvoyRun:
             stopped = asyncio.ensure_future(self._stopping.wait())
             try:
                 async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=ADMIN_TIMEOUT_S)) as admin:
-                    ready = asyncio.ensure_future(self._introduce(admin))
+                    ready = asyncio.ensure_future(self._print_ready(admin))
                     await asyncio.wait({ended, stopped}, return_when=asyncio.FIRST_COMPLETED)
                     ready.cancel()
                     if not ended.done():
@@ -138,7 +138,7 @@ class EnvoyRun:
         self._signals += 1
         self._stopping.set()
 
-    async def _introduce(self, admin: aiohttp.ClientSession) -> None:
+    async def _print_ready(self, admin: aiohttp.ClientSession) -> None:
         """Wait until Envoy is ready, and print its ports."""
         while not await self._public_listener_is_up(admin):  # noqa: ASYNC110 - another process' state
             await asyncio.sleep(POLL_S)
@@ -173,8 +173,8 @@ class EnvoyRun:
         if not address:
             return ""
         try:
-            async with admin.request(method, f"http://{address}/{path}") as answer:
-                return await answer.text()
+            async with admin.request(method, f"http://{address}/{path}") as response:
+                return await response.text()
         except (aiohttp.ClientError, TimeoutError, OSError):
             return ""
 
@@ -215,7 +215,7 @@ class EnvoyRun:
         try:
             self._short_api().put(f"/v1/agent/service/deregister/{quote(sidecar_id)}")
         except CliError as error:
-            if not (isinstance(error, Refused) and error.status == 404):
+            if not (isinstance(error, Rejected) and error.status == 404):
                 say(f"cannot deregister the sidecar {sidecar_id}, which stays registered as critical: {error}")
 
 

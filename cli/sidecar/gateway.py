@@ -11,8 +11,8 @@ from cli.flags import Args, Commands, Flag, port
 from cli.output import note, say
 from cli.sidecar.registered import kept, registered, sidecar_of
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
-from cli.sidecar.sign_of_life import register_check
-from cli.sidecar.startup import PatientApi, briefly, is_temporary, note_cached, startup_of
+from cli.sidecar.startup import RetryingApi, briefly, is_temporary, note_cached, startup_of
+from cli.sidecar.ttl_check import register_check
 from proxy.logs.serving_output import serving_output
 from raftstate.model.address import is_ip
 from raftstate.model.catalog import (
@@ -95,7 +95,7 @@ def run_gateway(
     from cli.sidecar.public_address import PublicAddress, public_address
     from cli.sidecar.run import run_sidecar
 
-    api = PatientApi.waiting(Api.of(args), args)
+    api = RetryingApi.waiting(Api.of(args), args)
     serving = serving_options(args, "lictor gateway")
     there = registered(api, instance)
     if there is not None and there.get("Kind") not in ALL_GATEWAYS:
@@ -136,7 +136,7 @@ def run_gateway(
         wait_s=api.patience_s,
         deregister_app=registers,
         gateway=kind,
-        signs_of_life=True,
+        has_ttl_check=True,
     )
     return run_sidecar(plan, Api.of(args), verbose=args.on("verbose"))
 

@@ -48,7 +48,7 @@ class SidecarPlan:
     """Whether the instance was registered for this run of its app, and is deregistered at the end."""
     gateway: str = ""
     """For a gateway: the kind of its configuration entry."""
-    signs_of_life: bool = False
+    has_ttl_check: bool = False
     """Whether the instance has a TTL check that the sidecar keeps passing."""
 
     @property

@@ -12,7 +12,7 @@ from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, port
 from cli.sidecar.registered import registered
-from cli.sidecar.startup import PatientApi
+from cli.sidecar.startup import RetryingApi
 from raftstate.model.address import LOOPBACK
 
 
@@ -62,7 +62,7 @@ def proxy(connect: Callable[[Args], int], args: Args) -> int:
     if not args.given("service"):
         raise UsageError("lictor connect proxy: give -service NAME or -sidecar-for ID")
     api, entry = Api.of(args), entry_of(args)
-    there = registered(PatientApi.waiting(api, args), entry["name"])
+    there = registered(RetryingApi.waiting(api, args), entry["name"])
     if there is not None:
         entry.setdefault("port", there["Port"])
     with tempfile.NamedTemporaryFile("w", prefix="lictor-proxy-", suffix=".json") as file:

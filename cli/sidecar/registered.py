@@ -66,8 +66,8 @@ def _upstream(where: str, row: Mapping[str, Any]) -> UpstreamSpec:
 
 def registered(api: Api, instance: str) -> dict[str, Any] | None:
     """Return the agent's registration of a service, None when there is none."""
-    answer = api.get(f"/v1/agent/service/{quote(instance)}", allow_404=True)
-    return None if answer.status == 404 else answer.json()
+    response = api.get(f"/v1/agent/service/{quote(instance)}", allow_404=True)
+    return None if response.status == 404 else response.json()
 
 
 def sidecar_of(api: Api, instance: str) -> dict[str, Any] | None:

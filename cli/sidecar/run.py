@@ -16,17 +16,17 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from cli.client import Api, quote
-from cli.errors import CliError, Refused
+from cli.errors import CliError, Rejected
 from cli.output import say
 from cli.ready_line import READY
 from cli.sidecar.config_stream import UpdateStream
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import ChosenSockets
-from cli.sidecar.sign_of_life import keep_passing
+from cli.sidecar.probes import Prober
 from cli.sidecar.successor import Predecessor, predecessor, start_successor
 from cli.sidecar.takeover import CONFIGURED_WITHIN_S, unusable_files
 from cli.sidecar.traffic_reports import TrafficReports
-from cli.sidecar.trial_calls import TrialCalls
+from cli.sidecar.ttl_check import keep_passing
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment
 from node.host.service_manager import kept_sockets, notify, notify_ready
 from proxy.errors import ProxyError
@@ -74,7 +74,7 @@ class Runner:
         self.stopping = asyncio.Event()
         self.ports = BoundPorts(0)
         self._printed_upstreams: tuple[SidecarUpstream, ...] = ()
-        self._printed_outside: tuple[OutsideService, ...] = ()
+        self._printed_external: tuple[OutsideService, ...] = ()
         self._upstream_lines: dict[str, str] = {}
         self._registered = True
         self._token_error = ""
@@ -90,7 +90,7 @@ class Runner:
         self._takeover_error = ""
         """Why this process cannot take over from the previous one."""
         self._beginning: asyncio.Task[None] | None = None
-        self._signs: asyncio.Task[None] | None = None
+        self._ttl_refresher: asyncio.Task[None] | None = None
         self._replacing: asyncio.Task[None] | None = None
         self._replaced = False
         """Whether another process is the sidecar now."""
@@ -108,7 +108,7 @@ class Runner:
             self.plan.sidecar_id,
             self.plan.definition(self.ports),
             TrafficReports(self.sidecar, time.time()),
-            TrialCalls(self.sidecar.config),
+            Prober(self.sidecar.config),
             say=say,
             applied=self._applied,
             replaces=self._before.pid if self._before is not None else "",
@@ -116,8 +116,8 @@ class Runner:
         self.sidecar.on_unknown_key(stream.answer_soon)
         self._handle_signals()
         running: asyncio.Task[None] | None = None
-        if self.plan.signs_of_life:
-            self._signs = asyncio.ensure_future(keep_passing(self.api, self.plan.service_id))
+        if self.plan.has_ttl_check:
+            self._ttl_refresher = asyncio.ensure_future(keep_passing(self.api, self.plan.service_id))
         try:
             if not await self._open(stream):
                 return self._signalled()
@@ -128,8 +128,8 @@ class Runner:
                 raise CliError(f"the reload is abandoned, and the running process continues: {self._takeover_error}")
             return code
         finally:
-            if self._signs is not None:
-                self._signs.cancel()
+            if self._ttl_refresher is not None:
+                self._ttl_refresher.cancel()
             if self._replacing is not None:
                 self._replacing.cancel()
                 await asyncio.gather(self._replacing, return_exceptions=True)
@@ -199,8 +199,8 @@ class Runner:
         else:
             notify(f"MAINPID={successor.pid}")
         successor.go()
-        if self._signs is not None:
-            self._signs.cancel()
+        if self._ttl_refresher is not None:
+            self._ttl_refresher.cancel()
         say(f"Process {successor.pid} is the sidecar now. Process {os.getpid()} is draining its calls in flight")
         self.sidecar.start_drain(REPLACED_DRAIN_S, replaced=True)
 
@@ -343,7 +343,7 @@ class Runner:
         """Print what an applied update has changed."""
         config = self.sidecar.config
         if not self.ready.is_set() and self.sidecar.ready:
-            self._introduce()
+            self._print_ready()
             self.ready.set()
         if self._beginning is None and self.ready.is_set() and config.upstreams_known:
             self._beginning = asyncio.get_running_loop().create_task(self._begin())
@@ -358,10 +358,10 @@ class Runner:
             )
             say(gone if not config.registered else f"{self.plan.service_id} is registered again, and accepts calls")
         if config.outside is not None:
-            for _, _, changed in difference(self._printed_outside, config.outside):
+            for _, _, changed in difference(self._printed_external, config.outside):
                 for service in changed:
-                    self._say_of(service.name, _outside_line(service))
-            self._printed_outside = config.outside
+                    self._say_of(service.name, _external_service_line(service))
+            self._printed_external = config.outside
             if not config.outside:
                 self._say_of(
                     "",
@@ -390,7 +390,7 @@ class Runner:
             self._upstream_lines[upstream] = line
             say(line)
 
-    def _introduce(self) -> None:
+    def _print_ready(self) -> None:
         leaf = self.sidecar.config.leaf
         plan = self.plan
         workers = f", {plan.workers} workers" if plan.workers > 1 else ""
@@ -398,7 +398,7 @@ class Runner:
         say(f"{what} {plan.service} ({plan.service_id}) {READY}, pid {os.getpid()}{workers}")
         say(f"  identity  {leaf.service_uri if leaf else '?'}")
         if plan.gateway:
-            self._introduce_admin()
+            self._print_admin()
             return
         taken = (
             f"for the app at {host_port(plan.app_address, plan.app_port)}"
@@ -408,9 +408,9 @@ class Runner:
         say(f"  public    {host_port(plan.public.host, self.ports.public_port)}  {taken}")
         for name, address in self._upstream_addresses().items():
             say(f"  upstream  {name} -> {address}  ({UpstreamSpec(name).variable}_ADDR)")
-        self._introduce_admin()
+        self._print_admin()
 
-    def _introduce_admin(self) -> None:
+    def _print_admin(self) -> None:
         if self.ports.admin_port:
             say(f"  admin     http://{LOOPBACK}:{self.ports.admin_port}/stats")
 
@@ -422,7 +422,7 @@ class Runner:
                 f"/v1/agent/service/deregister/{quote(gone)}", params={"holder": str(os.getpid())}
             )
         except CliError as error:
-            if isinstance(error, Refused) and error.status in (404, 409):
+            if isinstance(error, Rejected) and error.status in (404, 409):
                 return  # already deregistered, perhaps with its service, or taken over by another process
             say(f"cannot deregister {gone}, which stays registered as critical: {error}")
 
@@ -444,7 +444,7 @@ def _listener_line(listener: SidecarUpstream) -> str:
     return f"listener {listener.name}: {listener.protocol}{tls} on port {listener.bind_port}, {behind}"
 
 
-def _outside_line(service: OutsideService) -> str:
+def _external_service_line(service: OutsideService) -> str:
     """Return the status line of an external service."""
     if not service.places:
         return f"service {service.name}: no address, because it has neither an instance nor a Destination"

@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from cli.client import Answer, Api, Request, quote
-from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Refused
+from cli.client import Api, Request, Response, quote
+from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected
 from cli.flags import Args
 from cli.output import note, say
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
@@ -24,25 +24,27 @@ BRIEF_S = 1.0
 
 def is_temporary(error: CliError) -> bool:
     """Whether an error clears once the agent or the servers have started."""
-    if isinstance(error, Refused):
+    if isinstance(error, Rejected):
         return error.reason == TOKEN_UNVERIFIED
     return isinstance(error, NoAgent | NoLeader | OutcomeUnknown)
 
 
 @dataclass
-class PatientApi(Api):
+class RetryingApi(Api):
     """Repeats a request for ``patience_s`` while the agent or the servers are down. For idempotent requests only."""
 
     patience_s: float = math.inf
 
     @classmethod
-    def waiting(cls, api: Api, args: Args) -> PatientApi:
+    def waiting(cls, api: Api, args: Args) -> RetryingApi:
         """Return a client like ``api`` that waits for the ``-wait`` time, by default indefinitely."""
         patience_s = args.seconds("wait", math.inf)
         settings = {one.name: getattr(api, one.name) for one in fields(Api)}
         return cls(**settings | {"wait_s": min(patience_s, ATTEMPT_S)}, patience_s=patience_s)
 
-    def _ask(self, request: Request, accepted: tuple[int, ...], *, once: bool = False, held_s: float = 0.0) -> Answer:
+    def _ask(
+        self, request: Request, accepted: tuple[int, ...], *, once: bool = False, held_s: float = 0.0
+    ) -> Response:
         deadline, pause_s, reported = time.monotonic() + self.patience_s, FIRST_PAUSE_S, set[type]()
         while True:
             try:
@@ -59,7 +61,7 @@ class PatientApi(Api):
 
 def waiting_text(error: CliError) -> str:
     """Return what is printed when a temporary error delays the start."""
-    if isinstance(error, Refused):
+    if isinstance(error, Rejected):
         return "No server is reachable to verify the ACL token. Waiting for one (-wait TIME sets a timeout)"
     return f"{error}. Waiting for it (-wait TIME sets a timeout)"
 
@@ -79,14 +81,14 @@ class Startup(Wire, frozen=True):
 
 def startup_of(api: Api, service: str, instance: str) -> Startup:
     """Fetch the startup data from the agent. Raises :class:`CliError`."""
-    answer = api.get(f"/v1/agent/connect/startup/{quote(service)}", {"instance": instance}, allow_404=True)
-    return msgspec.convert(answer.json(), Startup) if answer.status == 200 else Startup()
+    response = api.get(f"/v1/agent/connect/startup/{quote(service)}", {"instance": instance}, allow_404=True)
+    return msgspec.convert(response.json(), Startup) if response.status == 200 else Startup()
 
 
 def briefly(api: Api) -> Api:
     """Return a client that gives up on the servers soon."""
     brief = replace(api, wait_s=min(api.wait_s, BRIEF_S))
-    return replace(brief, patience_s=0.0) if isinstance(brief, PatientApi) else brief
+    return replace(brief, patience_s=0.0) if isinstance(brief, RetryingApi) else brief
 
 
 def note_cached(what: str) -> None:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 CALLS_MAX = 1000
 """The maximum number of tapped calls queued for the agent; the oldest are dropped."""
-LOOKED_AT_S_MAX = 10.0
+WATCHED_INTERVAL_S_MAX = 10.0
 """A report interval up to this long means that someone is watching the traffic."""
 
 
@@ -67,9 +67,9 @@ class TrafficReports:
         return self._watch is not None and self._watch.details
 
     @property
-    def is_looked_at(self) -> bool:
+    def is_watched(self) -> bool:
         """Whether someone is watching the traffic."""
-        return self._watch is not None and self._watch.every_s <= LOOKED_AT_S_MAX
+        return self._watch is not None and self._watch.every_s <= WATCHED_INTERVAL_S_MAX
 
     def begins_to_fail(self) -> bool:
         """Whether calls have started to fail or be denied since the last report. If so, the next report is due at

@@ -23,7 +23,7 @@ from cli.cluster.ports import free_offset, free_ports
 from cli.cluster.processes import PAUSED
 from cli.cluster.supervisor import NodeStatus, Supervisor
 from cli.demo.stage import DemoRunner, wait_until
-from cli.errors import CliError, Refused
+from cli.errors import CliError, Rejected
 from tests.support.promises import PATIENCE_S
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -171,7 +171,7 @@ def cleaned(lictor: Mesh) -> Iterator[Mesh]:
         for instance in lictor.api(host).get("/v1/agent/services").json():
             try:
                 lictor.api(host).put(f"/v1/agent/service/deregister/{instance}")
-            except Refused as error:
+            except Rejected as error:
                 if error.status != 404:  # a sidecar that was ended takes itself out too
                     raise
     for row in lictor.api().get("/v1/connect/intentions").json():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from cli.client import Api
-from cli.demo.stage import answers_plainly, app, wait_until
+from cli.demo.stage import app, is_listening, wait_until
 from tests.e2e.support_e2e import Mesh, a_free_port, running
 from tests.support.promises import PATIENCE_S
 
@@ -20,7 +20,7 @@ def test_a_call_to_an_instance_that_went_meanwhile_ends_though_the_plan_leads_el
 
     redirect = {"Kind": "service-resolver", "Name": "leaver", "Redirect": {"Service": "elsewhere"}}
     with running([sys.executable, app("echo_server")], env=lictor.environment({"PORT": str(port)})):
-        assert wait_until(lambda: answers_plainly(port), PATIENCE_S)
+        assert wait_until(lambda: is_listening(port), PATIENCE_S)
         for instance in ("leaver-1", "leaver-2"):
             lictor.stand("leaver", instance, port=port, host=1)
         lictor.stand("stayer", "stayer-1", upstreams="backend=leaver")

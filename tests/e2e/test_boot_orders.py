@@ -19,7 +19,7 @@ import pytest
 
 from cli.client import Api
 from cli.demo.stage import wait_until
-from cli.sidecar.startup import PatientApi
+from cli.sidecar.startup import RetryingApi
 from node.config_file import parse_config
 from node.tls import certificates as pki
 from tests.e2e.support_e2e import ROOT, running
@@ -68,7 +68,7 @@ class Host:
 
     def configure(self, app_port: int) -> None:
         """Register and allow everything."""
-        put = PatientApi(self.address, token=MANAGEMENT, patience_s=PATIENCE_S).put
+        put = RetryingApi(self.address, token=MANAGEMENT, patience_s=PATIENCE_S).put
         put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})
         for name in PROXIES:
             self.new_token(name)
@@ -221,7 +221,7 @@ def test_proxies_first_then_the_agent_and_no_server(host: Host) -> None:
 
     host.start("server")
     pair = {"source": "web", "destination": "api"}
-    PatientApi(host.address, token=MANAGEMENT, patience_s=PATIENCE_S).write(
+    RetryingApi(host.address, token=MANAGEMENT, patience_s=PATIENCE_S).write(
         "DELETE", "/v1/connect/intentions/exact", None, pair
     )
     host.serves("edge-api", "web-ext", "shop-api")

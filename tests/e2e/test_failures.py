@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.demo.stage import Client, answers_plainly, app, calls, wait_until
+from cli.demo.stage import Client, app, calls, is_listening, wait_until
 from tests.e2e.support_e2e import Mesh, Writer, a_free_port, running
 from tests.support.promises import PATIENCE_S
 
@@ -22,7 +22,7 @@ def echo(lictor: Mesh) -> Iterator[str]:
     """An echo server on host B, a client's sidecar on host A, calls allowed; the address to call."""
     port = a_free_port()
     with running([sys.executable, app("echo_server")], env=lictor.environment({"PORT": str(port)})):
-        assert wait_until(lambda: answers_plainly(port), PATIENCE_S)
+        assert wait_until(lambda: is_listening(port), PATIENCE_S)
         lictor.stand("echo-server", "echo-server-1", port=port, host=1)
         lictor.stand("echo-client", "echo-client-1", upstreams="backend=echo-server")
         lictor.lictor("intentions", "create", "echo-client", "echo-server", "-replace", host=0)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.demo.stage import answers_plainly, wait_until
+from cli.demo.stage import is_listening, wait_until
 from tests.e2e.support_e2e import Mesh, a_free_port, need, running
 from tests.support.promises import PATIENCE_S
 
@@ -53,7 +53,7 @@ def test_curl(allowed: Mesh, tmp_path: Path) -> None:
     (tmp_path / "big").write_bytes(os.urandom(5_000_000))
     port = a_free_port()
     with running([sys.executable, "-m", "http.server", str(port), "--bind", "127.0.0.1", "-d", str(tmp_path)]):
-        assert wait_until(lambda: answers_plainly(port), PATIENCE_S)
+        assert wait_until(lambda: is_listening(port), PATIENCE_S)
         host, found = _through(allowed, port)
         _output("curl", "-sSf", "--retry", "5", "--retry-all-errors", "--retry-delay", "0", f"http://{host}:{found}/")
         _output("curl", "-sSf", "-o", str(tmp_path / "got"), f"http://{host}:{found}/big")
@@ -90,7 +90,7 @@ def test_a_sidecar_holds_more_connections_than_the_usual_limit_and_leaves_its_pr
         resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 1024), hard))
     try:
         with running([sys.executable, "-c", _ECHO.format(port=port)]):
-            assert wait_until(lambda: answers_plainly(port), PATIENCE_S)
+            assert wait_until(lambda: is_listening(port), PATIENCE_S)
             assert wait_until(lambda: told.exists() and told.read_text() == "128\n", PATIENCE_S)
             host, _, found = allowed.upstream("caller-1").partition(":")
             calls = []
@@ -110,7 +110,7 @@ def test_redis_cli(allowed: Mesh, tmp_path: Path) -> None:
     port = a_free_port()
     server = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", str(tmp_path)]
     with running(server):
-        assert wait_until(lambda: answers_plainly(port), PATIENCE_S)
+        assert wait_until(lambda: is_listening(port), PATIENCE_S)
         host, found = _through(allowed, port)
         redis = ["redis-cli", "-h", host, "-p", found]
         assert wait_until(
@@ -161,7 +161,7 @@ def postgres_as(folder: Path, *, tls: bool = False) -> Iterator[int]:
             (home / "data" / "pg_hba.conf").write_text("hostssl all all 127.0.0.1/32 trust\n")
             server += ["-c", "ssl=on", "-c", f"ssl_cert_file={home}/cert.pem", "-c", f"ssl_key_file={home}/key.pem"]
         with running([*as_user, *server], cwd=home):
-            assert wait_until(lambda: answers_plainly(port), PATIENCE_S)
+            assert wait_until(lambda: is_listening(port), PATIENCE_S)
             yield port
     finally:
         shutil.rmtree(home, ignore_errors=True)

@@ -8,7 +8,7 @@ from pathlib import Path
 import psutil
 
 from cli.cluster.ports import free_ports
-from cli.demo.stage import answers_plainly, app, wait_until
+from cli.demo.stage import app, is_listening, wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.support.promises import PATIENCE_S
 
@@ -45,14 +45,14 @@ def test_a_sidecar_runs_as_it_is_registered_and_stays_so(lictor: Mesh, tmp_path:
     for instance in ("answerer-1", "asker-1"):
         lictor.home(instance)
     with running([sys.executable, "-I", app("echo_server")], env=lictor.environment({"PORT": str(app_port)})):
-        assert wait_until(lambda: answers_plainly(app_port), PATIENCE_S)
+        assert wait_until(lambda: is_listening(app_port), PATIENCE_S)
         lictor.sidecar("answerer-1", 1, ["-sidecar-for", "answerer-1"], {})
         lictor.sidecar("asker-1", 0, ["-sidecar-for", "asker-1"], {})
         assert wait_until(lambda: "Hello" in lictor.call(f"localhost:{bind}").stdout, PATIENCE_S)
         held = there.get("/v1/agent/service/answerer-1-sidecar-proxy").json()
         assert (held["Port"], held["Tags"], held["Meta"]) == (public, ["blue"], {"team": "a"})
         assert held["Proxy"]["Expose"]["Paths"][0]["ListenerPort"] == open_port
-        assert wait_until(lambda: answers_plainly(open_port), PATIENCE_S)
+        assert wait_until(lambda: is_listening(open_port), PATIENCE_S)
         (kept,) = here.get("/v1/agent/service/asker-1-sidecar-proxy").json()["Proxy"]["Upstreams"]
         assert kept["Config"] == upstream["Config"]
 

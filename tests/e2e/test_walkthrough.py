@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from cli.cluster.ports import free_ports
-from cli.demo.stage import answers_plainly, app, wait_until
+from cli.demo.stage import app, is_listening, wait_until
 from tests.e2e.support_e2e import ROOT, Mesh, cleaned, need, running
 from tests.support.promises import PATIENCE_S, Since
 
@@ -99,7 +99,7 @@ def test_the_walkthrough_line_by_line(shell: Shell, programs: tuple[list[str], l
         "Created: echo-client-1 => echo-server-1 (allow)\n",
     )
     with running(server, env=mesh.environment({"PORT": str(port)})):
-        assert wait_until(lambda: answers_plainly(port), PATIENCE_S)
+        assert wait_until(lambda: is_listening(port), PATIENCE_S)
         for name, own_port in (("echo-server", port), ("echo-client", 0)):
             home = mesh.home(f"{name}-1")
             wrote = shell.type(
@@ -131,7 +131,7 @@ def test_the_walkthrough_line_by_line(shell: Shell, programs: tuple[list[str], l
             "Intention deleted: echo-client-1 => echo-server-1\n",
         )
         assert wait_until(lambda: shell.type(shlex.join(client), BACKEND_ADDR=address).returncode != 0, PATIENCE_S)
-        assert answers_plainly(port)
+        assert is_listening(port)
 
 
 def test_what_is_created_twice_is_an_error_unless_replaced(shell: Shell) -> None:
@@ -262,7 +262,7 @@ def test_a_live_connection_ends_with_its_intention_and_with_its_identity(shell: 
     mesh = shell.mesh
     (port,) = free_ports(8080, 1)
     with running([sys.executable, app("echo_server")], env=mesh.environment({"PORT": str(port)})):
-        assert wait_until(lambda: answers_plainly(port), PATIENCE_S)
+        assert wait_until(lambda: is_listening(port), PATIENCE_S)
         mesh.stand("echo-server", "echo-server-1", port=port)
         mesh.stand("echo-client", "echo-client-1", upstreams="backend=echo-server")
         address = mesh.upstream("echo-client-1")

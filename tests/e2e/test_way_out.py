@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from cli.cluster.ports import free_ports
-from cli.demo.stage import answers_plainly, wait_until
+from cli.demo.stage import is_listening, wait_until
 from tests.e2e.support_e2e import Mesh, need, running
 from tests.e2e.test_programs import postgres_as
 from tests.support.apps import serving
@@ -82,7 +82,7 @@ def site(folder: Path) -> Iterator[int]:
     (port,) = free_ports(8443, 1)
     (folder / "nginx.conf").write_text(NGINX.format(home=folder, port=port))
     with running(["nginx", "-c", str(folder / "nginx.conf"), "-e", str(folder / "error.log")]):
-        assert wait_until(lambda: answers_plainly(port), PATIENCE_S), (folder / "error.log").read_text()
+        assert wait_until(lambda: is_listening(port), PATIENCE_S), (folder / "error.log").read_text()
         yield port
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 
 from cli.client import Api
-from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Refused, UsageError
+from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected, UsageError
 from cli.flags import Args
 from cli.main import main
 from node.errors import UnknownOutcome
@@ -122,7 +122,7 @@ def test_a_busy_agent_is_asked_again() -> None:
 
 def test_a_refusal_is_final() -> None:
     with agent(lambda n, _: (400, b"Missing service name")) as fake:
-        with pytest.raises(Refused, match="Missing service name") as error:
+        with pytest.raises(Rejected, match="Missing service name") as error:
             Api(fake.address).put("/v1/agent/service/register", {})
     assert error.value.status == 400
     assert len(fake.requests) == 1
@@ -131,7 +131,7 @@ def test_a_refusal_is_final() -> None:
 def test_not_found_may_be_an_answer() -> None:
     with agent(lambda n, _: (404, b"no")) as fake:
         assert Api(fake.address).get("/v1/kv/x", allow_404=True).status == 404
-        with pytest.raises(Refused):
+        with pytest.raises(Rejected):
             Api(fake.address).get("/v1/kv/x")
 
 

@@ -34,8 +34,8 @@ def test_the_limit_of_open_files(limit: int, status: str) -> None:
 
 
 def test_the_clock() -> None:
-    assert [host.judged_clock(state).status for state in (-1, 0, 5)] == [SKIPPED, OK, WARNING]
-    assert host.clock() in [host.judged_clock(state) for state in (-1, 0, 5)]
+    assert [host.clock_finding(state).status for state in (-1, 0, 5)] == [SKIPPED, OK, WARNING]
+    assert host.clock() in [host.clock_finding(state) for state in (-1, 0, 5)]
 
 
 def test_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

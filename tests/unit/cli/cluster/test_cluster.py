@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from cli.cluster.layout import HOST, Layout, Plan, write_plan
-from cli.cluster.ports import free_offset, is_free, refuse_taken_ports
+from cli.cluster.ports import free_offset, is_free, require_free_ports
 from cli.cluster.processes import DEAD, PAUSED, RUNNING, Process, _children, _stat, reap, spawn
 from cli.cluster.supervisor import Supervisor, log_end, remove
 from cli.errors import CliError, UsageError
@@ -185,7 +185,7 @@ def test_a_taken_port_is_named_with_its_owner(tmp_path: Path) -> None:
         text = f'[nodes.s]\nrole = "server"\nhttp_port = {port}\ndns_port = 0\nrpc_port = 0\n'
         layout.config.write_text(text)
         with pytest.raises(CliError) as error:
-            refuse_taken_ports(layout.load().nodes.values())
+            require_free_ports(layout.load().nodes.values())
     assert f"127.0.0.1:{port} of s is in use" in str(error.value)
     assert "pid" in str(error.value)
 

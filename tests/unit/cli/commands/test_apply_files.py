@@ -11,7 +11,7 @@ import pytest
 
 from cli.commands.apply_formats import read_documents, write_document
 from cli.commands.apply_plan import PART_ROWS, Change, body, joined, lines_of, parts_of, plan
-from cli.commands.apply_rows import Row, Wanted, document_of, entry_of, rows_of
+from cli.commands.apply_rows import DesiredState, Row, document_of, entry_of, rows_of
 from cli.errors import UsageError
 from tests.support.fake_agent import agent
 
@@ -57,7 +57,7 @@ def test_the_key_of_a_certificate_is_no_difference_and_is_not_printed() -> None:
     def row(certificate: str, **more: str) -> Row:
         return Row("inline-certificate", "site", {"Certificate": certificate, **more})
 
-    given = Wanted([row("a", PrivateKey="-----BEGIN PRIVATE KEY-----\nMHcC")])
+    given = DesiredState([row("a", PrivateKey="-----BEGIN PRIVATE KEY-----\nMHcC")])
     assert plan(given, [row("a")]) == []
     (change,) = plan(given, [row("b")])
     assert body([change])[0]["ConfigEntry"]["PrivateKey"]

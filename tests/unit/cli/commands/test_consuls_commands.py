@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from cli.absent import COMMANDS
 from cli.commands.rtt import distance_s
 from cli.commands.snapshot import prune
 from cli.errors import UsageError
 from cli.flags import Args, parse
 from cli.main import FAMILIES, load, main
 from cli.sidecar.proxy_command import entry_of
+from cli.unsupported import COMMANDS
 from tests.support.fake_agent import agent
 
 VEC = [0.0] * 8

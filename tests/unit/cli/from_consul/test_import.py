@@ -136,9 +136,9 @@ async def test_prune_deletes_what_the_old_cluster_does_not_have_but_no_tokens(
 
 def test_an_external_node_does_not_take_the_place_of_an_agent() -> None:
     there = Content([Row(NODE, "web", {"Address": "192.0.2.7"}), Row(NODE, "printer", {"Address": "192.0.2.8"})])
-    changes, left_out = compare(there, Content(kinds={NODE}, agents={"web"}), prune=False)
+    changes, skipped = compare(there, Content(kinds={NODE}, agents={"web"}), prune=False)
     assert [change.row.name for change in changes] == ["printer"]
-    assert [(one.kind, one.name, one.failed) for one in left_out] == [(NODE, "web", False)]
+    assert [(one.kind, one.name, one.failed) for one in skipped] == [(NODE, "web", False)]
 
 
 def test_results_of_checks_that_agents_make_here_are_not_carried_over_again() -> None:
@@ -165,8 +165,8 @@ async def test_a_follower_carries_changes_and_deletions_over(tmp_path: Path) -> 
         follower = Follower(Api(old.url, token=ROOT), Api(new.url, token=ROOT), prune=False)
 
         async def carried() -> set[str]:
-            changes, left_out = await asyncio.to_thread(follower.step)
-            assert left_out == []
+            changes, skipped = await asyncio.to_thread(follower.step)
+            assert skipped == []
             return {f"{change.sign} {change.row.kind} {change.row.name}" for change in changes}
 
         assert "+ key app/limit" in await carried()
@@ -229,7 +229,7 @@ NEWER: dict[str, Any] = {
 async def _newer_consul() -> AsyncIterator[str]:
     """Serve the answers above, as a Consul without access control does; others are unknown."""
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def response(request: web.Request) -> web.StreamResponse:
         if request.path.startswith("/v1/acl/"):
             return web.Response(status=401, text="ACL support disabled")
         if request.path not in NEWER:
@@ -237,7 +237,7 @@ async def _newer_consul() -> AsyncIterator[str]:
         return web.json_response(NEWER[request.path])
 
     app = web.Application()
-    app.router.add_get("/{path:.*}", answer)
+    app.router.add_get("/{path:.*}", response)
     runner = web.AppRunner(app)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()

@@ -12,10 +12,10 @@ import pytest
 from aiohttp import web
 
 from cli.client import Api
-from cli.errors import NoAgent, NoLeader, Refused
+from cli.errors import NoAgent, NoLeader, Rejected
 from cli.sidecar.config_stream import PID_HEADER, UpdateStream
+from cli.sidecar.probes import Prober
 from cli.sidecar.traffic_reports import TrafficReports
-from cli.sidecar.trial_calls import TrialCalls
 from raftstate.model.sidecar import SidecarUpdate
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -36,9 +36,9 @@ async def agent(handler: Handler) -> AsyncIterator[str]:
         await runner.cleanup()
 
 
-def unused_parts() -> tuple[TrafficReports, TrialCalls]:
+def unused_parts() -> tuple[TrafficReports, Prober]:
     """Return what reports of calls and makes trial calls, for a sidecar that is asked for neither."""
-    return TrafficReports(SimpleNamespace(unknown_keys=tuple), 0.0), TrialCalls(None)
+    return TrafficReports(SimpleNamespace(unknown_keys=tuple), 0.0), Prober(None)
 
 
 def _stream(address: str, said: list[str] | None = None) -> UpdateStream:
@@ -134,7 +134,7 @@ async def test_a_second_sidecar_is_refused_with_the_agents_text() -> None:
 
     async with agent(handler) as address:
         stream = _stream(address)
-        with pytest.raises(Refused, match="pid 42") as error:
+        with pytest.raises(Rejected, match="pid 42") as error:
             await stream.open(1)
         assert error.value.exit_code == 1
         await stream.close()

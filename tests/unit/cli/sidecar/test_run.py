@@ -18,7 +18,7 @@ from aiohttp import web
 
 from cli.client import Api
 from cli.cluster.ports import free_ports
-from cli.errors import CliError, Refused
+from cli.errors import CliError, Rejected
 from cli.sidecar import run
 from cli.sidecar.plan import FIRST_OWN_PORT, SidecarPlan
 from cli.sidecar.public_address import PublicAddress, public_address
@@ -279,7 +279,7 @@ async def test_an_instance_that_was_registered_for_its_app_goes_with_it() -> Non
 async def test_a_second_sidecar_leaves_the_first_ones_registration_alone() -> None:
     async with scripted() as agent:
         agent.refuse = "web-1 has a sidecar: pid 42"
-        with pytest.raises(Refused, match="pid 42"):
+        with pytest.raises(Rejected, match="pid 42"):
             await Runner(_plan(), Api(agent.address)).run()
     assert agent.deregistered == []
 

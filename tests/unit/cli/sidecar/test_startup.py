@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from cli.client import Api
-from cli.errors import CliError, Refused
+from cli.errors import CliError, Rejected
 from cli.main import main
 from cli.sidecar import run
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import PUBLIC, UPSTREAM, ChosenSockets, PortChoice
-from cli.sidecar.startup import PatientApi, Startup, startup_of
+from cli.sidecar.startup import RetryingApi, Startup, startup_of
 from cli.sidecar.successor import Predecessor
 from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls, SidecarUpdate, SidecarUpstream
 from tests.support import fake_agent
@@ -41,14 +41,14 @@ DECLARED = {
 @pytest.mark.parametrize("reply", UNVERIFIED, ids=["code", "older agent"])
 def test_a_token_that_cannot_be_verified_yet_is_waited_for(reply: fake_agent.Reply) -> None:
     with fake_agent.agent(lambda count, _: reply if count < 3 else (200, b"{}")) as agent:
-        assert PatientApi(agent.address).get("/v1/agent/services").json() == {}
-    with fake_agent.agent(lambda *_: reply) as agent, pytest.raises(Refused):
-        PatientApi(agent.address, patience_s=0.2).get("/v1/agent/services")
+        assert RetryingApi(agent.address).get("/v1/agent/services").json() == {}
+    with fake_agent.agent(lambda *_: reply) as agent, pytest.raises(Rejected):
+        RetryingApi(agent.address, patience_s=0.2).get("/v1/agent/services")
 
 
 def test_a_wrong_token_is_not() -> None:
-    with fake_agent.agent(lambda *_: (403, b"ACL not found")) as agent, pytest.raises(Refused):
-        PatientApi(agent.address).get("/v1/agent/services")
+    with fake_agent.agent(lambda *_: (403, b"ACL not found")) as agent, pytest.raises(Rejected):
+        RetryingApi(agent.address).get("/v1/agent/services")
 
 
 def test_an_older_agent_has_nothing_to_add() -> None:

@@ -73,7 +73,7 @@ def test_a_report_is_due_at_once_when_calls_begin_to_fail() -> None:
 
     reports.watch(Watch(2.0))
     report()
-    assert reports.is_looked_at
+    assert reports.is_watched
     assert not reports.begins_to_fail()
     errors = 1
     assert reports.begins_to_fail()
@@ -86,7 +86,7 @@ def test_a_report_is_due_at_once_when_calls_begin_to_fail() -> None:
     errors = 3
     assert reports.begins_to_fail(), "there was a report without errors"
     reports.watch(Watch(15.0))
-    assert not reports.is_looked_at
+    assert not reports.is_watched
 
 
 def test_only_what_has_changed_is_sent_and_again_until_it_is_taken() -> None:

@@ -14,7 +14,7 @@ from msgspec import to_builtins
 
 from cli.client import Api
 from cli.sidecar.config_stream import UpdateStream
-from cli.sidecar.departures import FormerInstances
+from cli.sidecar.former_instances import FormerInstances
 from node.agent.departures import DEREGISTERED_MAX, LEFT_SERVICES_MAX, Departures
 from node.agent.traffic import default_protocol, endpoints_of, own_config, upstream_config, upstream_protocol
 from raftstate.chain import compile_plan

@@ -1,4 +1,4 @@
-"""What is written once is read alike by every way in: an agent's files, the commands, and the API."""
+"""The same input is read in the same way on every path: agent files, commands and the API."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ from cli.demo.stage import Background
 from cli.output import Styled, say
 
 
-def tell(hosts: tuple[str, str], upstream: str, directory: Path, running: Sequence[Background]) -> None:
+def print_instructions(hosts: tuple[str, str], upstream: str, directory: Path, running: Sequence[Background]) -> None:
     """Print commands to try, how to stop the demo, and the web UI's URL."""
     host, other = hosts
     cluster = directory / "cluster"

@@ -10,7 +10,7 @@ from proxy.net.tasks import Tasks
 from raftstate.model.sidecar import Trial, TrialOutcome, Tried
 
 
-class TrialCalls:
+class Prober:
     """Sends a sidecar's probes, with the same certificate and trust bundle as its real calls."""
 
     def __init__(self, config: Configuration) -> None:
