@@ -7,7 +7,7 @@ from typing import Any
 
 from rich.console import Console
 
-from cli.commands.top import cells, picture, refusal, view_of
+from cli.commands.top import cells, denial_line, picture, view_of
 
 REFUSED_BY = {"Reason": "denied", "IntentionID": "", "Text": "No intention covers it."}
 
@@ -40,12 +40,12 @@ def test_services_add_up_their_callers_and_the_busiest_stands_first() -> None:
     assert [service["Service"] for service in view.services] == ["db", "api", "[red]web"]
     assert cells(view.services[1]) == ("api", "1/2", 2, "3.0", "0.5", "0.0", "2.0", "9.0", 2)
     assert (cells(view.services[0])[4], *cells(view.services[0])[6:8]) == ("-", "-", "-"), "of TCP none is measured"
-    assert [refusal(each) for each in view.refused] == ["10:20:30  No intention covers it. Refused 7 times."]
+    assert [denial_line(each) for each in view.refused] == ["10:20:30  No intention covers it. Refused 7 times."]
 
 
 def test_what_audit_mode_lets_through_is_told_apart() -> None:
     audited = pair("web", "db", 1.0, Audited=1, LastAudited="2026-01-01T10:20:30.000Z", Refusals=3)
-    assert refusal(audited) == ("10:20:30  No intention covers it. Allowed only by audit mode 1 time.")
+    assert denial_line(audited) == ("10:20:30  No intention covers it. Allowed only by audit mode 1 time.")
 
 
 def test_the_picture_fits_the_terminal_and_takes_no_markup_from_names() -> None:
