@@ -21,10 +21,10 @@ from node.errors import ConfigErrors, NodeError
 from node.host.files import update_private, write_private
 from node.host.logs import set_up_logging
 from node.host.service_manager import notify_ready
-from node.join_port.gathering import Card, Found
+from node.join_port.discovery import Card, Found
 from node.join_port.port import JoinPort
 from node.join_port.secret import SharedSecret
-from node.kept_state import certified_name, refuse_foreign, take_over
+from node.state_ownership import certified_name, reject_foreign_data, take_over
 from node.tls.contexts import TlsFiles
 from node.toml_text import toml_of
 
@@ -52,7 +52,7 @@ class ConsulStart:
         node, states = self._agent.node, self._directory / "data"
         set_up_logging(str(self._agent.tables["cluster"]["log_level"]))
         if self._agent.server and not self._agent.dev and not self.file.exists():
-            refuse_foreign(self._directory, node)
+            reject_foreign_data(self._directory, node)
         take_over(states, node, server=self._agent.server, others=self._others())
         config = self.write(self._agent)
         joining = self._agent.joining
@@ -69,7 +69,7 @@ class ConsulStart:
 
             ensure_local_pki(config)
         else:
-            asyncio.run(self._come_in(config))
+            asyncio.run(self._join_or_bootstrap(config))
             config = self.write(self._agent)
         self._know_servers(config)
         return self._with_https(config)
@@ -108,7 +108,7 @@ class ConsulStart:
             return read_tables(tables, self.file)
         except ConfigErrors as error:
             raise ConfigErrors(
-                "the configuration", [_in_consuls_terms(agent, one) for one in error.problems]
+                "the configuration", [_with_consul_keys(agent, one) for one in error.problems]
             ) from None
 
     def _know_servers(self, config: ClusterConfig) -> None:
@@ -134,7 +134,7 @@ class ConsulStart:
         own = {key: value for key, value in agent.tables["node"].items() if not key.startswith("https_")}
         return self.write(replace(agent, tables={**agent.tables, "node": own}, own_https_certificate=False))
 
-    async def _come_in(self, config: ClusterConfig) -> None:
+    async def _join_or_bootstrap(self, config: ClusterConfig) -> None:
         """Discover the cluster, then bootstrap or join it."""
         joining, port = self._agent.joining, self.join_port
         if joining.founders == 1 or port is None:
@@ -214,7 +214,7 @@ class ConsulStart:
             await asyncio.sleep(RETRY_S)
 
 
-def _in_consuls_terms(agent: ConsulAgent, problem: str) -> str:
+def _with_consul_keys(agent: ConsulAgent, problem: str) -> str:
     """Rewrite a ``cluster.toml`` error to name the Consul key that caused it."""
     key, colon, text = problem.partition(":")
     key = key.replace(f"nodes.{agent.node}.", "node.", 1)

@@ -31,8 +31,8 @@ from node.http.listen_addresses import serve_containers, start_sites
 from node.installation import envoy_install_command
 from node.reload import Changes
 from node.tasks import Tasks
-from node.tls.condition import Condition
 from node.tls.https import grpc_context, grpc_key_pair, https_context, https_key_pair
+from node.tls.node_warnings import Condition
 from node.tokens import AccessControl, AgentTokens, tokens_of
 from node.version import LICTOR_VERSION
 from node.xds.envoy_health_checks import Checks

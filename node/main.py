@@ -17,12 +17,12 @@ from node.backend import Backend
 from node.config import ClusterConfig, NodeConfig
 from node.config_file import load_config
 from node.errors import NodeError, NoLeader
-from node.host.kept_listeners import LISTENERS
+from node.host.inherited_listeners import LISTENERS
 from node.host.logs import set_log_level, set_up_logging
 from node.host.service_manager import notify_ready
-from node.join_port.gathering import Card
-from node.kept_state import open_data_dir
+from node.join_port.discovery import Card
 from node.reload import Changes, reloaded
+from node.state_ownership import open_data_dir
 from node.tasks import Tasks
 from node.verbs import AskConfiguration, ask
 from proxy.net.descriptors import raise_limit

@@ -230,7 +230,7 @@ class Tokens:
             self._known.popitem(last=False)
         return bearer
 
-    async def until_withdrawn(
+    async def until_revoked(
         self, hashed: str, still: Callable[[Bearer], bool], on_grants: Callable[[Grants], None] | None = None
     ) -> str:
         """Wait until the token is deleted or expires, or ``still(bearer)`` is false. Return which, as a phrase such

@@ -35,7 +35,7 @@ async def ask(backend: Reads, asked: Verb[A]) -> A:
     return answer
 
 
-def asked_as(kind: type[V], params: Mapping[str, Any]) -> V:
+def decode_verb(kind: type[V], params: Mapping[str, Any]) -> V:
     """Decode a received verb. Raises BadRequest, which names the invalid field."""
     try:
         asked: V = msgspec.convert(dict(params), kind)
@@ -431,7 +431,7 @@ class OpenKeys(Verb[dict[str, str]], frozen=True):
 # -- shared limits -------------------------------------------------------------------------------------------------
 
 
-class PlaceDemands(msgspec.Struct, frozen=True):
+class ProxyDemands(msgspec.Struct, frozen=True):
     """The demand at one sidecar or gateway."""
 
     limits: tuple[str, ...]
@@ -439,7 +439,7 @@ class PlaceDemands(msgspec.Struct, frozen=True):
     demands: tuple[Demand, ...] = ()
 
 
-class SharedOut(TypedDict):
+class LimitAllocation(TypedDict):
     """The shares of an agent's sidecars."""
 
     shares: dict[str, tuple[LimitShare, ...]]
@@ -447,9 +447,9 @@ class SharedOut(TypedDict):
     """When the next report is due."""
 
 
-class ShareLimits(Verb[SharedOut], frozen=True):
+class ShareLimits(Verb[LimitAllocation], frozen=True):
     """Report the demand at an agent's sidecars, and return each sidecar's share of the shared limits."""
 
     verb = "mesh.limits"
     node: str
-    places: dict[str, PlaceDemands]
+    places: dict[str, ProxyDemands]

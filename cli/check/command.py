@@ -17,7 +17,7 @@ from cli.errors import EXIT_FAILED, EXIT_NO_AGENT, CliError, NoAgent, NoLeader, 
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, one_line, print_json, say
 from node.config import ANY_ADDRESS, ClusterConfig, NodeConfig
-from node.kept_state import load_config_of
+from node.state_ownership import load_config_of
 from node.version import LICTOR_VERSION
 from raftstate.clock import utc_now
 from raftstate.model.address import LOOPBACK

@@ -183,14 +183,14 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
     from node.errors import PkiError
-    from node.tls.contexts import TlsFiles, refuse_open_file
+    from node.tls.contexts import TlsFiles, require_private_file
 
     files = TlsFiles(config.tls_dir)
     make = f"lictor tls cert create -node {node.name} -role {node.role}"
     try:
         certificate = x509.load_pem_x509_certificate(files.cert(node.name).read_bytes())
         ca = x509.load_pem_x509_certificate(files.ca.read_bytes())
-        refuse_open_file(files.key(node.name))
+        require_private_file(files.key(node.name))
         certificate.verify_directly_issued_by(ca)
     except FileNotFoundError as error:
         text = f"{node.name} has no certificate yet: {error.filename} is missing"

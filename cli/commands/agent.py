@@ -47,8 +47,8 @@ def run(args: Args) -> int:
     cluster_files = [] if args.given("config-format") else [one for one in args.many("config") if _is_cluster(one)]
     if not cluster_files and not _joins_by_token(args):
         return run_consul(args)
-    from node.kept_state import load_config_of
     from node.main import run_agent
+    from node.state_ownership import load_config_of
 
     if cluster_files:
         _require_only(args, ("config", "node"), f"all settings come from {cluster_files[0]}")

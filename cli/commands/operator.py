@@ -101,8 +101,8 @@ def add_peer(args: Args) -> None:
 )
 def recover(args: Args) -> None:
     """Let a stopped server whose Raft data is damaged or lost rejoin its peers."""
-    from node.kept_state import load_config_of
     from node.server.recovery import recover as prepare
+    from node.state_ownership import load_config_of
 
     config = load_config_of(args.text("config"), args.text("node"))
     node = config.node(args.text("node"))
@@ -117,8 +117,8 @@ def recover(args: Args) -> None:
 
 
 def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
-    from node.kept_state import certified_name
     from node.server.forced_recovery import force_members, parse_peers
+    from node.state_ownership import certified_name
 
     recovered = force_members(config, node, parse_peers(peers, config))
     state, recovery = recovered.state, recovered.recovery

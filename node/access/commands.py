@@ -34,7 +34,7 @@ async def needs_of(command: Any, ask: Ask) -> tuple[Need, ...]:
     return tuple(await find(command, ask))
 
 
-def surely_permits(token: Authorizer, command: Any) -> bool:
+def always_permits(token: Authorizer, command: Any) -> bool:
     """Whether a token may write a frequent command regardless of the state; False if that depends on the state."""
     if isinstance(command, c.KVSet):
         return token.allows("key", command.key, WRITE)
@@ -202,11 +202,11 @@ async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, ask: Ask)
     if _audits(command.entry):  # audit mode suspends the service's intentions
         needs.append(intention_need("*" if KINDS[command.kind].only_name else command.name, WRITE))
     if KINDS[command.kind].write == "service":  # a mesh-wide writer may route calls anywhere
-        needs += [Need("service", READ, name) for name in _led_to(command)]
+        needs += [Need("service", READ, name) for name in _destinations(command)]
     return needs
 
 
-def _led_to(command: c.SetConfigEntry) -> list[str]:
+def _destinations(command: c.SetConfigEntry) -> list[str]:
     """Return the other services that an entry routes calls to."""
     try:
         entry = check_entry(command.kind, command.name, command.entry)

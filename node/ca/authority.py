@@ -17,7 +17,7 @@ import msgspec
 from cryptography import x509
 
 from node.backend import Applied
-from node.ca.policy import LeafRequest, bounded_ttl_s, judge, parse_csr
+from node.ca.policy import LeafRequest, authorize, bounded_ttl_s, parse_csr
 from node.ca.sealing import seal, unseal
 from node.ca.signing import Signer, cross_sign, make_root, new_key, rfc3339, sign_leaf
 from node.errors import NoLeader, Refused
@@ -198,7 +198,7 @@ class Authority:
         roots = self._roots()
         revocations: tuple[Revocation, ...] = tuple(self._ask("connect.revocations", {}).value)
         registered = self._instance_of(node, instance) if instance else None
-        plan = judge(
+        plan = authorize(
             parse_csr(csr_pem),
             LeafRequest(service, instance, node),
             trust_domain=roots.trust_domain,

@@ -62,7 +62,7 @@ def parse_csr(csr_pem: str) -> x509.CertificateSigningRequest:
         raise LeafRefused(f"the CSR cannot be read as PEM: {error}") from None
 
 
-def judge(
+def authorize(
     csr: x509.CertificateSigningRequest,
     request: LeafRequest,
     *,

@@ -14,7 +14,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from node.ca.policy import LeafPlan
 from node.errors import NodeError
-from node.host.x509_parts import SKEW, begun
+from node.host.x509_parts import SKEW, certificate_builder
 from raftstate.model.address import is_ip
 from raftstate.model.certificates import CARoot
 
@@ -66,7 +66,7 @@ def _ca_builder(
     trust_domain: str,
 ) -> x509.CertificateBuilder:
     return (
-        begun(subject, issuer, key, valid, ca=True)
+        certificate_builder(subject, issuer, key, valid, ca=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
         .add_extension(
             x509.SubjectAlternativeName([x509.UniformResourceIdentifier(f"spiffe://{trust_domain}")]), critical=False
@@ -118,7 +118,7 @@ def sign_leaf(plan: LeafPlan, signer: Signer, *, now: datetime.datetime, ttl_s: 
     begin = now - min(SKEW, ttl / 4)
     valid = begin, min(begin + ttl, signer.certificate.not_valid_after_utc)
     certificate = (
-        begun(x509.Name(names), signer.certificate.subject, plan.public_key, valid, serial, ca=False)
+        certificate_builder(x509.Name(names), signer.certificate.subject, plan.public_key, valid, serial, ca=False)
         .add_extension(
             x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]), critical=False
         )

@@ -49,7 +49,7 @@ from node.reads.views import Rows, as_delta, merge
 from node.rpc.client import ClientConnection
 from node.simulated_partitions import FaultFilter
 from node.tokens import caller_token
-from node.verbs import AskServers, Block, ReachLevel, RotateRoot, WriteAcl, WriteBatch, ask, asked_as
+from node.verbs import AskServers, Block, ReachLevel, RotateRoot, WriteAcl, WriteBatch, ask, decode_verb
 from raftstate.model.levels import Needed
 from raftstate.model.wire import to_msgpack
 from raftstate.state.levels import needed_by
@@ -284,7 +284,7 @@ class RpcBackend:
         """See Backend.operator. Verbs about this node are handled locally."""
         params = dict(params or {})
         if verb == Block.verb:
-            asked = asked_as(Block, params)
+            asked = decode_verb(Block, params)
             return {"Blocked": self._faults.block(asked.peers, one_way=asked.one_way)}
         if verb == AskServers.verb:
             servers = [{"Node": name, "Address": address} for name, address in self.link.known.current().items()]

@@ -10,8 +10,8 @@ from typing import Any
 
 from node.config import CLIENT, NodeConfig
 from node.errors import PkiError
-from node.kept_state import certified_name, keep_certified_name
 from node.protocol import CertificateReply
+from node.state_ownership import certified_name, keep_certified_name
 from node.tls.contexts import TlsFiles
 
 log = logging.getLogger("lictor.certificates")

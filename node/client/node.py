@@ -17,7 +17,7 @@ from node.simulated_partitions import FaultFilter
 from node.tasks import Tasks
 from node.tls import contexts as node_tls
 from node.tls.clock import HostClock
-from node.tls.condition import Condition
+from node.tls.node_warnings import Condition
 from node.tls.renewal import CertificateRenewal
 
 log = logging.getLogger("lictor.client")

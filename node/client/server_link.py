@@ -24,7 +24,7 @@ DIAL_TIMEOUT_S = 2.0
 RACE_AFTER_S = 0.15
 """If a host has not accepted the connection by then, another server is dialled in parallel."""
 RACE_AFTER_S_MAX = 1.0
-RACE_ANSWER_AFTER_S = 1.0
+RACE_HANDSHAKE_AFTER_S = 1.0
 """The same for a host that has accepted the connection but not completed the handshake. Its server is usually busy
 with other connections, so dialling another too soon would double the load on all servers."""
 PATIENCE_MAX = 4.0
@@ -238,7 +238,7 @@ class ServerLink:
                 running.add(asyncio.get_running_loop().create_task(dialling))
                 done, running = await asyncio.wait(running, timeout=race_after_s, return_when=asyncio.FIRST_COMPLETED)
                 if not done and reached.is_set():
-                    more_s = max(0.0, RACE_ANSWER_AFTER_S - race_after_s)
+                    more_s = max(0.0, RACE_HANDSHAKE_AFTER_S - race_after_s)
                     done, running = await asyncio.wait(running, timeout=more_s, return_when=asyncio.FIRST_COMPLETED)
                 if (winner := self._winner(done, failures)) is not None:
                     return winner

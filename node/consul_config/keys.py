@@ -309,8 +309,8 @@ def _all() -> Iterator[tuple[str, Key]]:
     yield from _copied()
     for reason, specs in NOT_NEEDED.items():
         yield from _of(specs, "not needed", reason)
-    for way, specs in REFUSED.items():
-        yield from _of(specs, "refused", way)
+    for alternative, specs in REFUSED.items():
+        yield from _of(specs, "refused", alternative)
 
 
 KEYS: Mapping[str, Key] = dict(_all())

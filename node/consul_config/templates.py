@@ -152,8 +152,8 @@ def _filtered(found: _Found, words: list[str]) -> _Found:
             case ["unique", "name" | "address" as by]:
                 keys = {(one.interface.name if by == "name" else one.address): one for one in reversed(found)}
                 return [one for one in found if one in keys.values()]
-            case ["include" | "exclude" as way, by, pattern] if chosen := _SELECTORS.get(by.lower()):
-                return [one for one in found if chosen(one, pattern) == (way == "include")]
+            case ["include" | "exclude" as action, by, pattern] if chosen := _SELECTORS.get(by.lower()):
+                return [one for one in found if chosen(one, pattern) == (action == "include")]
     except (ValueError, re.error, KeyError):
         raise BadTemplate(f"cannot parse {' '.join(words)!r} in the template") from None
     raise _not_supported(words)

@@ -28,7 +28,7 @@ from node.dns.message import (
     wire_name,
 )
 from node.dns.recursion import Recursors
-from node.dns.repeated import repeat_by
+from node.dns.response_cache import repeat_by
 from raftstate.model.durations import parse_duration_s
 
 REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_S = 3600, 600, 86400, 0
@@ -123,7 +123,7 @@ class Zone:
     async def _name_servers(self, reply: Reply, domain: str) -> None:
         """Answer with some of the servers, or with this node if none is known."""
         servers, ttl_s = await self._directory.instances("consul", "", connect=False), int(self._settings.node_ttl_s)
-        for server in itertools.islice(servers.places(), NAME_SERVERS_MAX):
+        for server in itertools.islice(servers.endpoints(), NAME_SERVERS_MAX):
             name = server.name if server.absolute else server.name + wire_name(domain)
             reply.answer(QTYPE.NS, name, ttl_s)
             if not server.absolute:
@@ -190,9 +190,9 @@ class Zone:
         """Whether what follows the kind names this datacenter: ``dc1``, or ``default.ns.default.ap.dc1.dc``."""
         if len(suffix) == 1:
             return suffix[0] == self._datacenter
-        places = {"ns": "default", "ap": "default", "dc": self._datacenter}
+        endpoints = {"ns": "default", "ap": "default", "dc": self._datacenter}
         pairs = list(zip(suffix[::2], suffix[1::2], strict=False))
-        return len(suffix) % 2 == 0 and all(places.get(what) == name for name, what in pairs)
+        return len(suffix) % 2 == 0 and all(endpoints.get(what) == name for name, what in pairs)
 
     async def _addresses(self, question: _Question, instances: Instances, ttl_s: int) -> None:
         reply, most = question.reply, self._settings.udp_answers_max if question.few else -1
@@ -239,7 +239,7 @@ class Zone:
         if instances.by_address:
 
             def write() -> None:
-                for target in instances.places():
+                for target in instances.endpoints():
                     name, addresses = target.name + suffix, (target.address,)
                     if not question.reply.answer_service(target.weight, target.port, name, addresses, ttl_s):
                         return
@@ -248,7 +248,7 @@ class Zone:
             if question.reply.answered > 1:
                 repeat_by(question.reply.again(write))
             return
-        for target in instances.places():
+        for target in instances.endpoints():
             name, addresses = target.name + suffix, [target.address]
             if target.absolute:
                 name, addresses = target.name, await self._resolved(target.name, question)

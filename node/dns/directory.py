@@ -10,11 +10,11 @@ import msgspec
 from node.agent.views import View, Views
 from node.backend import Backend, Reads
 from node.dns.instances import Instances, Target, target_of
-from node.dns.repeated import never, note
+from node.dns.response_cache import never, note
 from node.errors import NodeError, Refused
 from node.queries.gateways import entries_of, gateways_to
-from node.queries.nearness import place_of_node
-from node.queries.prepared_queries import NOWHERE, backend_for, considered, instances, place_near, resolved
+from node.queries.locality import location_of_node
+from node.queries.prepared_queries import NOWHERE, backend_for, considered, instances, location_near, resolved
 from node.tokens import AccessControl
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
@@ -41,7 +41,7 @@ class ViewDirectory:
         self._datacenter, self._own = datacenter.lower(), own
         self.only_passing = False
         """Whether instances in warning state are excluded."""
-        self._here = place_of_node(own)
+        self._here = location_of_node(own)
 
     async def _authorizer(self) -> Authorizer:
         """Return the authorizer: allow-all without ACLs, otherwise that of the agent's DNS token."""
@@ -122,7 +122,7 @@ class ViewDirectory:
         if self._access is not None:
             backend, _ = await backend_for(backend, self._access, query, await self._access.bearer("", "dns"))
         rows, _ = await instances(backend, wanted, "stale")
-        here = await place_near(backend, wanted.near, self._own, client) or NOWHERE
+        here = await location_near(backend, wanted.near, self._own, client) or NOWHERE
         targets = (target_of(considered(row, wanted), self._datacenter, here) for row in rows)
         return Instances(target for target in targets if target is not None), wanted.service, query.dns_ttl
 

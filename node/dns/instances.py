@@ -11,7 +11,7 @@ from typing import NamedTuple
 from dnslib import QTYPE
 
 from node.dns.message import Address, wire_name
-from node.queries.nearness import Place, distance, place_of_instance
+from node.queries.locality import Location, distance, location_of_instance
 from raftstate.model.catalog import PASSING, WARNING, InstanceHealth
 from raftstate.model.clean import bare_host
 
@@ -45,7 +45,7 @@ def address_of(host: str) -> Address | None:
     return Address(QTYPE.A if len(packed) == 4 else QTYPE.AAAA, packed)
 
 
-def target_of(row: InstanceHealth, datacenter: str, here: Place, *, only_passing: bool = False) -> Target | None:
+def target_of(row: InstanceHealth, datacenter: str, here: Location, *, only_passing: bool = False) -> Target | None:
     """Return an instance's endpoint; None if it is critical or has no usable address."""
     status = row.status()
     usable = status == PASSING or (status == WARNING and not only_passing)
@@ -68,7 +68,7 @@ def target_of(row: InstanceHealth, datacenter: str, here: Place, *, only_passing
         row.service.port,
         min(weights.warning if status == WARNING else weights.passing, 65535),
         frozenset(tag.lower() for tag in row.service.tags),
-        distance(here, place_of_instance(row)),
+        distance(here, location_of_instance(row)),
     )
 
 
@@ -80,24 +80,24 @@ class Instances:
     """The instances that a response may include, grouped by distance."""
 
     def __init__(self, targets: Iterable[Target]) -> None:
-        places: dict[tuple[bytes, int], Target] = {}
+        endpoints: dict[tuple[bytes, int], Target] = {}
         hosts: dict[bytes, Target] = {}
         for target in targets:
-            places.setdefault((target.name, target.port), target)
+            endpoints.setdefault((target.name, target.port), target)
             hosts.setdefault(target.address.data, target)
-        self._places, self._hosts = _by_distance(places.values()), _by_distance(hosts.values())
+        self._places, self._hosts = _by_distance(endpoints.values()), _by_distance(hosts.values())
         self.by_address = all(target.address.kind != QTYPE.CNAME for target in hosts.values())
         """Whether every instance has an IP address rather than a host name."""
 
     def __bool__(self) -> bool:
         return bool(self._places)
 
-    def places(self) -> Iterator[Target]:
+    def endpoints(self) -> Iterator[Target]:
         """Yield each host and port once: nearest first, and in random order at equal distance."""
         return _drawn(self._places)
 
     def hosts(self) -> Iterator[Target]:
-        """Like `places`, but yield each address only once."""
+        """Like `endpoints`, but yield each address only once."""
         return _drawn(self._hosts)
 
 

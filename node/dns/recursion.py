@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dnslib import QTYPE, RCODE, DNSLabel, DNSQuestion, DNSRecord
 
 from node.dns.message import HEADER_BYTES, Address, addresses_in
-from node.dns.repeated import never, note
+from node.dns.response_cache import never, note
 from node.host.datagrams import connected_datagrams
 
 log = logging.getLogger("lictor.dns")

@@ -17,9 +17,9 @@ from node.dns.answers import Zone
 from node.dns.directory import ViewDirectory
 from node.dns.message import Reply
 from node.dns.recursion import Recursors
-from node.dns.repeated import RepeatedQuestions, begin
+from node.dns.response_cache import ResponseCache, begin
 from node.errors import NodeError
-from node.host.kept_listeners import LISTENERS, is_plain_ip, place
+from node.host.inherited_listeners import LISTENERS, is_plain_ip, listen_args
 from node.tasks import Tasks
 from node.tokens import AccessControl
 from raftstate.loop_load import LOOP
@@ -72,7 +72,7 @@ class DnsServer:
     def configure(self, settings: DnsSettings) -> None:
         """Apply these settings to new queries."""
         self._settings, options = settings, self._agent.options
-        self._repeated = RepeatedQuestions()
+        self._repeated = ResponseCache()
         self._directory.only_passing = settings.only_passing
         self._zone = Zone(
             self._directory,
@@ -91,7 +91,9 @@ class DnsServer:
     async def start(self, address: str, port: int) -> None:
         """Listen on UDP and TCP. Raises OSError."""
         self._directory.start()
-        self._tcp = await asyncio.start_server(self._serve_tcp, **place("dns", address, port), limit=REQUEST_MAX * 2)
+        self._tcp = await asyncio.start_server(
+            self._serve_tcp, **listen_args("dns", address, port), limit=REQUEST_MAX * 2
+        )
         udp: dict[str, Any] = (
             {"sock": LISTENERS.udp("dns", address, self.port)}
             if is_plain_ip(address)

@@ -92,8 +92,8 @@ class Recent(logging.Handler):
         self._records: deque[logging.LogRecord] = deque(maxlen=RECENT_LINES)
 
     def emit(self, record: logging.LogRecord) -> None:
-        said = {name: getattr(record, name) for name in ("created", "levelname", "levelno", "name")}
-        self._records.append(logging.makeLogRecord({**said, "msg": record.getMessage()[:RECENT_CHARS]}))
+        attributes = {name: getattr(record, name) for name in ("created", "levelname", "levelno", "name")}
+        self._records.append(logging.makeLogRecord({**attributes, "msg": record.getMessage()[:RECENT_CHARS]}))
 
     def since(self, level: int, count: int) -> list[logging.LogRecord]:
         """Return the most recent records at or above a level, oldest first."""

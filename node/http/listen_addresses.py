@@ -13,7 +13,7 @@ from aiohttp import web
 
 from node.config import NodeConfig
 from node.errors import PkiError
-from node.host.kept_listeners import BACKLOG, LISTENERS, is_plain_ip
+from node.host.inherited_listeners import BACKLOG, LISTENERS, is_plain_ip
 from node.http.front.listener import Network
 
 log = logging.getLogger("lictor.http")

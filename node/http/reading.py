@@ -18,8 +18,8 @@ from node.http.options import ReadOptions, read_options
 from node.http.respond import filtered_by_acls, json_list, json_response, query_headers
 from node.http.selectors import row_filter
 from node.protocol import TOKEN_QUERIES
-from node.queries.nearness import Place, distance
-from node.queries.prepared_queries import place_near
+from node.queries.locality import Location, distance
+from node.queries.prepared_queries import location_near
 from raftstate.model.filter import BadFilter
 
 T = TypeVar("T")
@@ -153,12 +153,12 @@ def filtered(rows: list[Any], options: ReadOptions, row: Any) -> list[Any]:
     return rows if keep is None else [one for one in rows if keep(one)]
 
 
-async def near_place(ctx: Context, options: ReadOptions) -> Place | None:
+async def near_place(ctx: Context, options: ReadOptions) -> Location | None:
     """Return the location that ``?near=`` refers to."""
-    return await place_near(ctx.backend, options.near, ctx.agent.node_row(), "") if options.near else None
+    return await location_near(ctx.backend, options.near, ctx.agent.node_row(), "") if options.near else None
 
 
-def nearest(rows: list[T], here: Place | None, there: Callable[[T], Place]) -> list[T]:
+def nearest(rows: list[T], here: Location | None, there: Callable[[T], Location]) -> list[T]:
     """Apply ``?near=`` as a stable sort: that node's rows first, then its zone, its region, and the rest."""
     return rows if here is None else sorted(rows, key=lambda row: distance(here, there(row)))
 

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import msgspec
 
 from node.errors import NodeError
-from node.join_port.gathering import Card, Found, Greeting, decide, founders_of, obstacle
+from node.join_port.discovery import Card, Found, Greeting, decide, founders_of, obstacle
 from node.join_port.secret import SharedSecret
 from raftstate.model.address import host_port
 
@@ -28,7 +28,7 @@ TIMEOUT_S = 5.0
 CONNECTIONS_MAX = 64
 KNOWN_MAX = 4096
 PAUSE_S = 0.5
-SAY_EVERY_S = 10.0
+LOG_EVERY_S = 10.0
 _length = struct.Struct(">I")
 
 
@@ -65,7 +65,7 @@ class JoinPort:
         ``addresses`` may grow in the meantime.
         """
         loop = asyncio.get_running_loop()
-        began = said = loop.time()
+        began = logged_at = loop.time()
         while True:
             answers = await self._greet_all(addresses)
             found = decide(self.own, self.known, answers)
@@ -75,8 +75,8 @@ class JoinPort:
             now = loop.time()
             if attempts_max and now - began > attempts_max * interval_s:
                 raise NodeError(f"cannot join: {obstacle(self.own, self.known)}, at {', '.join(addresses)}")
-            if now - said > SAY_EVERY_S:
-                said = now
+            if now - logged_at > LOG_EVERY_S:
+                logged_at = now
                 log.warning("join: %s is waiting: %s", self.own.node, obstacle(self.own, self.known))
             await asyncio.sleep(PAUSE_S)
 
@@ -136,16 +136,16 @@ class JoinPort:
                 self.known[card.node] = card
         return greeting
 
-    def _sealed(self, way: bytes, nonces: bytes, greeting: Greeting) -> bytes:
+    def _sealed(self, direction: bytes, nonces: bytes, greeting: Greeting) -> bytes:
         text = msgspec.json.encode(greeting)
-        return _length.pack(len(text)) + text + self._mac(way, nonces, text)
+        return _length.pack(len(text)) + text + self._mac(direction, nonces, text)
 
-    async def _read(self, reader: asyncio.StreamReader, way: bytes, nonces: bytes) -> Greeting:
+    async def _read(self, reader: asyncio.StreamReader, direction: bytes, nonces: bytes) -> Greeting:
         (length,) = _length.unpack(await reader.readexactly(_length.size))
         if length > GREETING_BYTES_MAX:
             raise NodeError("it uses a different protocol")
         text, mac = await reader.readexactly(length), await reader.readexactly(MAC_BYTES)
-        if not hmac.compare_digest(mac, self._mac(way, nonces, text)):
+        if not hmac.compare_digest(mac, self._mac(direction, nonces, text)):
             raise NodeError("it has a different `encrypt` key")
         try:
             greeting = msgspec.json.decode(text, type=Greeting)
@@ -157,8 +157,8 @@ class JoinPort:
             )
         return greeting
 
-    def _mac(self, way: bytes, nonces: bytes, text: bytes) -> bytes:
-        return hmac.digest(self._key, way + nonces + text, "sha256")
+    def _mac(self, direction: bytes, nonces: bytes, text: bytes) -> bytes:
+        return hmac.digest(self._key, direction + nonces + text, "sha256")
 
 
 def split(address: str, port: int) -> tuple[str, int]:

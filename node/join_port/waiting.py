@@ -7,7 +7,7 @@ import logging
 from aiohttp import web
 
 from node.config import NodeConfig, is_loopback
-from node.host.kept_listeners import LISTENERS
+from node.host.inherited_listeners import LISTENERS
 from node.join_port.port import JoinPort
 
 log = logging.getLogger("lictor.join")

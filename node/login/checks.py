@@ -48,16 +48,16 @@ def _check(method: AuthMethod, *, has_secret: bool) -> None:
     if method.max_token_ttl_s and not TTL_MIN_S <= method.max_token_ttl_s <= TTL_MAX_S:
         raise ValueError(f"MaxTokenTTL {format_duration(method.max_token_ttl_s)} must be between 1m and 24h")
     config = method.config
-    said: dict[str, Any] = msgspec.to_builtins(config) | ({"OIDCClientSecret": True} if has_secret else {})
+    given: dict[str, Any] = msgspec.to_builtins(config) | ({"OIDCClientSecret": True} if has_secret else {})
     for name in _JWT_ONLY if method.type == OIDC else _OIDC_ONLY:
-        if name in said:
+        if name in given:
             raise ValueError(f"{name!r} must not be set for type {method.type!r}")
     if method.type == JWT:
-        if sum(name in said for name in _SOURCES) != 1:
+        if sum(name in given for name in _SOURCES) != 1:
             raise ValueError(f"exactly one of {', '.join(_SOURCES)} must be set for type {JWT!r}")
     else:
         for name in ("OIDCDiscoveryURL", "OIDCClientID", "OIDCClientSecret", "AllowedRedirectURIs"):
-            if name not in said:
+            if name not in given:
                 raise ValueError(f"{name!r} must be set for type {OIDC!r}")
     _check_values(config)
 

@@ -30,7 +30,9 @@ async def gateways_to(backend: Reads, datacenter: str, service: str, entries: En
         for name in sorted({name for kind, name in entries if kind in GATEWAYS})
         if any(
             one == service
-            for one, _, _ in services_behind(name, entries, await led_to_all(backend, datacenter, name, entries))
+            for one, _, _ in services_behind(
+                name, entries, await wildcard_destinations(backend, datacenter, name, entries)
+            )
         )
     ]
 
@@ -43,7 +45,7 @@ async def certificate_statuses_of(backend: Reads, entries: Entries) -> list[Cert
     return list(certificate_statuses(entries, rows, time.time()))
 
 
-async def led_to_all(backend: Reads, datacenter: str, gateway: str, entries: Entries) -> list[str]:
+async def wildcard_destinations(backend: Reads, datacenter: str, gateway: str, entries: Entries) -> list[str]:
     """Return the services that a gateway routes to through ``*``, according to its plans."""
     entry = entries.get((INGRESS, gateway))
     found: set[str] = set()

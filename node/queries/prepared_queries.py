@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from node.access.reading import ReadableBackend, Reader
 from node.backend import QueryResult, ReadMode, Reads
 from node.errors import Refused
-from node.queries.nearness import Place, distance, place_of_instance, place_of_node
+from node.queries.locality import Location, distance, location_of_instance, location_of_node
 from node.tokens import AccessControl, Bearer
 from raftstate.model.catalog import CRITICAL, PASSING, CatalogNode, InstanceHealth, Node
 from raftstate.model.prepared_query import PreparedQuery, ServiceQuery
@@ -18,7 +18,7 @@ from raftstate.model.query_template import BadTemplate, render
 
 AGENT, ADDRESS = "_agent", "_ip"
 """The values of ``Near`` for the responding agent's node, and for the client's node."""
-NOWHERE = Place("")
+NOWHERE = Location("")
 """A location that is equally far from all instances."""
 NOT_FOUND = "Query not found"
 
@@ -84,20 +84,20 @@ async def backend_for(
     return ReadableBackend(whole, reader), reader
 
 
-async def place_near(backend: Reads, near: str, own: Node, address: str) -> Place | None:
+async def location_near(backend: Reads, near: str, own: Node, address: str) -> Location | None:
     """Return the location that ``Near`` refers to, or None. ``address``: the client's address."""
     if near == ADDRESS:
         nodes = (await backend.query("catalog.nodes", mode="stale")).decode(list[Node])
-        return next((place_of_node(node) for node in nodes if node.address == address), None)
+        return next((location_of_node(node) for node in nodes if node.address == address), None)
     if near in (AGENT, own.node):
-        return place_of_node(own)
+        return location_of_node(own)
     if not near:
         return None
     found = await backend.query("catalog.node", {"node": near}, mode="stale")
-    return None if found.raw is None else place_of_node(found.decode(CatalogNode).node)
+    return None if found.raw is None else location_of_node(found.decode(CatalogNode).node)
 
 
-def in_order(rows: list[InstanceHealth], here: Place | None) -> list[InstanceHealth]:
+def in_order(rows: list[InstanceHealth], here: Location | None) -> list[InstanceHealth]:
     """Return the instances in random order, the nearest first."""
     rows = random.sample(rows, len(rows))
-    return rows if here is None else sorted(rows, key=lambda row: distance(here, place_of_instance(row)))
+    return rows if here is None else sorted(rows, key=lambda row: distance(here, location_of_instance(row)))

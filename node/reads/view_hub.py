@@ -33,7 +33,7 @@ HISTORY_EVENTS = 64
 LAG_WAIT_S = 2.0
 """How long a server that lags behind a subscriber may take to catch up, before it sends the subscriber elsewhere."""
 REFRESH_PAUSE_MAX_S = 0.05
-PATIENT_VIEWS = frozenset({"catalog.node_rows", "health.node"})
+THROTTLED_VIEWS = frozenset({"catalog.node_rows", "health.node"})
 """Per-node views, which an agent compares with its own registrations. They are refreshed less often: on a node with
 thousands of services, a refresh takes tens of milliseconds and every registration is a change."""
 PATIENT_PAUSE_FACTOR, PATIENT_PAUSE_MAX_S = 20, 1.0
@@ -137,7 +137,7 @@ class _View:
         if self._failure is not None:
             raise _failed(self._failure)
 
-    def tell(self, failure: BaseException | None = None) -> None:
+    def notify(self, failure: BaseException | None = None) -> None:
         """Wake the readers."""
         self._failure = failure
         self._news.set()
@@ -192,7 +192,7 @@ class _View:
         else:
             return False
         self.step += 1
-        self.tell()
+        self.notify()
         return True
 
 
@@ -339,7 +339,7 @@ class ViewHub:
             view.owed = len(view.fed)
         took_s = time.perf_counter() - began
         pause_s = min(REFRESH_PAUSE_MAX_S, 2 * took_s)
-        if view.name in PATIENT_VIEWS:
+        if view.name in THROTTLED_VIEWS:
             pause_s = min(PATIENT_PAUSE_MAX_S, PATIENT_PAUSE_FACTOR * took_s)
         view.rested_at = asyncio.get_running_loop().time() + pause_s
 
@@ -354,7 +354,7 @@ class ViewHub:
     def _fail(self, view: _View, error: BaseException) -> None:
         del self._views[view.key]
         view.end()
-        view.tell(error)
+        view.notify(error)
         for fed in tuple(view.fed):
             fed.fail(error)
 

@@ -35,7 +35,7 @@ OTHER_CLUSTER_ALERT = "TLSV1_UNRECOGNIZED_NAME"
 """OpenSSL's name of `proxy.net.hello.ALERT_OTHER_CLUSTER`."""
 UPLOAD_PIECE_BYTES = 256 * 1024
 
-OnAnswer = Callable[[bytes | NodeError], None]
+OnResponse = Callable[[bytes | NodeError], None]
 """Called with a call's response or error."""
 
 
@@ -61,7 +61,7 @@ class ClientConnection(FrameConnection):
         self._on_end = on_end
         self._next = 0
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
-        self._callbacks: dict[int, tuple[OnAnswer, asyncio.TimerHandle]] = {}
+        self._callbacks: dict[int, tuple[OnResponse, asyncio.TimerHandle]] = {}
         self._streams: dict[int, _Stream] = {}
         self._leaving = False
 
@@ -105,7 +105,7 @@ class ClientConnection(FrameConnection):
             self._waiting.pop(number, None)
             self._close_if_left()
 
-    def begin(self, method: str, body: bytes, timeout_s: float, on_answer: OnAnswer) -> None:
+    def begin(self, method: str, body: bytes, timeout_s: float, on_answer: OnResponse) -> None:
         """Start a call without waiting: ``on_answer`` is called once, later, with the result or error of `call`.
 
         ``on_answer`` must not raise. Raises Unreachable or BadRequest if nothing was sent.

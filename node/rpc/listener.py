@@ -133,7 +133,7 @@ class Listener:
         """Connections that have sent nothing yet, the oldest first."""
         self._queue = HandshakeQueue[_PendingConnection](waiting_max=WAITING_MAX)
         self._handshakes = 0
-        self._unbegun: set[_PendingConnection] = set()
+        self._not_started: set[_PendingConnection] = set()
         """Connections whose handshake task has not run yet: if it never does, `close` must close their sockets."""
         self._paused: asyncio.TimerHandle | None = None
         """Set while accepting is paused after an error."""
@@ -185,7 +185,7 @@ class Listener:
             asyncio.get_running_loop().remove_reader(self._socket)
             self._socket.close()
         await self._tasks.close()
-        for pending in self._unbegun:
+        for pending in self._not_started:
             pending.sock.close()
         if self._scheduled is not None:
             self._scheduled.cancel()
@@ -326,12 +326,12 @@ class Listener:
                 return
             pending, ticket = found
             self._handshakes += 1
-            self._unbegun.add(pending)
+            self._not_started.add(pending)
             self._tasks.spawn(self._handshake(pending, ticket))
         self._schedule()
 
     async def _handshake(self, pending: _PendingConnection, ticket: Started) -> None:
-        self._unbegun.discard(pending)
+        self._not_started.discard(pending)
         early, loop, sock = EarlyData(), asyncio.get_running_loop(), pending.sock
         try:
             if pending.hung_up():

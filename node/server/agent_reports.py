@@ -13,7 +13,7 @@ from node.protocol import AgentsReport, Heartbeat, decode
 REPORT_EVERY_S = 1.0
 
 
-class NodesBehind:
+class LaggingNodes:
     """The nodes that lag behind one change, according to all servers. Pure: times are arguments."""
 
     def __init__(self, quiet_s: float) -> None:
@@ -52,8 +52,8 @@ class AgentReports:
         self._without_tokens: set[str] = set()
         self._without_trust: set[str] = set()
         self._due_at = float("-inf")
-        self.without_tokens = NodesBehind(quiet_s)
-        self.without_trust = NodesBehind(quiet_s)
+        self.without_tokens = LaggingNodes(quiet_s)
+        self.without_trust = LaggingNodes(quiet_s)
         self._trust = ""
 
     def note(self, node: str, beat: Heartbeat) -> None:
@@ -77,7 +77,7 @@ class AgentReports:
         self.without_tokens.report(server, report.without_tokens, now)
         current = self.trust()
         if current != self._trust:
-            self._trust, self.without_trust = current, NodesBehind(self._quiet_s)
+            self._trust, self.without_trust = current, LaggingNodes(self._quiet_s)
         if report.trust == current:
             self.without_trust.report(server, report.without_trust, now)
 

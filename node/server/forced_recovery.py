@@ -13,7 +13,7 @@ import msgspec
 from node.config import ClusterConfig, NodeConfig
 from node.errors import NodeError, Refused
 from node.host.data_dir import DataDir
-from node.kept_state import open_data_dir
+from node.state_ownership import open_data_dir
 from raftstate.errors import RaftError
 from raftstate.raft.membership import Member, Members, Recovery
 from raftstate.replica.stored_state import StoredState, read_stored_state

@@ -31,7 +31,7 @@ ADD_TIMEOUT_S = 60.0
 REMOVE_TIMEOUT_S = 4.0
 VOTE_WAIT_S = 30.0
 PAUSE_S = 1.0
-STUCK_AFTER_S, SAY_EVERY_S = 5.0, 60.0
+STUCK_AFTER_S, LOG_EVERY_S = 5.0, 60.0
 """When a server that cannot rejoin first logs advice, and how often it repeats it."""
 
 
@@ -54,7 +54,7 @@ async def leave_first(node: NodeConfig, others: Sequence[NodeConfig], peers: Pee
             except NodeError as error:
                 failures.append(f"{other.name}: {error}")
         if loop.time() > say_at:
-            say_at = loop.time() + SAY_EVERY_S
+            say_at = loop.time() + LOG_EVERY_S
             log.warning(
                 "server: %s has no raft data and cannot rejoin, because the other servers have no leader (%s). "
                 "Start the servers that still have their data. If too few are left for a quorum, stop the one with "

@@ -20,7 +20,7 @@ from node.protocol import ApplyReply, ApplyRequest, decode
 from node.server.autopilot import DEFAULTS, removable
 from node.server.backend import ServerBackend
 from node.server.known_nodes import names_in
-from node.server.liveness import ALIVE_OUTPUT, DEAD_OUTPUT, Deadlines, Excuse
+from node.server.liveness import ALIVE_OUTPUT, DEAD_OUTPUT, Deadlines, GracePeriod
 from node.server.monitored_nodes import Roster
 from node.tasks import Tasks
 from raftstate.clock import utc_now
@@ -70,7 +70,7 @@ class LeaderDuties:
         self._first_token = first_token
         self.node_ttl_s = liveness.node_ttl_s
         self._nodes = Deadlines(liveness.node_ttl_s)
-        self._excuse = Excuse(liveness.node_ttl_s)
+        self._grace = GracePeriod(liveness.node_ttl_s)
         self.session_deadlines = Deadlines(0.0)
         self._roster = Roster()
         self._dead_since: dict[str, float] = {}
@@ -105,13 +105,13 @@ class LeaderDuties:
             self._nodes.beat(node, now)
             check = checks.get((node, SERF_HEALTH))
             if check is not None and check.status != PASSING:
-                self._judge(node, PASSING, ALIVE_OUTPUT)
+                self._set_status(node, PASSING, ALIVE_OUTPUT)
 
-    def excuse(self) -> None:
+    def note_overload(self) -> None:
         """Record that a server is overloaded: agents with missing heartbeats may be waiting to connect to it."""
-        self._excuse.note(asyncio.get_running_loop().time())
+        self._grace.note(asyncio.get_running_loop().time())
 
-    def _judge(self, node: str, status: str, output: str) -> None:
+    def _set_status(self, node: str, status: str, output: str) -> None:
         if node not in self._judging:
             self._judging.add(node)
             self._tasks.spawn(self._verdict(node, status, output))
@@ -187,10 +187,10 @@ class LeaderDuties:
             self._nodes.begin(roster.living, now)
         self._ticked_at = now
         for node in self._nodes.expired(now):
-            if self._excuse.holds(now):
+            if self._grace.holds(now):
                 self._nodes.beat(node, now)
                 continue
-            self._judge(node, CRITICAL, DEAD_OUTPUT)
+            self._set_status(node, CRITICAL, DEAD_OUTPUT)
             roster.forget()  # if the status write fails, the node gets a full deadline again
         self._reap_nodes(roster.critical, now)
         self._end_sessions(now)

@@ -21,7 +21,7 @@ RETRY_S_MIN, RETRY_S_MAX = 0.01, 0.15
 BUSY_TRIES = 4
 SILENT_S = 3.0
 """A server that has been unreachable for this long counts as down."""
-HOPELESS_S = 0.7
+NO_QUORUM_WAIT_S = 0.7
 """How long a request waits when too many servers are down to elect a leader."""
 
 T = TypeVar("T")
@@ -87,7 +87,7 @@ class LeaderRoute:
         deadline = loop.time() + timeout_s
         open_outcome = begun
         busy = failures = 0
-        hopeless_at = loop.time() + HOPELESS_S
+        hopeless_at = loop.time() + NO_QUORUM_WAIT_S
         while (left_s := deadline - loop.time()) > 0:
             self._changed.clear()
             try:

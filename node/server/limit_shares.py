@@ -7,7 +7,7 @@ import asyncio
 import msgspec
 
 from node.mesh.limit_shares import LimitShares
-from node.verbs import SharedOut, ShareLimits
+from node.verbs import LimitAllocation, ShareLimits
 from raftstate.model.request_limits import LimitShare
 
 EVERY_S = 0.5
@@ -25,7 +25,7 @@ class SharedLimits:
         """The time of each agent's last report."""
         self._forgot_at = 0.0
 
-    async def run(self, asked: ShareLimits) -> SharedOut:
+    async def run(self, asked: ShareLimits) -> LimitAllocation:
         """Record an agent's report; return the shares of its sidecars."""
         now = asyncio.get_running_loop().time()
         if now >= self._forgot_at + FORGETS_EVERY_S:
@@ -45,4 +45,4 @@ class SharedLimits:
             found = self._shares.of(f"{asked.node}/{sidecar}/{worker}", asked.places[sidecar].limits, now)
             own = (msgspec.structs.replace(one, worker=worker) for one in found)
             shares[sidecar] = (*shares.get(sidecar, ()), *own)
-        return SharedOut(shares=shares, every_s=max(EVERY_S, len(self._agents) / AGENTS_PER_S))
+        return LimitAllocation(shares=shares, every_s=max(EVERY_S, len(self._agents) / AGENTS_PER_S))

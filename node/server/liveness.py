@@ -23,13 +23,13 @@ def beat_every_s(agents: int, servers: int, ttl_s: float) -> float:
     return min(agents / max(1, servers) / BEATS_PER_S, ttl_s / BEATS_IN_TTL)
 
 
-EXCUSE_S_MAX = 60.0
+GRACE_S_MAX = 60.0
 
 
-class Excuse:
+class GracePeriod:
     """Grace period for agents without heartbeats while servers are overloaded: they may be waiting to connect.
 
-    Anyone on the network can overload a server, so the period is bounded: after `EXCUSE_S_MAX` missing heartbeats
+    Anyone on the network can overload a server, so the period is bounded: after `GRACE_S_MAX` missing heartbeats
     count again for as long.
     """
 
@@ -39,9 +39,9 @@ class Excuse:
 
     def note(self, now: float) -> None:
         """Record that a server is overloaded; the agents that it rejected may take a while to reconnect."""
-        if now >= self._until + EXCUSE_S_MAX:
+        if now >= self._until + GRACE_S_MAX:
             self._since = now
-        if now - self._since <= EXCUSE_S_MAX:
+        if now - self._since <= GRACE_S_MAX:
             self._until = now + self._ttl_s
 
     def holds(self, now: float) -> bool:

@@ -31,8 +31,8 @@ from node.mesh.reports import (
     read_report,
 )
 from node.protocol import OperatorRequest, encode
+from node.server.mesh_probes import WAIT_S, Probes
 from node.server.mesh_taps import Taps
-from node.server.mesh_trials import WAIT_S, Trials
 from node.tasks import Tasks
 from raftstate.model.traffic import TappedCall
 from raftstate.model.wire import to_msgpack
@@ -94,8 +94,8 @@ class MeshTraffic:
         self._looked_until = 0.0
         self._waiting: dict[str, asyncio.Event] = {}
         """By node: set to release the held response to its report."""
-        self.taps = Taps(self._tell)
-        self.trials = Trials(self._tell_one)
+        self.taps = Taps(self._release_all)
+        self.probes = Probes(self._release_one)
         self._gathering: asyncio.Task[dict[str, Any]] | None = None
         self._gathered: dict[str, Any] = {}
         self._latest: tuple[list[tuple[str, AgentTraffic]], set[str]] = [], set()
@@ -116,7 +116,7 @@ class MeshTraffic:
         self._reports[node] = _Held(self._now(), read_report(params.get("report")))
         news = self._waiting[node] = asyncio.Event()
         try:
-            if not self.trials.due(node):
+            if not self.probes.due(node):
                 async with asyncio.timeout(self._every_s()):
                     await news.wait()
         except TimeoutError:
@@ -124,19 +124,19 @@ class MeshTraffic:
         finally:
             if self._waiting.get(node) is news:
                 del self._waiting[node]
-        return Wanted(self._every_s(), self.taps.wanted(), self.trials.wanted(node))
+        return Wanted(self._every_s(), self.taps.wanted(), self.probes.wanted(node))
 
     def _every_s(self) -> float:
         if self._now() >= self._looked_until:
             return UNSEEN_S
         return max(LOOKED_AT_S, len(self._reports) / AGENTS_PER_S)
 
-    def _tell(self) -> None:
+    def _release_all(self) -> None:
         """Release all held responses."""
         for news in self._waiting.values():
             news.set()
 
-    def _tell_one(self, node: str) -> None:
+    def _release_one(self, node: str) -> None:
         """Release the held response of one agent."""
         if (news := self._waiting.get(node)) is not None:
             news.set()
@@ -146,7 +146,7 @@ class MeshTraffic:
         begins = self._now() >= self._looked_until
         self._looked_until = self._now() + LOOKS_S
         if begins:
-            self._tell()
+            self._release_all()
         if params.get("own") is True:
             return self._own()
         if self._now() < self._fresh_until:
@@ -203,13 +203,13 @@ class MeshTraffic:
             tuple(sorted(calls, key=lambda call: call.time)), after if request.own else request.after | after
         )
 
-    async def trial(self, params: dict[str, Any]) -> TrialReply:
+    async def probe(self, params: dict[str, Any]) -> TrialReply:
         """Ask the agent of any node to send probes. The reply is empty if no server can reach it."""
         request = read(params.get("request"), TrialRequest)
         held = self._reports.get(request.node)
         asked: list[asyncio.Task[TrialReply | None]] = []
         if held is not None and self._now() - held.at < SILENT_S:
-            asked.append(self._tasks.spawn(self.trials.run(request)))
+            asked.append(self._tasks.spawn(self.probes.run(request)))
         if not request.own:
             # An agent that has moved to another server is remembered here for a while.
             body = to_msgpack(msgspec.structs.replace(request, own=True))

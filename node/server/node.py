@@ -26,10 +26,10 @@ from node.server.acl_writes import AclWrites
 from node.server.agent_reports import REPORT_EVERY_S, AgentReports
 from node.server.backend import ServerBackend
 from node.server.batch_writes import BatchWrites
+from node.server.bootstrap import AskBootstrapStatus
 from node.server.external_checks import ExternalChecks
 from node.server.feature_level import FeatureLevel
 from node.server.forced_recovery import read_recovery
-from node.server.founding import AskStanding
 from node.server.gateway_keys import GatewayKeys
 from node.server.key_admission import KeyAdmission
 from node.server.key_repair import KeyRepair
@@ -43,7 +43,7 @@ from node.server.mesh_traffic import MeshTraffic
 from node.server.node_certificates import NodeCertificates
 from node.server.operator_verbs import OperatorVerbs
 from node.server.peers import PeerConnections
-from node.server.raft_names import as_raft_knows, own_id, stored_members
+from node.server.raft_names import own_id, stored_members, with_raft_ids
 from node.server.rejoin import RejoinMarker
 from node.server.rpc_methods import ServerRpc
 from node.server.startup import RaftStartup
@@ -52,7 +52,6 @@ from node.server.token_secrets import TokenSecrets
 from node.server.upkeep import give_cluster_id, keep_address_current
 from node.simulated_partitions import FaultFilter
 from node.tasks import Tasks
-from node.tls.condition import Condition
 from node.tls.contexts import (
     ALPN_RPC,
     Peer,
@@ -65,6 +64,7 @@ from node.tls.contexts import (
     server_context,
 )
 from node.tls.expiry import read_certificates
+from node.tls.node_warnings import Condition
 from node.tls.renewal import CertificateRenewal
 from node.tokens import first_token_of, tokens_of
 from node.verbs import (
@@ -145,7 +145,7 @@ class ServerNode:
         recovery = await asyncio.to_thread(read_recovery, disk, directory)
         members = await asyncio.to_thread(stored_members, journal, snapshots)
         id = await asyncio.to_thread(own_id, node, members)
-        cluster = as_raft_knows(config, node, id, members)
+        cluster = with_raft_ids(config, node, id, members)
         self._member = member = cluster.node(id)
         servers = {server.name: server.rpc_endpoint for server in cluster.servers() if server.name != id}
         self.transport = self._make_transport(cluster)
@@ -170,7 +170,7 @@ class ServerNode:
             autopilot=self.nodes.autopilot_settings,
             names=self.nodes.server_names,
         )
-        verbs.add(AskStanding, startup.answer)
+        verbs.add(AskBootstrapStatus, startup.answer)
         self.level = self._make_level(verbs)
         self.mesh = self._make_mesh(verbs)
         secrets = TokenSecrets(cluster_key)
@@ -300,8 +300,8 @@ class ServerNode:
         verbs.add_raw(SEEN, mesh.seen)
         verbs.add_raw(CALLS, mesh.calls)
         verbs.add_raw(TAP, mesh.tap)
-        verbs.add_raw(TRY, mesh.trial)
-        verbs.add_raw(TRIED, mesh.trials.take)
+        verbs.add_raw(TRY, mesh.probe)
+        verbs.add_raw(TRIED, mesh.probes.take)
         return mesh
 
     def _make_external(self, verbs: OperatorVerbs) -> ExternalChecks:

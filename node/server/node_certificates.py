@@ -19,7 +19,7 @@ from node.errors import BadRequest, PkiError, Refused
 from node.host.files import write_private
 from node.protocol import CertificateReply, CertificateRequest, JoinHello, JoinReply, JoinRequest, decode, encode
 from node.rpc.server import Call, Methods
-from node.server.agent_reports import NodesBehind
+from node.server.agent_reports import LaggingNodes
 from node.server.join_settings import join_settings
 from node.tls.contexts import TlsFiles
 from node.tls.expiry import read_certificates
@@ -223,7 +223,7 @@ class NodeCertificates:
         keep = datetime.timedelta(seconds=self._config.liveness.deregister_after_s)
         return datetime.datetime.fromisoformat(ca.signs_since) + keep
 
-    async def proceed(self, behind: NodesBehind, servers: Collection[str], now: float) -> None:
+    async def proceed(self, behind: LaggingNodes, servers: Collection[str], now: float) -> None:
         """Advance the rotation once every live node has completed the current step. Runs on the leader."""
         ca = self.ca()
         if ca is None or not ca.rotating or self._row is None:

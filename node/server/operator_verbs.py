@@ -79,7 +79,7 @@ class OperatorVerbs:
 
     def add(self, kind: type[v.V], run: Callable[[v.V], Awaitable[Any]], *, on_leader: bool = False) -> None:
         """Add a verb that runs on any server, or with ``on_leader`` only on the leader."""
-        self.add_raw(kind.verb, lambda params: run(v.asked_as(kind, params)), on_leader=on_leader)
+        self.add_raw(kind.verb, lambda params: run(v.decode_verb(kind, params)), on_leader=on_leader)
 
     def add_raw(self, name: str, run: Run, *, on_leader: bool = False) -> None:
         """Add a verb that decodes its own parameters."""
@@ -263,7 +263,7 @@ class OperatorVerbs:
                 if self.level is not None:
                     self.level.admit_backup(restorer.store, behind)
                 if not foreign:
-                    self._refuse_foreign(restorer.store)
+                    self._reject_foreign_snapshot(restorer.store)
                 try:
                     self._authority.check_usable(restorer.store)
                 except SealError as error:
@@ -283,7 +283,7 @@ class OperatorVerbs:
             protocol.SNAPSHOT_RESTORE, encode(RestoreRequest(foreign)), pieces, SNAPSHOT_TIMEOUT_S
         )
 
-    def _refuse_foreign(self, store: Store) -> None:
+    def _reject_foreign_snapshot(self, store: Store) -> None:
         """Raise Refused for another cluster's state: its roots would invalidate every sidecar's certificate."""
         machine = self._replica.machine
         assert isinstance(machine, StateMachine)

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 import msgspec
 
 from node.config import ClusterConfig, NodeConfig
-from node.kept_state import certified_name, keep_certified_name
+from node.state_ownership import certified_name, keep_certified_name
 from raftstate.raft.install_snapshot import base_of
 from raftstate.raft.membership import Member, decode_members
 from raftstate.raft.pysyncobj_adapter import MEMBERS
@@ -39,7 +39,7 @@ def own_id(node: NodeConfig, members: Iterable[Member]) -> str:
     return found
 
 
-def as_raft_knows(config: ClusterConfig, node: NodeConfig, own: str, members: Iterable[Member]) -> ClusterConfig:
+def with_raft_ids(config: ClusterConfig, node: NodeConfig, own: str, members: Iterable[Member]) -> ClusterConfig:
     """Return the configuration with its servers named by Raft ID. ``own``: the ID of `node`."""
     ids = {member.id: member.address for member in members}
     at = {address: id for id, address in ids.items()}

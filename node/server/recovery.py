@@ -10,10 +10,10 @@ import msgspec
 
 from node.config import ClusterConfig, NodeConfig
 from node.errors import NodeError, Refused
-from node.kept_state import certified_name, open_data_dir
 from node.server.joining import ask_members
 from node.server.peers import PeerConnections
 from node.server.rejoin import RejoinMarker
+from node.state_ownership import certified_name, open_data_dir
 from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from raftstate.storage.disk import RealDisk
 
@@ -33,7 +33,7 @@ def recover(config: ClusterConfig, node: NodeConfig) -> Path | None:
     data_dir = open_data_dir(config, node)
     try:
         member = msgspec.structs.replace(node, name=certified_name(node.data_dir) or node.name)
-        asyncio.run(_refuse_if_hopeless(config, member, own=node.name))
+        asyncio.run(_require_quorum_without(config, member, own=node.name))
         return RejoinMarker(RealDisk(), node.data_dir).begin()
     except OSError as error:
         raise NodeError(f"{node.data_dir} cannot be changed: {error}; free or replace the disk first") from error
@@ -41,7 +41,7 @@ def recover(config: ClusterConfig, node: NodeConfig) -> Path | None:
         data_dir.close()
 
 
-async def _refuse_if_hopeless(config: ClusterConfig, node: NodeConfig, *, own: str) -> None:
+async def _require_quorum_without(config: ClusterConfig, node: NodeConfig, *, own: str) -> None:
     """Check that the other servers have a leader and a quorum without this one; otherwise its data may still be
     needed.
 

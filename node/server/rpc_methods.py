@@ -283,7 +283,7 @@ class ServerRpc:
         """Record that another server is overloaded."""
         if call.peer.role != SERVER:
             raise BadRequest("only a server may report that it is overloaded")
-        self._duties.excuse()
+        self._duties.note_overload()
         return encode(True)
 
     def agents_report(self, call: Call) -> bytes:
@@ -316,7 +316,7 @@ class ServerRpc:
             if self._backend.replica.is_leader:
                 self._duties.beats(beats)
                 if crowded:
-                    self._duties.excuse()
+                    self._duties.note_overload()
                 if report is not None:
                     self._reports.take(self._backend.replica.id, report, asyncio.get_running_loop().time())
                 continue

@@ -12,7 +12,7 @@ import msgspec
 from node.config import ClusterConfig, NodeConfig
 from node.errors import BadRequest, NodeError
 from node.protocol import OPERATOR, OperatorRequest, decode, encode
-from node.server.founding import EMPTY, FOUNDED, JOINING, MEMBER, AskStanding, Standing, Step, decide
+from node.server.bootstrap import EMPTY, FOUNDED, JOINING, MEMBER, AskBootstrapStatus, BootstrapStatus, Step, decide
 from node.server.joining import join_if_unknown, leave_first, wait_vote
 from node.server.peers import PeerConnections
 from node.server.rejoin import JOIN, LEAVE, Marker, RejoinMarker
@@ -30,7 +30,7 @@ ASK_TIMEOUT_S = 2.0
 POLL_S, POLL_SLOWLY_S = 0.05, 0.5
 """The status polling interval during the first seconds, and afterwards."""
 QUICK_FOR_S = 5.0
-SAY_AFTER_S, SAY_EVERY_S = 2.0, 30.0
+LOG_AFTER_S, LOG_EVERY_S = 2.0, 30.0
 """When a waiting server first logs the reason, and how often it repeats it."""
 OTHERS_WAIT_S = 3.0
 """Servers with ``join = true`` may have cluster state too; the initial servers wait this long for them."""
@@ -54,17 +54,17 @@ class RaftStartup:
         self._on_failure = on_failure
         self._others = [server for server in config.servers() if server.name != node.name]
         self._founders = [server for server in config.servers() if not server.join]
-        self._standing = Standing(JOINING)
+        self._standing = BootstrapStatus(JOINING)
 
     async def begin(self, marker: Marker | None, journal: Journal, snapshots: SnapshotStore) -> None:
         """Start raft if the disk has cluster state, or if this is the only server. Raises RaftError."""
         if marker is not None and marker.stage == LEAVE:
             self._replica.waits_for = "it has lost its raft data and is waiting to rejoin"
             return
-        founded = founding_entries(journal)
+        founded = bootstrap_entries(journal)
         if founded is not None:
             self._stand(FOUNDED, *founded)
-        elif never_took_part(journal) and await asyncio.to_thread(snapshots.latest) is None:
+        elif predates_elections(journal) and await asyncio.to_thread(snapshots.latest) is None:
             journal.clear()
             self._stand(EMPTY)
             if not self._others:
@@ -85,27 +85,27 @@ class RaftStartup:
             return
         await join_if_unknown(self._node, self._others, self._replica, self._peers)
 
-    async def answer(self, _: AskStanding) -> Standing:
+    async def answer(self, _: AskBootstrapStatus) -> BootstrapStatus:
         """Return this server's bootstrap status."""
         if not self._replica.started:
             return self._standing
         status = self._replica.status()
         stage = MEMBER if status.members else JOINING
-        return Standing(stage, status.cluster_id, status.members, self._standing.founders)
+        return BootstrapStatus(stage, status.cluster_id, status.members, self._standing.founders)
 
     # -- a disk without cluster state ------------------------------------------------------------------------------
 
     async def _settle(self) -> None:
         loop = asyncio.get_running_loop()
-        began, said_at, said = loop.time(), 0.0, ""
+        began, logged_at, logged = loop.time(), 0.0, ""
         while self._standing.stage in (EMPTY, FOUNDED):
             step = await self._next_step(loop.time() - began)
             self._replica.waits_for = step.why
             if step.action == "wait":
                 now = loop.time()
-                if now - began > SAY_AFTER_S and (step.why != said or now - said_at > SAY_EVERY_S):
+                if now - began > LOG_AFTER_S and (step.why != logged or now - logged_at > LOG_EVERY_S):
                     log.warning("server: %s is waiting: %s", self._node.name, step.why)
-                    said, said_at = step.why, now
+                    logged, logged_at = step.why, now
                 await asyncio.sleep(POLL_S if now - began < QUICK_FOR_S else POLL_SLOWLY_S)
             elif step.action == "start":
                 await self._replica.start()
@@ -117,8 +117,8 @@ class RaftStartup:
                     step.why,
                 )
                 await asyncio.to_thread(self._marker.write, Marker(LEAVE if step.action == "rejoin" else JOIN))
-                self._standing = Standing(JOINING)
-        await self._come_in()
+                self._standing = BootstrapStatus(JOINING)
+        await self._join_cluster()
 
     async def _next_step(self, waited_s: float) -> Step:
         answers, failures = await self._ask_all()
@@ -133,13 +133,13 @@ class RaftStartup:
             await self._adopt(answers[step.by])
         return step
 
-    async def _ask_all(self) -> tuple[dict[str, Standing], dict[str, str]]:
+    async def _ask_all(self) -> tuple[dict[str, BootstrapStatus], dict[str, str]]:
         """Return the other servers' bootstrap status, and the errors from those that did not respond."""
         replies = await asyncio.gather(*map(self._ask, self._others), return_exceptions=True)
-        answers: dict[str, Standing] = {}
+        answers: dict[str, BootstrapStatus] = {}
         failures: dict[str, str] = {}
         for server, reply in zip(self._others, replies, strict=True):
-            if isinstance(reply, Standing):
+            if isinstance(reply, BootstrapStatus):
                 answers[server.name] = reply
             elif isinstance(reply, NodeError):
                 failures[server.name] = str(reply)
@@ -147,17 +147,20 @@ class RaftStartup:
                 raise reply
         return answers, failures
 
-    async def _ask(self, server: NodeConfig) -> Standing:
+    async def _ask(self, server: NodeConfig) -> BootstrapStatus:
         connection = await self._peers.get(server.name, server.rpc_endpoint)
         try:
             return decode(
-                await connection.call(OPERATOR, encode(OperatorRequest(AskStanding.verb)), ASK_TIMEOUT_S), Standing
+                await connection.call(OPERATOR, encode(OperatorRequest(AskBootstrapStatus.verb)), ASK_TIMEOUT_S),
+                BootstrapStatus,
             )
         except BadRequest:
             # Version 0.1.0 does not know the verb. Such a server always has cluster state, from its first start.
             body = await connection.call(OPERATOR, encode(OperatorRequest(AskStatus.verb)), ASK_TIMEOUT_S)
             rows = msgspec.msgpack.decode(body)["members"]
-            return Standing(MEMBER, members=tuple(Member(row["id"], row["address"], row["voter"]) for row in rows))
+            return BootstrapStatus(
+                MEMBER, members=tuple(Member(row["id"], row["address"], row["voter"]) for row in rows)
+            )
 
     async def _found(self) -> None:
         members = Members.of(Member(server.name, server.rpc_endpoint) for server in self._founders)
@@ -166,12 +169,12 @@ class RaftStartup:
         self._stand(FOUNDED, members, cluster_id)
         log.info("server: bootstrapped the cluster %s with %s", cluster_id, ", ".join(members.voters))
 
-    async def _adopt(self, founder: Standing) -> None:
+    async def _adopt(self, founder: BootstrapStatus) -> None:
         members = Members.of(founder.members)
         await self._replica.found(members, founder.cluster_id)
         self._stand(FOUNDED, members, founder.cluster_id)
 
-    async def _come_in(self) -> None:
+    async def _join_cluster(self) -> None:
         """Join the cluster. If this server may have voted there, ask to be removed first."""
         marker = await asyncio.to_thread(self._marker.read)
         if marker is not None and marker.stage == LEAVE:
@@ -185,15 +188,15 @@ class RaftStartup:
 
     def _stand(self, stage: str, members: Members | None = None, cluster_id: str = "") -> None:
         founders = tuple(sorted(server.name for server in self._founders))
-        self._standing = Standing(stage, cluster_id, members.all if members else (), founders)
+        self._standing = BootstrapStatus(stage, cluster_id, members.all if members else (), founders)
 
 
-def never_took_part(journal: Journal) -> bool:
+def predates_elections(journal: Journal) -> bool:
     """Whether a log predates any election: it is empty, or a crash left only some of the initial entries."""
     return not journal.getCurrentTerm() and not journal.first_index
 
 
-def founding_entries(journal: Journal) -> tuple[Members, str] | None:
+def bootstrap_entries(journal: Journal) -> tuple[Members, str] | None:
     """Return the members and ID of a new cluster, if the log has only its initial entries (no election yet)."""
     if journal.getCurrentTerm() or journal.last_index != 2 or journal.first_index:
         return None

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any
 
-from node.server.agent_reports import NodesBehind
+from node.server.agent_reports import LaggingNodes
 from raftstate.model.kv import INTERNAL_PREFIX
 from raftstate.state.commands import KVCas
 from raftstate.state.store import Store
@@ -36,7 +36,7 @@ class TokenRequirement:
         self._held = self._held or KEY in self._store().kv.rows
         return self._held
 
-    async def update(self, old_agents: NodesBehind, servers: Collection[str], now: float) -> None:
+    async def update(self, old_agents: LaggingNodes, servers: Collection[str], now: float) -> None:
         """Require tokens if no agent of an older release is left. The leader calls it. Raises NodeError."""
         if KEY in self._store().kv.rows:
             return

@@ -10,7 +10,7 @@ import uuid
 from node.config import NodeConfig
 from node.errors import NodeError
 from node.protocol import OPERATOR, OperatorRequest, encode
-from node.server.founding import AskStanding
+from node.server.bootstrap import AskBootstrapStatus
 from node.server.operator_verbs import OperatorVerbs
 from node.server.peers import PeerConnections
 from node.server.startup import ASK_TIMEOUT_S
@@ -49,7 +49,7 @@ async def give_cluster_id(replica: Replica, peers: PeerConnections) -> None:
             for member in replica.members():
                 if member.id != replica.id:
                     connection = await peers.get(member.id, member.address)
-                    await connection.call(OPERATOR, encode(OperatorRequest(AskStanding.verb)), ASK_TIMEOUT_S)
+                    await connection.call(OPERATOR, encode(OperatorRequest(AskBootstrapStatus.verb)), ASK_TIMEOUT_S)
             cluster_id = str(uuid.uuid4())
             await replica.set_cluster_id(cluster_id)
             log.info("server: assigned the cluster id %s", cluster_id)

@@ -25,7 +25,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from node.config import ROLES, ClusterConfig, name_problem
 from node.errors import PkiError
 from node.host.files import write_private, write_public
-from node.host.x509_parts import SKEW, begun, key_pem
+from node.host.x509_parts import SKEW, certificate_builder, key_pem
 from node.tls.contexts import CLUSTER_KEY_BYTES, TlsFiles
 from node.tls.pem_files import read_key_pair
 from raftstate.clock import utc_now
@@ -68,7 +68,9 @@ def self_signed(
     key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     # The key ID gives successive CAs different names.
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{called} {key_id.digest[:6].hex()}")])
-    builder = begun(name, name, key.public_key(), valid, serial, ca=True, path_length=0, handshakes=False)
+    builder = certificate_builder(
+        name, name, key.public_key(), valid, serial, ca=True, path_length=0, handshakes=False
+    )
     return builder.add_extension(key_id, critical=False)
 
 
@@ -144,7 +146,7 @@ def _sign(
     end = now + datetime.timedelta(days=NODE_DAYS if days is None else days)
     valid = now - SKEW, min(end, ca.not_valid_after_utc)
     return (
-        begun(_subject(subject), ca.subject, public_key, valid, ca=False)
+        certificate_builder(_subject(subject), ca.subject, public_key, valid, ca=False)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)

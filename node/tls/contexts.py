@@ -65,7 +65,7 @@ class TlsFiles:
 
 def load_cluster_key(path: Path) -> bytes:
     """Read the cluster key. Raises PkiError if it is missing, has the wrong size, or is readable by others."""
-    refuse_open_file(path)
+    require_private_file(path)
     try:
         key = path.read_bytes()
     except OSError as error:
@@ -75,7 +75,7 @@ def load_cluster_key(path: Path) -> bytes:
     return key
 
 
-def refuse_open_file(path: Path) -> None:
+def require_private_file(path: Path) -> None:
     """Raise PkiError if a secret file is readable by anyone but its owner. A missing file is not an error here."""
     try:
         mode = path.stat().st_mode & 0o777
@@ -93,7 +93,7 @@ def _context(purpose: int, files: TlsFiles, node: str, alpn: list[str]) -> ssl.S
     context.check_hostname = False  # `peer_of` checks the names, which are roles and nodes
     context.verify_mode = ssl.CERT_REQUIRED
     context.set_alpn_protocols(alpn)
-    refuse_open_file(files.key(node))
+    require_private_file(files.key(node))
     for path in (files.ca, files.cert(node), files.key(node)):
         if not path.is_file():
             raise PkiError(f"{path} is missing: run `lictor tls cert create -node {node}` and copy the files here")

@@ -10,7 +10,7 @@ from node.errors import PkiError
 from node.tls.pem_files import KeyPair, read_key_pair, trust_file
 
 
-class ExplainedTls(ssl.SSLObject):
+class AlertingTls(ssl.SSLObject):
     """The server side of a TLS connection that sends an alert if the client certificate is missing or rejected.
 
     When a handshake fails, asyncio closes the connection without sending OpenSSL's alert. It does send it if the
@@ -38,7 +38,7 @@ class ExplainedTls(ssl.SSLObject):
 def https_context(node: NodeConfig) -> ssl.SSLContext:
     """Return the API's TLS context. Raises PkiError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.sslobject_class = ExplainedTls
+    context.sslobject_class = AlertingTls
     context.minimum_version = ssl.TLSVersion.TLSv1_2  # for Consul clients of any age
     https_key_pair(node).load_into(context)
     if node.https_client_ca_file:

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol, cast
 
 from node.errors import NodeError
-from node.host.kept_listeners import place
+from node.host.inherited_listeners import listen_args
 from node.tasks import Tasks
 from node.xds.envoy_health_checks import Checks
 from proxy.channels.socket_channel import SocketChannel, as_protocol, dial
@@ -60,7 +60,7 @@ class LazyXdsListener:
         kind = _TlsConnection if tls is not None else _PendingConnection
         listener = await asyncio.get_running_loop().create_server(
             lambda: as_protocol(kind(self)),
-            **place("grpc", address, port),
+            **listen_args("grpc", address, port),
             ssl=tls,
             ssl_handshake_timeout=FIRST_BYTES_S if tls is not None else None,
         )

@@ -17,9 +17,9 @@ from node.client.node import ClientNode
 from node.config import ClusterConfig
 from node.config_file import parse_config
 from node.errors import Refused
-from node.kept_state import open_data_dir
 from node.server.feature_level import FeatureLevel
 from node.server.node import ServerNode
+from node.state_ownership import open_data_dir
 from raftstate.model.kv import BEHAVIOR_DELETE, Session
 from raftstate.state import commands as c
 from tests.support.cluster import Cluster, make_config

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from node.backend import ViewEvent
 from node.reads.views import ROW_KEYS, as_delta, canonical, difference, merge, rows_of
 from node.rpc.mass_disconnects import ConnectionLosses
-from node.server.liveness import EXCUSE_S_MAX, Deadlines, Excuse, beat_every_s
+from node.server.liveness import GRACE_S_MAX, Deadlines, GracePeriod, beat_every_s
 from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance
 from raftstate.model.certificates import Revocation
 from raftstate.model.intention import Intention
@@ -64,21 +64,21 @@ def test_agents_beat_seldomer_the_more_there_are_but_never_too_seldom() -> None:
 
 
 def test_silence_is_excused_while_servers_are_crowded_but_not_for_ever() -> None:
-    excuse = Excuse(5.0)
-    assert not excuse.holds(0.0)
-    excuse.note(100.0)
-    assert excuse.holds(104.9)
-    assert not excuse.holds(105.0)
+    grace = GracePeriod(5.0)
+    assert not grace.holds(0.0)
+    grace.note(100.0)
+    assert grace.holds(104.9)
+    assert not grace.holds(105.0)
     held = []
     for now in range(101, 240):  # crowded by strangers, all the time
-        excuse.note(float(now))
-        if excuse.holds(float(now)):
+        grace.note(float(now))
+        if grace.holds(float(now)):
             held.append(now)
     assert held == [*range(101, 165), *range(225, 240)]
-    excuse = Excuse(5.0)
-    excuse.note(100.0)
-    excuse.note(105.0 + EXCUSE_S_MAX)
-    assert excuse.holds(109.0 + EXCUSE_S_MAX), "it had been quiet"
+    grace = GracePeriod(5.0)
+    grace.note(100.0)
+    grace.note(105.0 + GRACE_S_MAX)
+    assert grace.holds(109.0 + GRACE_S_MAX), "it had been quiet"
 
 
 def test_many_connections_that_break_together_are_told_from_a_few_and_from_the_slow_coming_and_going() -> None:

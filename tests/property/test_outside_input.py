@@ -18,12 +18,12 @@ from node.config import DnsSettings
 from node.dns.answers import Zone
 from node.dns.edns import UDP_PLAIN_MAX
 from node.dns.instances import Instances, target_of
-from node.dns.repeated import RepeatedQuestions
+from node.dns.response_cache import ResponseCache
 from node.dns.server import REQUEST_MAX, DnsServer
 from node.errors import NodeError
 from node.http.errors import BadRequest
 from node.http.options import MAX_WAIT_S, ReadOptions, read_options, wait_of
-from node.queries.nearness import Place
+from node.queries.locality import Location
 from node.xds import messages, types
 from node.xds.server import XdsServer
 from node.xds.session import Session
@@ -48,7 +48,7 @@ class _Directory:
         return name
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
-        target = target_of(self.row, "dc1", Place("n1"))
+        target = target_of(self.row, "dc1", Location("n1"))
         assert target is not None
         return Instances([target._replace(port=port) for port in range(200)])
 
@@ -65,7 +65,7 @@ def respond(data: bytes, *, udp: bool) -> bytes | None:
     server._zone = Zone(directory, "dc1", ["consul"])
     server._settings = DnsSettings()
     server._backend = LocalBackend()
-    server._repeated = RepeatedQuestions()
+    server._repeated = ResponseCache()
     return asyncio.run(server.respond(data, udp=udp))
 
 

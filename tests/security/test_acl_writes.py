@@ -13,7 +13,7 @@ import pytest
 from node.errors import BadRequest, Refused
 from node.server.acl_writes import RESET_FILE, AclCommand, AclWrites, encode_write, write_acl
 from node.tokens import Tokens, hash_of
-from node.verbs import WriteAcl, ask, asked_as
+from node.verbs import WriteAcl, ask, decode_verb
 from raftstate.acl import WRITE
 from raftstate.model.acl import MANAGEMENT_ID, Bootstrap, Policy, Role, Token
 from raftstate.model.auth_method import AuthMethod, BindingRule, MethodConfig
@@ -75,7 +75,7 @@ async def test_other_commands_are_refused_by_acl_write(tmp_path: Path) -> None:
         {"token": "", "command": "", "request_id": ""},
     ):
         with pytest.raises(BadRequest):
-            await writes.run(asked_as(WriteAcl, params))
+            await writes.run(decode_verb(WriteAcl, params))
     await backend.close()
 
 

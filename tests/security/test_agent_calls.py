@@ -14,7 +14,7 @@ import pytest
 from node.backend import Backend
 from node.errors import NodeError, Refused
 from node.protocol import APPLY, HEARTBEAT, QUERY, SUBSCRIBE, SubscribeRequest, encode
-from node.server.agent_reports import NodesBehind
+from node.server.agent_reports import LaggingNodes
 from node.server.token_requirement import KEY
 from node.tokens import calling_with
 from raftstate.model.catalog import Check, Node, ServiceInstance
@@ -203,7 +203,7 @@ async def test_agents_of_older_releases_work_until_the_last_was_upgraded(tmp_pat
 
 
 def test_all_servers_must_report_no_old_agent_for_the_whole_quiet_period() -> None:
-    agents = NodesBehind(10.0)
+    agents = LaggingNodes(10.0)
     servers = ("s1", "s2")
     for now in (0.0, 5.0, 10.0):
         agents.report("s1", [], now)

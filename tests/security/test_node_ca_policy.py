@@ -17,7 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.ca.policy import LeafPlan, LeafRefused, LeafRequest, bounded_ttl_s, judge, parse_csr
+from node.ca.policy import LeafPlan, LeafRefused, LeafRequest, authorize, bounded_ttl_s, parse_csr
 from node.ca.sealing import SealError, seal, unseal
 from node.ca.signing import Signer, SigningError, cross_sign, make_root, new_key, sign_leaf
 from node.host.x509_parts import key_pem
@@ -61,7 +61,7 @@ def decide(
     revocations: tuple[Revocation, ...] = (),
     neighbours: tuple[str, ...] = (),
 ) -> LeafPlan:
-    return judge(
+    return authorize(
         parse_csr(text),
         LeafRequest(service, instance, "client-1"),
         trust_domain=DOMAIN,

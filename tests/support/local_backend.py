@@ -131,20 +131,20 @@ class LocalBackend:
         if verb == "status.leader":
             return self._address
         if verb == "acl.write":
-            asked = v.asked_as(v.WriteAcl, params or {})
+            asked = v.decode_verb(v.WriteAcl, params or {})
             command = decode_write(asked, self.secrets)
             if isinstance(command, UpsertAuthMethod | UpsertBindingRule):
                 await self.logins.check(command)
             return acl_outcome(await self.apply(command, request_id=asked.request_id or None))
         if verb == "acl.secrets":
-            return self.secrets.open(v.asked_as(v.OpenSecrets, params or {}).sealed)
+            return self.secrets.open(v.decode_verb(v.OpenSecrets, params or {}).sealed)
         if verb == v.SealKey.verb:
             return await GatewayKeys(lambda: self.machine.store, self.secrets).seal(
-                v.asked_as(v.SealKey, params or {})
+                v.decode_verb(v.SealKey, params or {})
             )
         if verb == v.OpenKeys.verb:
             keys = GatewayKeys(lambda: self.machine.store, self.secrets)
-            return await keys.open(v.asked_as(v.OpenKeys, params or {}))
+            return await keys.open(v.decode_verb(v.OpenKeys, params or {}))
         logins = {
             v.Login: self.logins.login,
             v.Logout: self.logins.logout,
@@ -152,9 +152,9 @@ class LocalBackend:
             v.LoginCallback: self.logins.callback,
         }
         if (kind := next((one for one in logins if one.verb == verb), None)) is not None:
-            return await cast(Any, logins[kind])(v.asked_as(kind, params or {}))
+            return await cast(Any, logins[kind])(v.decode_verb(kind, params or {}))
         if verb == "batch.write":
-            written = v.asked_as(v.WriteBatch, params or {})
+            written = v.decode_verb(v.WriteBatch, params or {})
             return acl_outcome(await self.apply(decode_batch(written), request_id=written.request_id or None))
         if verb == REPORT:
             return to_builtins(await self.mesh.report(dict(params or {})))
@@ -164,7 +164,7 @@ class LocalBackend:
             return to_builtins(await (self.mesh.calls if verb == CALLS else self.mesh.tap)(dict(params or {})))
         if (external := self._external.get(verb)) is not None:
             kind_of_ask, run = external
-            return from_msgpack(to_msgpack(await run(v.asked_as(kind_of_ask, params or {}))), object)
+            return from_msgpack(to_msgpack(await run(v.decode_verb(kind_of_ask, params or {}))), object)
         if verb == v.ReachLevel.verb:
             return None
         if verb == "status.peers":

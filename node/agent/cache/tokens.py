@@ -102,7 +102,7 @@ class SidecarTokens:
     async def _watch(self, access: AccessControl, sidecar_id: str) -> None:
         needs = self._tokens[sidecar_id].needs
         while True:
-            why = await access.tokens.until_withdrawn(
+            why = await access.tokens.until_revoked(
                 self._tokens[sidecar_id].secret_hash,
                 lambda bearer: first_lacking(bearer, needs) is None,
                 lambda grants: self._update(sidecar_id, grants=grants, accessor_id=grants.accessor_id),

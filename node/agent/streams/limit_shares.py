@@ -11,7 +11,7 @@ import msgspec
 from node.agent.streams.connected import Connected, ConnectedSidecar
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
-from node.verbs import PlaceDemands, ShareLimits, ask
+from node.verbs import ProxyDemands, ShareLimits, ask
 from raftstate.model.request_limits import LimitShare, joined_demands, limit_ids
 from raftstate.model.sidecar import SidecarAnswer
 
@@ -51,12 +51,12 @@ class LimitShares:
                     pause_s = answer["every_s"]
             await asyncio.sleep(pause_s)
 
-    def _collect(self) -> dict[str, PlaceDemands]:
+    def _collect(self) -> dict[str, ProxyDemands]:
         """Return the demand by sidecar, and reset it."""
         found = {}
         for sidecar in self._connected.values():
             if limits := limit_ids(sidecar.feed.limits):
-                found[sidecar.id] = PlaceDemands(limits, sidecar.demands)
+                found[sidecar.id] = ProxyDemands(limits, sidecar.demands)
                 sidecar.demands = ()
         return found
 

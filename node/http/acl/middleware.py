@@ -97,7 +97,7 @@ async def _held(control: AccessControl, secret: str, request: web.Request, handl
         return first_lacking(bearer, request.get(NEEDS, ())) is None
 
     async def watch() -> None:
-        why = await control.tokens.until_withdrawn(control.hash_for(secret), still)
+        why = await control.tokens.until_revoked(control.hash_for(secret), still)
         if request.transport is not None and not request.get(WATCHED):
             log.info("%s %s was closed: its token %s", request.method, request.path, why)
             request.transport.close()

@@ -27,7 +27,7 @@ from node.http.respond import json_response
 from node.http.responses.catalog import CatalogServiceRow, NodeRow, NodeServiceList, NodeServices, ServiceRow
 from node.http.shapes import catalog_service_shape, node_shape, service_shape
 from node.http.writing import body_as, write
-from node.queries.nearness import place_of, place_of_node
+from node.queries.locality import location_of, location_of_node
 from raftstate.model.catalog import CatalogNode, CatalogService, Node, flat
 from raftstate.state import commands
 
@@ -45,7 +45,7 @@ async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All nodes by name."""
     reading = await read(ctx, request, "catalog.nodes")
     rows = with_meta(reading.decode(list[Node]), reading.options, lambda row: row.meta)
-    rows = nearest(rows, await near_place(ctx, reading.options), place_of_node)
+    rows = nearest(rows, await near_place(ctx, reading.options), location_of_node)
     return query_response(reading, filtered([node_shape(row) for row in rows], reading.options, NodeRow))
 
 
@@ -72,7 +72,7 @@ async def _instances(ctx: Context, request: web.Request, query: str, params: dic
 
     def rows() -> list[CatalogService]:
         found = with_meta(reading.decode(list[CatalogService]), reading.options, lambda row: row.node_meta)
-        return nearest(found, here, lambda row: place_of(row.node, row.node_meta, row.service_locality))
+        return nearest(found, here, lambda row: location_of(row.node, row.node_meta, row.service_locality))
 
     return await rows_response(ctx, request, reading, rows, catalog_service_shape, CatalogServiceRow, central)
 

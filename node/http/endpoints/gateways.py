@@ -13,7 +13,7 @@ from node.http.endpoints.central_config import central_config
 from node.http.reading import query_response, read, rows_response
 from node.http.responses.catalog import HealthRow
 from node.http.shapes import health_shape
-from node.queries.gateways import certificate_statuses_of, entries_of, gateways_to, led_to_all
+from node.queries.gateways import certificate_statuses_of, entries_of, gateways_to, wildcard_destinations
 from raftstate.chain.certificate_status import status_field
 from raftstate.chain.gateway_status import KINDS_WITH_STATUS, Entries, services_behind, status
 from raftstate.chain.ingress import INGRESS
@@ -118,7 +118,7 @@ async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResp
     entries = await entries_of(ctx.whole)
     if (TERMINATING_GATEWAY.name, name) in entries:
         return query_response(reading, await _external_services(ctx, name) or None)
-    routed_to = await led_to_all(ctx.whole, ctx.agent.options.datacenter, name, entries)
+    routed_to = await wildcard_destinations(ctx.whole, ctx.agent.options.datacenter, name, entries)
     kind = API_GATEWAY.name if (API_GATEWAY.name, name) in entries else INGRESS
     rows = [
         {

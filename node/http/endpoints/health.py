@@ -14,7 +14,7 @@ from node.http.reading import Reading, filter_of, near_place, nearest, query_res
 from node.http.respond import json_list
 from node.http.responses.catalog import HealthRow
 from node.http.shapes import check_row, health_shape
-from node.queries.nearness import Place, place_of_instance
+from node.queries.locality import Location, location_of_instance
 from raftstate.model.catalog import PASSING, STATUSES, Check, InstanceHealth, Node
 
 routes = Routes("health", read=FILTER)
@@ -37,7 +37,7 @@ async def _instances(ctx: Context, request: web.Request, query: str, params: dic
         if reading.options.cached:
             found.sort(key=lambda row: (row.service.id, row.service.node))
         found = with_meta(found, reading.options, lambda row: row.node.meta)
-        return nearest(found, here, place_of_instance)
+        return nearest(found, here, location_of_instance)
 
     return await rows_response(ctx, request, reading, rows, health_shape, HealthRow, central)
 
@@ -63,7 +63,7 @@ async def _checks(ctx: Context, reading: Reading) -> web.Response:
         names = {row.node for row in nodes.decode(list[Node])}
         rows = [row for row in rows if row.node in names]
     # A check does not include its node's locality, so only the checks of the node itself are sorted first.
-    rows = nearest(rows, here, lambda row: Place(row.node))
+    rows = nearest(rows, here, lambda row: Location(row.node))
     keep = filter_of(reading.options, Check)
     return query_response(reading, await json_list(rows, check_row, keep))
 

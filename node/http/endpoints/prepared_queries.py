@@ -28,7 +28,7 @@ from node.queries.prepared_queries import (
     backend_for,
     in_order,
     instances,
-    place_near,
+    location_near,
     resolved,
 )
 from node.server.acl_writes import open_secrets, write_acl
@@ -262,7 +262,7 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
         limited = not reader.may_all("service", "node")
     found, result = await instances(backend, row.service, mode, connect=connect)
     near = request.query.get("near", "") or row.service.near
-    here = await place_near(backend, near, ctx.agent.node_row(), request.remote or "")
+    here = await location_near(backend, near, ctx.agent.node_row(), request.remote or "")
     found = in_order(found, here)
     value: ExecutedRow = {
         "Service": row.service.service,

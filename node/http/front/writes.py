@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from aiohttp import web
 
-from node.access.commands import surely_permits
+from node.access.commands import always_permits
 from node.backend import Applied
 from node.errors import NodeError
 from node.http.context import Context
@@ -121,7 +121,7 @@ class Writes:
         now = self._loop.time()
         if fields.looked_up_at != now:  # once per event loop iteration
             fields.bearer, fields.looked_up_at = access.tokens.known_now(fields.token_hash), now
-        return fields.bearer is not None and surely_permits(fields.bearer.authorizer, command)
+        return fields.bearer is not None and always_permits(fields.bearer.authorizer, command)
 
     def _done(self, connection: Client, head: Head, path: str, body: bytes, outcome: Applied | NodeError) -> None:
         self._pending.discard(connection)

@@ -23,7 +23,7 @@ from node.agent import store as agent_store
 from node.agent.checks import ttl_states
 from node.http.endpoints.event import Event
 from node.http.responses.agent import Coordinate
-from node.join_port import gathering
+from node.join_port import discovery
 from node.mesh import reports
 from node.reads.views import VALUE_TYPES
 from node.rpc import frames
@@ -59,7 +59,7 @@ _MESSAGES: dict[str, Any] = {
     "rpc join hello": protocol.JoinHello,
     "rpc join request": protocol.JoinRequest,
     "rpc join reply": protocol.JoinReply,
-    "join port greeting": gathering.Greeting,
+    "join port greeting": discovery.Greeting,
     "oidc login state": logins._State,
     "mesh traffic report": reports.AgentTraffic,
     "mesh traffic reply": reports.Wanted,

@@ -92,7 +92,7 @@ def test_sockets_for_another_process_are_none_of_ours(monkeypatch: pytest.Monkey
 
 PROGRAM = """
 import os, socket
-from node.host.kept_listeners import LISTENERS
+from node.host.inherited_listeners import LISTENERS
 tcp, udp = LISTENERS.tcp("http", "127.0.0.1", {port}), LISTENERS.udp("dns", "127.0.0.1", {port})
 LISTENERS.begin()
 from node.host.service_manager import notify_ready

@@ -17,7 +17,7 @@ from node.agent.cache import files
 from node.backend import Contact, ViewEvent
 from node.errors import NoLeader
 from node.server.gateway_keys import GatewayKeys
-from node.verbs import OpenKeys, asked_as
+from node.verbs import OpenKeys, decode_verb
 from raftstate.model.public_certificate import PublicCertificate, issued_name
 from raftstate.model.sidecar import ListenerCertificate
 from raftstate.state import commands
@@ -61,7 +61,7 @@ class Servers(SigningBackend):
             return await super().operator(verb, params)
         if not (self.up.is_set() and self.opens_keys):
             raise NoLeader
-        return await GatewayKeys(lambda: self.machine.store, self.secrets).open(asked_as(OpenKeys, params or {}))
+        return await GatewayKeys(lambda: self.machine.store, self.secrets).open(decode_verb(OpenKeys, params or {}))
 
 
 @pytest.fixture

@@ -111,7 +111,7 @@ async def test_another_server_is_dialled_later_if_the_first_ones_host_has_answer
     there: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server_link, "RACE_AFTER_S", 0.01)
-    monkeypatch.setattr(server_link, "RACE_ANSWER_AFTER_S", 0.3 if there else 3600.0)
+    monkeypatch.setattr(server_link, "RACE_HANDSHAKE_AFTER_S", 0.3 if there else 3600.0)
     link = Dialled()
     link.there = there
     began = asyncio.get_running_loop().time()

@@ -320,8 +320,8 @@ async def test_an_answer_costs_what_fits_in_it() -> None:
     drawn = 0
 
     class Counted(Instances):
-        def places(self) -> Iterator[Target]:
-            return count(super().places())
+        def endpoints(self) -> Iterator[Target]:
+            return count(super().endpoints())
 
         def hosts(self) -> Iterator[Target]:
             return count(super().hosts())

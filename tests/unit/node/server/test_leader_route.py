@@ -192,7 +192,7 @@ async def test_a_forwarded_request_is_not_passed_on() -> None:
 
 
 async def test_servers_that_are_down_are_named_soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leader_route, "HOPELESS_S", 0.05)
+    monkeypatch.setattr(leader_route, "NO_QUORUM_WAIT_S", 0.05)
     down: set[str] = {"s3"}
     route = Route(None, b"")
     route.route = LeaderRoute(cast(Any, route.replica), cast(Any, route.peers), silent=lambda for_s: down)

@@ -17,7 +17,7 @@ from node.config_file import load_config
 from node.errors import Refused
 from node.protocol import JoinReply, JoinRequest, decode, encode
 from node.rpc.server import Call
-from node.server.agent_reports import NodesBehind
+from node.server.agent_reports import LaggingNodes
 from node.server.node_certificates import NodeCertificates
 from node.tls.certificates import create_node_ca, make_request
 from node.tls.contexts import Peer
@@ -79,7 +79,7 @@ async def test_the_status_of_a_rotation_names_the_nodes_that_it_waits_for(tmp_pa
     assert await servers.status(AskNodeCa()) == {"Step": "", "WaitsFor": [], "OldTrustedUntil": ""}
     await servers.rotate(RotateNodeCa())
     servers.ca()
-    behind = NodesBehind(quiet_s=5.0)
+    behind = LaggingNodes(quiet_s=5.0)
     behind.report("s", ["web"], now=100.0)
     await servers.proceed(behind, ["s"], now=101.0)
     assert await servers.status(AskNodeCa()) == {"Step": "trust", "WaitsFor": ["web"], "OldTrustedUntil": ""}

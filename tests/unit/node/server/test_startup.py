@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from node.server.startup import founding_entries, never_took_part
+from node.server.startup import bootstrap_entries, predates_elections
 from raftstate.raft.core import Member, Members
 from raftstate.raft.pysyncobj_adapter import prepare_log
 from raftstate.storage.journal import Journal
@@ -38,9 +38,9 @@ def test_no_crash_leaves_half_a_founding_that_looks_like_a_state(seed: int, *, p
             pass
         (disk.kill if power_stays else disk.crash)()
         journal = Journal(disk, "raft", entropy=random.Random(2).randbytes)
-        entries = founding_entries(journal)
+        entries = bootstrap_entries(journal)
         assert entries in (None, (FOUNDERS, "id"))
-        assert entries is not None or never_took_part(journal)
+        assert entries is not None or predates_elections(journal)
         if not crashed:
             assert entries is not None, "what was synced is there"
         steps += 1
@@ -48,9 +48,9 @@ def test_no_crash_leaves_half_a_founding_that_looks_like_a_state(seed: int, *, p
 
 def test_a_server_that_has_followed_a_leader_has_taken_part() -> None:
     journal = Journal(SimDisk(random.Random(1)), "raft", entropy=random.Random(1).randbytes)
-    assert never_took_part(journal)
+    assert predates_elections(journal)
     prepare_log(journal, None, Members())
-    assert never_took_part(journal)
+    assert predates_elections(journal)
     journal.setCurrentTerm(1, None)
-    assert not never_took_part(journal)
-    assert founding_entries(journal) is None
+    assert not predates_elections(journal)
+    assert bootstrap_entries(journal) is None

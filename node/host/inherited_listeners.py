@@ -20,7 +20,7 @@ def is_plain_ip(address: str) -> bool:
     return is_ip(address) and "%" not in address
 
 
-class KeptListeners:
+class InheritedListeners:
     """The agent's listening sockets, by kind (such as ``http``), address and port."""
 
     def __init__(self) -> None:
@@ -93,10 +93,10 @@ def bound_socket(host: str, port: int, type: socket.SocketKind, until: float = 0
         return sock
 
 
-LISTENERS = KeptListeners()
+LISTENERS = InheritedListeners()
 """This process's listeners."""
 
 
-def place(kind: str, host: str, port: int) -> dict[str, Any]:
+def listen_args(kind: str, host: str, port: int) -> dict[str, Any]:
     """Return the arguments for an asyncio server at this address, reusing an inherited socket. Raises OSError."""
     return {"sock": LISTENERS.tcp(kind, host, port)} if is_plain_ip(host) else {"host": host, "port": port}

@@ -162,7 +162,7 @@ def _refuse_consuls(directory: Path, name: str) -> None:
         )
 
 
-def refuse_foreign(directory: Path, name: str) -> None:
+def reject_foreign_data(directory: Path, name: str) -> None:
     """Check the directory of a server that is about to bootstrap or join a cluster for the first time.
 
     Raises WrongState for Consul server data, and for the state of nodes configured by a ``cluster.toml``. Any other

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from node.server.founding import EMPTY, FOUNDED, JOINING, MEMBER, Standing, Step, decide
+from node.server.bootstrap import EMPTY, FOUNDED, JOINING, MEMBER, BootstrapStatus, Step, decide
 from raftstate.raft.membership import Member
 
 NAMES = ("a", "b", "c")
 FOUNDERS = frozenset(NAMES)
 MEMBERS = tuple(Member(name, f"{name}:8300") for name in NAMES)
-BLANK = Standing(EMPTY, founders=NAMES)
-NEW = Standing(FOUNDED, "x", MEMBERS, NAMES)
-STATE = Standing(MEMBER, "x", MEMBERS, NAMES)
+BLANK = BootstrapStatus(EMPTY, founders=NAMES)
+NEW = BootstrapStatus(FOUNDED, "x", MEMBERS, NAMES)
+STATE = BootstrapStatus(MEMBER, "x", MEMBERS, NAMES)
 
 
-def step_of(name: str, disks: dict[str, Standing | None], founders: frozenset[str] = FOUNDERS) -> Step:
+def step_of(name: str, disks: dict[str, BootstrapStatus | None], founders: frozenset[str] = FOUNDERS) -> Step:
     """The next step of one server; None stands for a server that does not run."""
     own = disks[name]
     assert own is not None
@@ -25,12 +25,12 @@ def step_of(name: str, disks: dict[str, Standing | None], founders: frozenset[st
 
 
 def test_the_first_founder_by_name_founds_when_all_are_empty() -> None:
-    disks: dict[str, Standing | None] = dict.fromkeys(NAMES, BLANK)
+    disks: dict[str, BootstrapStatus | None] = dict.fromkeys(NAMES, BLANK)
     assert [step_of(name, disks).action for name in NAMES] == ["found", "wait", "wait"]
 
 
 def test_the_others_copy_its_entries_and_all_start_once_everyone_has_them() -> None:
-    disks: dict[str, Standing | None] = {"a": NEW, "b": BLANK, "c": BLANK}
+    disks: dict[str, BootstrapStatus | None] = {"a": NEW, "b": BLANK, "c": BLANK}
     assert [step_of(name, disks).action for name in NAMES] == ["wait", "adopt", "adopt"]
     disks |= {"b": NEW}
     assert [step_of(name, disks).action for name in NAMES] == ["wait", "wait", "adopt"]
@@ -41,7 +41,7 @@ def test_the_others_copy_its_entries_and_all_start_once_everyone_has_them() -> N
 
 @pytest.mark.parametrize("missing", NAMES)
 def test_nobody_founds_while_a_founder_is_missing(missing: str) -> None:
-    disks: dict[str, Standing | None] = {name: None if name == missing else BLANK for name in NAMES}
+    disks: dict[str, BootstrapStatus | None] = {name: None if name == missing else BLANK for name in NAMES}
     for name in set(NAMES) - {missing}:
         step = step_of(name, disks)
         assert step.action == "wait"
@@ -50,33 +50,33 @@ def test_nobody_founds_while_a_founder_is_missing(missing: str) -> None:
 
 @pytest.mark.parametrize("empty", ["a", "b", "c", "ab", "ac", "bc"])
 def test_an_empty_disk_rejoins_whoever_has_the_state(empty: str) -> None:
-    disks: dict[str, Standing | None] = {name: BLANK if name in empty else STATE for name in NAMES}
+    disks: dict[str, BootstrapStatus | None] = {name: BLANK if name in empty else STATE for name in NAMES}
     for name in empty:
         step = step_of(name, disks)
         assert (step.action, step.by in empty) == ("rejoin", False)
         # Also while the other empty ones do not run, and once another one is on its way back.
         for other in set(empty) - {name}:
             assert step_of(name, disks | {other: None}).action == "rejoin"
-            assert step_of(name, disks | {other: Standing(JOINING)}).action == "rejoin"
+            assert step_of(name, disks | {other: BootstrapStatus(JOINING)}).action == "rejoin"
 
 
 def test_empty_disks_wait_while_the_one_with_the_state_is_down() -> None:
-    disks: dict[str, Standing | None] = {"a": BLANK, "b": BLANK, "c": None}
+    disks: dict[str, BootstrapStatus | None] = {"a": BLANK, "b": BLANK, "c": None}
     assert step_of("a", disks).action == "wait"
     assert "may hold existing state" in step_of("a", disks).why
 
 
 def test_a_server_that_the_cluster_does_not_know_joins_it() -> None:
-    disks: dict[str, Standing | None] = dict.fromkeys(NAMES, STATE)
+    disks: dict[str, BootstrapStatus | None] = dict.fromkeys(NAMES, STATE)
     disks["d"] = BLANK
     assert step_of("d", disks).action == "join"
-    added = Standing(MEMBER, "x", (*MEMBERS, Member("d", "d:8300", voter=False)), NAMES)
+    added = BootstrapStatus(MEMBER, "x", (*MEMBERS, Member("d", "d:8300", voter=False)), NAMES)
     assert step_of("d", dict.fromkeys(NAMES, added) | {"d": BLANK}).action == "join", "it never voted"
     assert step_of("d", {"a": BLANK, "b": None, "d": BLANK}).action == "wait", "it is no founder"
 
 
 def test_servers_of_two_clusters_are_named() -> None:
-    other = Standing(MEMBER, "y", MEMBERS, NAMES)
+    other = BootstrapStatus(MEMBER, "y", MEMBERS, NAMES)
     step = step_of("a", {"a": BLANK, "b": STATE, "c": other})
     assert step.action == "wait"
     assert "b to x" in step.why
@@ -85,13 +85,13 @@ def test_servers_of_two_clusters_are_named() -> None:
 
 
 def test_founders_must_agree_on_who_they_are() -> None:
-    two = Standing(EMPTY, founders=("a", "b"))
+    two = BootstrapStatus(EMPTY, founders=("a", "b"))
     step = step_of("a", {"a": BLANK, "b": BLANK, "c": two})
     assert step.action == "wait"
     assert "different initial servers (a, b)" in step.why
 
 
 def test_a_cluster_of_the_released_version_has_no_id_and_is_rejoined_all_the_same() -> None:
-    old = Standing(MEMBER, "", MEMBERS)
+    old = BootstrapStatus(MEMBER, "", MEMBERS)
     assert step_of("a", {"a": BLANK, "b": old, "c": old}).action == "rejoin"
     assert step_of("a", {"a": BLANK, "b": old, "c": STATE}).action == "rejoin"

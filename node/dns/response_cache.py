@@ -15,32 +15,32 @@ BYTES_MAX = 16 * 1024 * 1024
 KEPT_BYTES = 1_000
 """The approximate overhead per entry, in addition to the request and its reply."""
 
-Holds = Callable[[], bool]
+IsCurrent = Callable[[], bool]
 """Returns whether a dependency of a reply is unchanged. Called on every cache hit."""
 Make = Callable[[bytes], bytes]
 """Returns the reply for a two-byte request ID."""
 
 
-class Making:
+class ReplyRecipe:
     """The dependencies of a reply that is being built, and how to rebuild it."""
 
     def __init__(self) -> None:
-        self.sources: list[Holds] = []
+        self.sources: list[IsCurrent] = []
         self.make: Make | None = None
         """None: the same reply is sent again."""
 
 
-_making: ContextVar[Making | None] = ContextVar("making", default=None)
+_making: ContextVar[ReplyRecipe | None] = ContextVar("making", default=None)
 
 
-def begin() -> Making:
+def begin() -> ReplyRecipe:
     """Start recording the dependencies of the current reply."""
-    making = Making()
+    making = ReplyRecipe()
     _making.set(making)
     return making
 
 
-def note(holds: Holds) -> None:
+def note(holds: IsCurrent) -> None:
     """Record a dependency of the current reply."""
     if (making := _making.get()) is not None:
         making.sources.append(holds)
@@ -57,11 +57,11 @@ def repeat_by(make: Make) -> None:
         making.make = make
 
 
-class RepeatedQuestions:
+class ResponseCache:
     """Cached replies, keyed by the request message without its ID."""
 
     def __init__(self) -> None:
-        self._kept: dict[bytes, tuple[list[Holds], Make, Counter]] = {}
+        self._kept: dict[bytes, tuple[list[IsCurrent], Make, Counter]] = {}
         self._bytes = 0
 
     def find(self, message: bytes) -> bytes | None:
@@ -77,7 +77,7 @@ class RepeatedQuestions:
         counter.add()
         return make(message[:2])
 
-    def keep(self, message: bytes, reply: bytes, making: Making, counter: Counter) -> None:
+    def keep(self, message: bytes, reply: bytes, making: ReplyRecipe, counter: Counter) -> None:
         """Cache a reply, if it is cacheable."""
         if not making.sources or never in making.sources:
             return

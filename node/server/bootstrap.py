@@ -25,7 +25,7 @@ from raftstate.raft.membership import Member
 EMPTY, FOUNDED, JOINING, MEMBER = "empty", "founded", "joining", "member"
 
 
-class Standing(msgspec.Struct, frozen=True):
+class BootstrapStatus(msgspec.Struct, frozen=True):
     """A server's bootstrap status, as reported to other servers.
 
     `stage`: EMPTY (no Raft data), FOUNDED (initial entries, no election yet), JOINING (joining, no state yet) or
@@ -43,7 +43,7 @@ class Standing(msgspec.Struct, frozen=True):
         return any(member.id == server and member.voter for member in self.members)
 
 
-class AskStanding(Verb[Standing], frozen=True):
+class AskBootstrapStatus(Verb[BootstrapStatus], frozen=True):
     """Return a server's bootstrap status. Servers request it from each other before they bootstrap or join."""
 
     verb = "raft.standing"
@@ -63,7 +63,11 @@ class Step:
 
 
 def decide(
-    name: str, own: Standing, answers: Mapping[str, Standing], failures: Mapping[str, str], founders: frozenset[str]
+    name: str,
+    own: BootstrapStatus,
+    answers: Mapping[str, BootstrapStatus],
+    failures: Mapping[str, str],
+    founders: frozenset[str],
 ) -> Step:
     """Return the next step of the server `name`, which is EMPTY or FOUNDED.
 
@@ -95,7 +99,11 @@ def decide(
 
 
 def _found(
-    name: str, own: Standing, answers: Mapping[str, Standing], failures: Mapping[str, str], founders: frozenset[str]
+    name: str,
+    own: BootstrapStatus,
+    answers: Mapping[str, BootstrapStatus],
+    failures: Mapping[str, str],
+    founders: frozenset[str],
 ) -> Step:
     """Return the next step when no server has cluster state."""
     others = sorted(founders - {name})

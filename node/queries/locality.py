@@ -15,7 +15,7 @@ from raftstate.model.catalog import InstanceHealth, Node
 SAME_NODE, SAME_ZONE, SAME_REGION, ELSEWHERE = range(4)
 
 
-class Place(NamedTuple):
+class Location(NamedTuple):
     """A node with its zone and region. An empty value is unknown, and matches nothing."""
 
     node: str
@@ -23,24 +23,24 @@ class Place(NamedTuple):
     region: str = ""
 
 
-def place_of(node: str, meta: Mapping[str, str], locality: Mapping[str, str] | None = None) -> Place:
+def location_of(node: str, meta: Mapping[str, str], locality: Mapping[str, str] | None = None) -> Location:
     """Return the location of a node, or of a service on it that has its own locality."""
     own = locality or {}
     zone = own.get("Zone") or own.get("zone") or meta.get("zone", "")
-    return Place(node, zone, own.get("Region") or own.get("region") or meta.get("region", ""))
+    return Location(node, zone, own.get("Region") or own.get("region") or meta.get("region", ""))
 
 
-def place_of_node(node: Node) -> Place:
+def location_of_node(node: Node) -> Location:
     """Return a node's location."""
-    return place_of(node.node, node.meta)
+    return location_of(node.node, node.meta)
 
 
-def place_of_instance(row: InstanceHealth) -> Place:
+def location_of_instance(row: InstanceHealth) -> Location:
     """Return an instance's location."""
-    return place_of(row.node.node, row.node.meta, row.service.locality)
+    return location_of(row.node.node, row.node.meta, row.service.locality)
 
 
-def distance(here: Place, there: Place) -> int:
+def distance(here: Location, there: Location) -> int:
     """Return one of :data:`SAME_NODE`, :data:`SAME_ZONE`, :data:`SAME_REGION`, :data:`ELSEWHERE`."""
     if here.node == there.node:
         return SAME_NODE

@@ -20,11 +20,11 @@ WAIT_S = 10.0
 TRIALS_MAX = 100
 
 
-class Trials:
-    """The probes of one server's agents. ``tell`` is called with the node that has a probe pending."""
+class Probes:
+    """The probes of one server's agents. ``notify`` is called with the node that has a probe pending."""
 
-    def __init__(self, tell: Callable[[str], None]) -> None:
-        self._tell = tell
+    def __init__(self, notify: Callable[[str], None]) -> None:
+        self._notify = notify
         self._due: dict[str, list[TrialRequest]] = {}
         """By node."""
         self._asked: dict[str, asyncio.Future[TrialReply]] = {}
@@ -46,7 +46,7 @@ class Trials:
         answer: asyncio.Future[TrialReply] = asyncio.get_running_loop().create_future()
         self._asked[request.id] = answer
         self._due.setdefault(request.node, []).append(request)
-        self._tell(request.node)
+        self._notify(request.node)
         try:
             async with asyncio.timeout(WAIT_S):
                 return await answer

@@ -9,13 +9,13 @@ import pytest
 from node.config import ClusterConfig
 from node.config_file import load_config
 from node.host.data_dir import DataDir, DataDirBusy
-from node.kept_state import (
+from node.state_ownership import (
     WrongState,
     certified_name,
     keep_certified_name,
     load_config_of,
     open_data_dir,
-    refuse_foreign,
+    reject_foreign_data,
     take_over,
 )
 
@@ -93,16 +93,16 @@ def test_what_lies_in_the_way_stays(tmp_path: Path) -> None:
 def test_no_server_begins_on_data_of_consuls(tmp_path: Path, held: str) -> None:
     (tmp_path / held).mkdir(parents=True)
     with pytest.raises(WrongState, match="holds Consul data"):
-        refuse_foreign(tmp_path, "s1")
+        reject_foreign_data(tmp_path, "s1")
 
 
 def test_no_server_begins_beside_nodes_of_a_cluster_file(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "pictures").mkdir()
-    refuse_foreign(tmp_path, "s2")
+    reject_foreign_data(tmp_path, "s2")
     assert "which also contains: pictures" in caplog.text
     state(tmp_path, "s1")
     with pytest.raises(WrongState, match="holds the state of s1, which was configured by a cluster"):
-        refuse_foreign(tmp_path, "s2")
+        reject_foreign_data(tmp_path, "s2")
 
 
 def read(directory: Path, name: str) -> ClusterConfig:

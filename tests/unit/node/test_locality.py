@@ -10,7 +10,7 @@ from dnslib import QTYPE, DNSRecord
 
 from node.dns.answers import Zone
 from node.dns.instances import Instances, target_of
-from node.queries.nearness import ELSEWHERE, SAME_NODE, SAME_REGION, SAME_ZONE, Place, distance, place_of
+from node.queries.locality import ELSEWHERE, SAME_NODE, SAME_REGION, SAME_ZONE, Location, distance, location_of
 from raftstate.model.catalog import Check, InstanceHealth, ServiceInstance
 from raftstate.model.catalog import Node as NodeRow
 from tests.support.http_api import Node, serving
@@ -19,26 +19,26 @@ from tests.support.http_api import Node, serving
 @pytest.mark.parametrize(
     ("here", "there", "expected"),
     [
-        (Place("a"), Place("a"), SAME_NODE),
-        (Place("a", "z1"), Place("a", "z2"), SAME_NODE),
-        (Place("a", "z"), Place("b", "z"), SAME_ZONE),
-        (Place("a", "z", "r"), Place("b", "z", "r"), SAME_ZONE),
-        (Place("a", "z", "r"), Place("b", "z"), SAME_ZONE),
-        (Place("a", "z", "r1"), Place("b", "z", "r2"), ELSEWHERE),
-        (Place("a", "z1", "r"), Place("b", "z2", "r"), SAME_REGION),
-        (Place("a"), Place("b"), ELSEWHERE),
-        (Place("a", "", ""), Place("b", "", ""), ELSEWHERE),
+        (Location("a"), Location("a"), SAME_NODE),
+        (Location("a", "z1"), Location("a", "z2"), SAME_NODE),
+        (Location("a", "z"), Location("b", "z"), SAME_ZONE),
+        (Location("a", "z", "r"), Location("b", "z", "r"), SAME_ZONE),
+        (Location("a", "z", "r"), Location("b", "z"), SAME_ZONE),
+        (Location("a", "z", "r1"), Location("b", "z", "r2"), ELSEWHERE),
+        (Location("a", "z1", "r"), Location("b", "z2", "r"), SAME_REGION),
+        (Location("a"), Location("b"), ELSEWHERE),
+        (Location("a", "", ""), Location("b", "", ""), ELSEWHERE),
     ],
 )
-def test_distances(here: Place, there: Place, expected: int) -> None:
+def test_distances(here: Location, there: Location, expected: int) -> None:
     assert distance(here, there) == expected == distance(there, here)
 
 
 def test_a_services_own_locality_goes_before_its_nodes() -> None:
     meta = {"zone": "z1", "region": "r1"}
-    assert place_of("n", meta) == Place("n", "z1", "r1")
-    assert place_of("n", meta, {"Zone": "z2", "Region": "r2"}) == Place("n", "z2", "r2")
-    assert place_of("n", meta, {"Region": "r2"}) == Place("n", "z1", "r2")
+    assert location_of("n", meta) == Location("n", "z1", "r1")
+    assert location_of("n", meta, {"Zone": "z2", "Region": "r2"}) == Location("n", "z2", "r2")
+    assert location_of("n", meta, {"Region": "r2"}) == Location("n", "z1", "r2")
 
 
 async def fill(node: Node) -> None:
@@ -107,7 +107,7 @@ class _Directory:
         return name
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
-        here = Place("n7", "a")
+        here = Location("n7", "a")
         return Instances(target for row in self.rows if (target := target_of(row, "dc1", here)) is not None)
 
 
