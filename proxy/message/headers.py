@@ -11,11 +11,11 @@ from typing import Any, Final
 
 from mypy_extensions import i64
 
-from proxy.message.octets import COLON, FOLD, LOWER, has_translated_at, line_end
+from proxy.message.octets import COLON, FOLD, LOWER, SPACE, TAB, has_translated_at, line_end, octet_set, span_end
 
 Field = tuple[bytes, bytes]
 
-_NO_STARTS: Final[list[bytes]] = []
+_NOT_COLON: Final = octet_set(bytes(range(256)).replace(b":", b""))
 
 
 def folded(name: bytes) -> bytes:
@@ -23,24 +23,32 @@ def folded(name: bytes) -> bytes:
     return name.translate(FOLD)
 
 
+class _Pattern:
+    """A folded name, or prefix of names."""
+
+    def __init__(self, text: bytes, *, is_prefix: bool) -> None:
+        self.text = folded(text)
+        self.is_prefix = is_prefix
+
+
 class HeaderNames:
     """Header names and name prefixes to remove. Names are compared :func:`folded`, so no spelling slips through."""
 
     def __init__(self, names: Iterable[bytes], prefixes: Iterable[bytes] = ()) -> None:
-        self._starts = [_NO_STARTS] * 32
-        """How the lines with these names start, folded, by the low five bits of their first byte."""
-        for start in [folded(name) + b":" for name in names] + [folded(prefix) for prefix in prefixes]:
-            self._starts[start[0] & 31] = [*self._starts[start[0] & 31], start]
+        self._patterns: list[tuple[_Pattern, ...]] = [()] * 32
+        """By the low five bits of their first byte."""
+        patterns = [_Pattern(name, is_prefix=False) for name in names if name]
+        for pattern in patterns + [_Pattern(prefix, is_prefix=True) for prefix in prefixes]:
+            self._patterns[pattern.text[0] & 31] += (pattern,)
 
-    def includes(self, name: bytes) -> bool:
-        """Whether ``name`` is one of the names."""
-        return self.start_line(name + b":", 0)
-
-    def start_line(self, block: bytes, at: i64) -> bool:
-        """Whether the header line at this offset has one of the names."""
-        for start in self._starts[FOLD[block[at]] & 31]:  # noqa: SIM110 - a generator would cost more
-            if has_translated_at(block, at, start, FOLD):
-                return True
+    def includes(self, text: bytes, at: i64 = 0) -> bool:
+        """Whether the name at this offset, which ends with ``text`` or at a colon, is one of the names."""
+        first: i64 = text[at] if at < len(text) else 0
+        for pattern in self._patterns[FOLD[first] & 31]:
+            if has_translated_at(text, at, pattern.text, FOLD):
+                end = at + len(pattern.text)
+                if pattern.is_prefix or end == len(text) or text[end] == COLON:
+                    return True
         return False
 
 
@@ -63,9 +71,13 @@ class Headers:
         fields = self._fields
         if fields is None:
             fields = self._fields = []
-            for line in self.block().split(b"\r\n")[1:]:
-                name, _, value = line.partition(b":")
-                fields.append((name.lower(), value.strip(b" \t")))
+            block = self.block()
+            at: i64 = 0
+            while at < len(block):
+                colon = span_end(block, at + 2, _NOT_COLON)
+                end = line_end(block, colon)
+                fields.append((block[at + 2 : colon].translate(LOWER), _value(block, colon + 1, end)))
+                at = end
         return fields
 
     def block(self) -> bytes:
@@ -107,7 +119,7 @@ class Headers:
         at: i64 = 0
         while at < len(block):
             end = line_end(block, at + 2)
-            if names.start_line(block, at + 2):
+            if names.includes(block, at + 2):
                 pieces.append(block[run:at])
                 run = end
             at = end
@@ -152,7 +164,7 @@ class Headers:
             colon: i64 = at + 2 + len(name)
             end = line_end(block, at + 2)
             if colon < end and block[colon] == COLON and has_translated_at(block, at + 2, wanted, table):
-                found.append(block[colon + 1 : end].strip(b" \t"))
+                found.append(_value(block, colon + 1, end))
             at = end
         return found
 
@@ -161,6 +173,15 @@ def headers_of(fields: Iterable[Field]) -> Headers:
     """Return headers in both forms, to be added to messages. HTTP/1.1 keeps the case of their names."""
     given = list(fields)
     return Headers([(name.lower(), value) for name, value in given], _block_of(given))
+
+
+def _value(block: bytes, start: i64, end: i64) -> bytes:
+    """Return the value at these offsets, without the blanks around it."""
+    while start < end and (block[start] == SPACE or block[start] == TAB):
+        start += 1
+    while start < end and (block[end - 1] == SPACE or block[end - 1] == TAB):
+        end -= 1
+    return block[start:end]
 
 
 def _block_of(fields: list[Field]) -> bytes:

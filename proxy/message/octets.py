@@ -13,6 +13,7 @@ from mypy_extensions import i64
 
 CR: Final = 0x0D
 LF: Final = 0x0A
+TAB: Final = 0x09
 SPACE: Final = 0x20
 COLON: Final = 0x3A
 LOWER: Final = bytes(range(256)).lower()
@@ -23,8 +24,6 @@ ALPHANUMERIC: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123
 
 _EACH_01: Final = 0x0101010101010101
 _EACH_20: Final = 0x2020202020202020
-_EACH_80: Final = -0x7F7F7F7F7F7F7F80
-"""0x80 in each byte of a signed word."""
 
 
 def octet_set(members: bytes) -> bytes:
@@ -50,8 +49,10 @@ def printable_end(data: bytes, at: i64) -> i64:
         # Eight bytes at a time. The first byte outside the range gets its top bit set by subtracting 0x20 or by
         # adding 1. Bytes inside the range do not, and they pass no carry on.
         word = read_i64_le(data, at)
-        if ((word - _EACH_20) | (word + _EACH_01)) & _EACH_80:
-            break
+        outside = ((word - _EACH_20) | (word + _EACH_01)) >> 7 & _EACH_01
+        if outside:
+            before = (outside - 1) & ~outside & _EACH_01  # 1 in each byte before that one
+            return at + (before * _EACH_01 >> 56 & 0xFF)  # the product's top byte is their sum
         at += 8
     while at < size:
         octet: i64 = data[at]

@@ -84,8 +84,8 @@ def _kind_of(name: bytes) -> int:
 
 def is_connection_login(value: bytes) -> bool:
     """Whether credentials or challenges use an authentication scheme that holds for the whole connection."""
-    if value.startswith(b"Bearer ") and b"," not in value:
-        return False  # searching a token would take microseconds
+    if ord(",") not in value:
+        return _LOGIN_OF_CONNECTION.match(value) is not None  # searching a long token would take microseconds
     return _LOGIN_OF_CONNECTION.search(value) is not None
 
 

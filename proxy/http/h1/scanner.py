@@ -41,10 +41,18 @@ _DIGITS_MAX: Final = 15
 _UNUSUAL: Final = -1
 """The kind of a header that only the full parser handles."""
 _UNUSUAL_NAMES: Final = (b"upgrade", b"expect", b"proxy-connection")
-_NAMES_BY_LENGTH: Final = [
-    [name for name in heads.KINDS if len(name) == length] for length in range(max(map(len, heads.KINDS)) + 1)
-]
-_KINDS: Final = {name: _UNUSUAL if name in _UNUSUAL_NAMES else kind for name, kind in heads.KINDS.items()}
+_NAMES: Final = [b"", *heads.KINDS]
+_KINDS: Final = [_UNUSUAL if name in _UNUSUAL_NAMES else heads.KINDS.get(name, heads.PLAIN) for name in _NAMES]
+
+
+def _slot(length: i64, first: i64) -> i64:
+    """Return a hash of a name's length and first letter in either case. It differs for each of :data:`_NAMES`."""
+    return length << 5 | first & 31
+
+
+_SLOTS: Final = {_slot(len(name), name[0]): number for number, name in enumerate(_NAMES) if name}
+_NUMBER_IN_SLOT: Final = bytes([_SLOTS.get(slot, 0) for slot in range(max(_SLOTS) + 1)])
+assert len(_SLOTS) == len(heads.KINDS)
 
 
 class HeadScanner:
@@ -172,11 +180,13 @@ def _method_at(data: bytes, at: i64) -> bytes | None:
 
 def _kind_at(data: bytes, start: i64, end: i64) -> i64:
     """Return the kind of the header whose name is at these offsets."""
-    if end - start < len(_NAMES_BY_LENGTH):
-        for name in _NAMES_BY_LENGTH[end - start]:
-            if has_translated_at(data, start, name, FOLD):
-                return _KINDS[name] if has_translated_at(data, start, name, LOWER) else _UNUSUAL
-    return heads.PLAIN
+    slot = _slot(end - start, data[start])
+    number = _NUMBER_IN_SLOT[slot] if slot < len(_NUMBER_IN_SLOT) else 0
+    if not number:
+        return heads.PLAIN
+    if has_translated_at(data, start, _NAMES[number], LOWER):
+        return _KINDS[number]
+    return _UNUSUAL if has_translated_at(data, start, _NAMES[number], FOLD) else heads.PLAIN
 
 
 def _is_word(data: bytes, start: i64, end: i64, word: bytes) -> bool:

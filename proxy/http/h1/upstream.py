@@ -509,4 +509,6 @@ def joined(pieces: list[bytes]) -> list[bytes]:
     size = 0
     for piece in pieces:
         size += len(piece)
-    return [b"".join(pieces)] if size <= _JOIN_BYTES else pieces
+    if size > _JOIN_BYTES:
+        return pieces
+    return [pieces[0] + pieces[1] if len(pieces) == 2 else b"".join(pieces)]
