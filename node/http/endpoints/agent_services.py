@@ -109,9 +109,9 @@ async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
     given = request.query.get("replace-existing-checks")
     if given:
         query_bool(request, "replace-existing-checks")
-    anew = given in ("", "true")  # Consul accepts no other spelling of true here
+    replace_checks = given in ("", "true")  # Consul accepts no other spelling of true here
     permit(request, *registration_needs(ctx.agent, definition))
-    await ctx.agent.registrations.register_service(definition, replace_checks=anew)
+    await ctx.agent.registrations.register_service(definition, replace_checks=replace_checks)
     return empty()
 
 

@@ -235,7 +235,7 @@ class Connection(asyncio.Protocol):
         self.take(response, ends=ends)
 
     async def make(self, head: Head, body: Body) -> tuple[bytes, bool]:
-        """Run a request's handler; return the answer's bytes, and whether the connection ends with them.
+        """Run a request's handler; return the response's bytes, and whether to close the connection after them.
 
         Raises Parked.
         """
@@ -258,7 +258,7 @@ class Connection(asyncio.Protocol):
         return made
 
     def take(self, response: bytes, *, ends: bool) -> None:
-        """Send the answer of the current request, then go on with the next one."""
+        """Send the response to the current request, then continue with the next request."""
         self._busy = False
         self._send(response, ends=ends)
         self._serve()
@@ -270,7 +270,7 @@ class Connection(asyncio.Protocol):
             self._listener.request_log.record(Exchange(head.method, path, path_of(head.match), self._peer, status))
 
     def again(self, head: Head) -> None:
-        """Run the handler of a parked request whose time is up."""
+        """Run the handler of a parked request that has timed out."""
         self._run_handler(head, Body(b"", waits=False))
 
     def _send(self, response: bytes, *, ends: bool) -> None:
@@ -312,12 +312,12 @@ class Connection(asyncio.Protocol):
 
     @property
     def closing(self) -> bool:
-        """Whether the listener is shutting down: the next answer must say that the connection ends."""
+        """Whether the listener is shutting down, so that the next response must close the connection."""
         return self._listener.closing
 
     @property
     def task(self) -> asyncio.Task[None] | None:
-        """The task that answers the current request, if it has one."""
+        """The task that is handling the current request, if any."""
         return self._task
 
     def served_by_aiohttp(self) -> bool:

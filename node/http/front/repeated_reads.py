@@ -80,7 +80,7 @@ def again(memo: Memo, ask: Ask) -> bytes | None:
         context = memo.context
         result = ask(memo.name, memo.params) if context is None else context.run(ask, memo.name, memo.params)
     except NodeError:
-        return None  # the handler will get the same error, and turns it into an answer
+        return None  # the handler will get the same error and send the response
     if result is None or not (result.raw is memo.raw or result.raw == memo.raw):
         return None
     memo.repeated.add()

@@ -260,7 +260,7 @@ async def test_a_request_that_comes_while_an_answer_is_made_waits_for_the_next()
 async def test_the_event_loop_runs_between_batches_of_answers() -> None:
     query, log = Query(), list[str]()
     lot, head = Parking(query.newer), head_of()
-    count = parking.ANSWERS_A_TURN * 10
+    count = parking.RESPONSES_PER_ITERATION * 10
     for number in range(count):
         lot.enter(cast(Connection, Reader(str(number), log, [b"x"] * 2)), head, parked())
     await eventually(lambda: query.calls)
@@ -271,5 +271,5 @@ async def test_the_event_loop_runs_between_batches_of_answers() -> None:
         await asyncio.sleep(0)
         most = max(most, len(log) - before)
     assert len(log) == count + 1
-    assert most <= parking.ANSWERS_A_TURN + 1, f"{most} answers were given in one turn of the loop"
+    assert most <= parking.RESPONSES_PER_ITERATION + 1, f"{most} answers were given in one turn of the loop"
     await lot.close()
