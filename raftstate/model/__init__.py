@@ -1,4 +1,4 @@
-"""Types shared by the packages: service instance, check, intention, SPIFFE id, roots, sidecar configuration.
+"""Types that all packages share: service instances, checks, intentions, SPIFFE IDs, CA roots, sidecar configuration.
 
-Values only: no I/O, no clock, no behaviour beyond parsing and naming.
+These are plain values: no I/O, no clock, and no behaviour beyond parsing and naming.
 """

@@ -1,4 +1,4 @@
-"""Tokens, roles and policies as the state keeps them. Of a secret there are its hash and its sealed form."""
+"""Stored ACL tokens, roles and policies. A token's secret is stored only hashed and encrypted."""
 
 from __future__ import annotations
 
@@ -11,35 +11,35 @@ from raftstate.model.clean import Name
 from raftstate.model.wire import Row, Wire
 
 ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"
-"""Accessor id of the token that a request without one is taken to show (Consul's)."""
+"""Accessor ID of the token that applies to requests without one. The same as Consul's."""
 MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
-"""Id of the policy that grants everything (Consul's ``global-management``)."""
+"""ID of the policy that grants everything (Consul's ``global-management``)."""
 READ_ONLY_ID = "00000000-0000-0000-0000-000000000002"
-"""Id of the policy that grants every read but those of the access control itself (``builtin/global-read-only``)."""
+"""ID of the policy that grants read access to everything except ACLs (``builtin/global-read-only``)."""
 
 
 class ServiceIdentity(Wire, frozen=True):
-    """Grants what an instance of a service and its sidecar need."""
+    """Grants the permissions that a service instance and its sidecar need."""
 
     service_name: Name
     datacenters: tuple[str, ...] = ()
 
 
 class NodeIdentity(Wire, frozen=True):
-    """Grants what an agent of that name needs."""
+    """Grants the permissions that the agent of the named node needs."""
 
     node_name: Name
     datacenter: str = ""
 
 
 class TemplateVariables(Wire, frozen=True):
-    """What fills a policy template in."""
+    """The variables of a policy template."""
 
     name: Name = msgspec.field(default="", name="name")
 
 
 class TemplatedPolicy(Wire, frozen=True):
-    """Grants what a builtin template says, such as ``builtin/service``, for one name."""
+    """Grants the permissions of a built-in template, such as ``builtin/service``, for one name."""
 
     template_name: str
     template_variables: TemplateVariables | None = None
@@ -47,7 +47,7 @@ class TemplatedPolicy(Wire, frozen=True):
 
 
 class Policy(Row, frozen=True):
-    """Rules under a name. ``rules`` is the text as it was written; it is compiled where it is enforced."""
+    """A named set of rules. ``rules`` is the original text; it is compiled where it is enforced."""
 
     id: str
     name: str
@@ -57,7 +57,7 @@ class Policy(Row, frozen=True):
 
 
 class Role(Wire, frozen=True):
-    """Policies and identities under a name. ``policies`` are ids; those of deleted policies mean nothing."""
+    """A named set of policies and identities. ``policies`` holds IDs; those of deleted policies are ignored."""
 
     id: str
     name: str
@@ -71,16 +71,16 @@ class Role(Wire, frozen=True):
 
 
 class Token(Wire, frozen=True):
-    """An access token. ``policies`` and ``roles`` are ids; those of deleted ones mean nothing."""
+    """An ACL token. ``policies`` and ``roles`` hold IDs; those of deleted ones are ignored."""
 
     accessor_id: str
     secret_hash: str
     """Lower-case hex SHA-256 of the secret; empty for the anonymous token, which has none."""
     document: dict[str, Any] = {}
-    """Of rows that an older version wrote; not read."""
+    """Present in rows written by an older release; never read."""
     create_time: str = ""
     expiration_time: str = ""
-    """RFC 3339; empty: never."""
+    """RFC 3339; empty if the token never expires."""
     create_index: int = 0
     modify_index: int = 0
     description: str = ""
@@ -92,30 +92,30 @@ class Token(Wire, frozen=True):
     sealed_secret: bytes = b""
     """The secret, encrypted under the cluster key; empty for tokens that an older version wrote."""
     auth_method: str = ""
-    """The auth method by which its bearer logged in; empty for other tokens."""
+    """The auth method that issued the token at login; empty for other tokens."""
     templated_policies: tuple[TemplatedPolicy, ...] = ()
 
 
 class Bootstrap(Row, frozen=True):
-    """That access control was begun, and when last: ``modify_index`` is what a reset has to name."""
+    """Records the last ACL bootstrap. A reset must name its ``modify_index``."""
 
     accessor_id: str
 
 
 class Grants(Wire, frozen=True):
-    """All that a token stands for, its roles opened: what an `Authorizer` is made of."""
+    """Everything that a token grants, with its roles expanded: the input of an `Authorizer`."""
 
     accessor_id: str
     expiration_time: str = ""
     rules: tuple[str, ...] = ()
-    """Texts of its policies, in the order of their ids, and of its templated ones."""
+    """The rules of its policies, ordered by ID, and of its templated policies."""
     service_identities: tuple[ServiceIdentity, ...] = ()
     node_identities: tuple[NodeIdentity, ...] = ()
 
 
 def expired(expiration_time: str, now: datetime.datetime) -> bool:
-    """Whether a token's time has passed; one that cannot be read has."""
+    """Whether a token has expired. An unparsable time counts as expired."""
     try:
         return datetime.datetime.fromisoformat(expiration_time) <= now
-    except (ValueError, TypeError):  # no time, or one without an offset
+    except (ValueError, TypeError):  # not a time, or a time without a UTC offset
         return True

@@ -10,11 +10,11 @@ LOOPBACK = "127.0.0.1"
 EVERY_ADDRESS = frozenset(("0.0.0.0", "::"))
 
 _PASSWORD = re.compile(r"^(\s*[a-zA-Z][a-zA-Z0-9+.-]*://[^/?#@:\[\]]*:)(?:[^/?#]*|(?!\d+[/?#]).*)@", re.DOTALL)
-"""The beginning of an URL with a password, which may have a slash that should have been escaped."""
+"""The start of a URL up to the end of its password, which may contain an unescaped slash."""
 
 
 def without_password(url: str) -> str:
-    """Return an URL as it may be shown: ``***`` stands for its password."""
+    """Return a URL that is safe to display, with ``***`` in place of its password."""
     return _PASSWORD.sub(r"\1***@", url)
 
 
@@ -24,10 +24,11 @@ def host_port(host: str, port: int | str) -> str:
 
 
 def listen_address(config: Mapping[str, object], registered: str, node_address: str) -> str:
-    """Return ``bind_address`` of the proxy's ``config``, else the instance's ``registered`` address, else all of the
-    host's addresses; Consul has the same order.
+    """Return the address on which a proxy listens.
 
-    ``node_address`` is the agent's own. A node on loopback is reached from its host alone, and so are its sidecars.
+    As in Consul, this is ``bind_address`` from ``config``, else the instance's ``registered`` address, else all
+    addresses of the host. ``node_address`` is the agent's address: if it is on loopback, the node is reachable only
+    locally, and so are its sidecars.
     """
     given = config.get("bind_address")
     if isinstance(given, str) and given:
@@ -45,7 +46,7 @@ def listen_address(config: Mapping[str, object], registered: str, node_address: 
 
 
 def is_ip(text: str) -> bool:
-    """Whether a text is an IP address, and not a name or nothing."""
+    """Whether a string is an IP address."""
     try:
         ipaddress.ip_address(text)
     except ValueError:
@@ -54,7 +55,7 @@ def is_ip(text: str) -> bool:
 
 
 def is_network(text: str) -> bool:
-    """Whether a text is an IP address or a network of them, such as ``10.0.0.0/8``."""
+    """Whether a string is an IP address or a network such as ``10.0.0.0/8``."""
     try:
         ipaddress.ip_network(text, strict=False)
     except ValueError:
@@ -63,5 +64,5 @@ def is_network(text: str) -> bool:
 
 
 def is_loopback(text: str) -> bool:
-    """Whether a text is an IP address that only this host reaches."""
+    """Whether a string is a loopback IP address."""
     return is_ip(text) and ipaddress.ip_address(text).is_loopback

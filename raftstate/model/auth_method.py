@@ -1,4 +1,4 @@
-"""Ways to log in with another system's token, and the rules that say what the bearer gets for it."""
+"""Auth methods, which exchange another system's JWT for an ACL token, and their binding rules."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ LOCAL, GLOBAL = "local", "global"
 
 
 class MethodConfig(Wire, frozen=True, omit_defaults=True):
-    """How another system's tokens are checked, in Consul's fields. A leeway is a Go duration or nanoseconds."""
+    """How an auth method verifies JWTs, with Consul's field names. A leeway is a Go duration or nanoseconds."""
 
     jwt_supported_algs: tuple[str, ...] = msgspec.field(default=(), name="JWTSupportedAlgs")
     bound_audiences: tuple[str, ...] = ()
     claim_mappings: dict[str, str] = {}
-    """Claim (a name, or a JSON pointer) to the name under ``value.`` that binding rules know it by."""
+    """Maps a claim (a name or a JSON pointer) to its name under ``value.`` in binding rules."""
     list_claim_mappings: dict[str, str] = {}
     """The same for claims that are lists, under ``list.``."""
     oidc_discovery_url: str = msgspec.field(default="", name="OIDCDiscoveryURL")
@@ -34,16 +34,16 @@ class MethodConfig(Wire, frozen=True, omit_defaults=True):
 
     oidc_client_id: str = msgspec.field(default="", name="OIDCClientID")
     oidc_client_secret: str = msgspec.field(default="", name="OIDCClientSecret")
-    """Empty in the state, which has it sealed: `AuthMethod.sealed_secret`."""
+    """Empty in the stored row, which holds it encrypted in `AuthMethod.sealed_secret`."""
     oidc_scopes: tuple[str, ...] = msgspec.field(default=(), name="OIDCScopes")
     oidc_acr_values: tuple[str, ...] = msgspec.field(default=(), name="OIDCACRValues")
     oidc_client_use_pkce: bool | None = msgspec.field(default=None, name="OIDCClientUsePKCE")
-    """None: yes."""
+    """None means true."""
     allowed_redirect_uris: tuple[str, ...] = msgspec.field(default=(), name="AllowedRedirectURIs")
 
 
 class AuthMethod(Row, frozen=True):
-    """Whose tokens are taken, and what the cluster's own token is like that is given for one."""
+    """Which JWTs are accepted at login, and the properties of the ACL tokens issued for them."""
 
     name: str
     type: str
@@ -64,16 +64,16 @@ BIND_TYPES = (SERVICE, NODE, ROLE, POLICY, TEMPLATED_POLICY)
 
 
 class BindingRule(Row, frozen=True):
-    """Gives bearers whose claims match a selector an identity, a role or a policy."""
+    """Grants an identity, a role or a policy to logins whose claims match a selector."""
 
     id: str
     auth_method: str
     bind_type: str
     """One of `BIND_TYPES`."""
     bind_name: str
-    """Its name, with ``${value.…}`` for claims."""
+    """The name to bind; ``${value.…}`` inserts a claim."""
     bind_vars: TemplateVariables | None = None
-    """Variables of a templated policy, with ``${value.…}`` too."""
+    """Variables of a templated policy; these may use ``${value.…}`` too."""
     selector: str = ""
-    """A filter expression over ``value`` and ``list``; empty: all bearers."""
+    """A filter expression over ``value`` and ``list``; empty matches every login."""
     description: str = ""

@@ -1,4 +1,4 @@
-"""Autopilot: how dead servers are cleaned up, and when a server counts as well."""
+"""Autopilot settings: dead server cleanup and server health."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ class AutopilotConfig(Row, frozen=True):
     """
 
     cleanup_dead_servers: bool = True
-    """Whether a server that has been dead for ``liveness.remove_server_after`` leaves the membership by itself."""
+    """Whether a server is removed automatically after it has been dead for ``liveness.remove_server_after``."""
     max_trailing_logs: int = 250
-    """A server further behind the leader, in log entries, is not healthy."""
+    """A server that lags the leader by more log entries than this is unhealthy."""
     min_quorum: int = 3
-    """A voter is not cleaned up when fewer voters than this would be left: a restart should find its place kept."""
+    """Cleanup never leaves fewer voters than this, so that a restarted server is still a member."""

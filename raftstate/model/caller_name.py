@@ -1,8 +1,8 @@
-"""The server name (SNI) that a sidecar gives when it dials another: a hint of who calls.
+"""The server name (SNI) that a sidecar sends when it connects to another, as a hint of who the caller is.
 
-An Envoy sorts its callers by it before the handshake, so that it can end the connections of one and of no other. It
-proves nothing, and nothing is decided by it: who calls is what the certificate says. Names are hashed, so that any
-of them fits a DNS label (RFC 1035: 63 bytes, letters and digits) and none is shown on the wire.
+Envoy groups connections by SNI before the handshake, which lets it close one caller's connections and keep the rest.
+The name is never used for authorization: only the certificate identifies the caller. Names are hashed so that they
+fit a DNS label (RFC 1035: 63 letters and digits) and are not exposed on the wire.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ _LABEL_BYTES = 16
 
 
 def caller_name(service: str, instance: str) -> str:
-    """Return the server name of an instance's calls."""
+    """Return the SNI that an instance sends."""
     return f"{_label(service, instance)}.{service_domain(service)}"
 
 
 def service_domain(service: str) -> str:
-    """Return the domain in which the names of a service's instances are."""
+    """Return the parent domain of the SNI names of a service's instances."""
     return f"{_label(service)}.{DOMAIN}"
 
 
 def _label(*parts: str) -> str:
-    # Each part after its length: no two lists of parts read the same.
+    # Length prefixes keep different lists of parts from encoding to the same text.
     text = "".join(f"{len(part)}:{part}" for part in parts)
     digest = hashlib.sha256(text.encode()).digest()[:_LABEL_BYTES]
     return base64.b32encode(digest).decode().rstrip("=").lower()

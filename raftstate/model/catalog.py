@@ -1,4 +1,4 @@
-"""Catalog rows: nodes, service instances and health checks, as Consul's API shows them."""
+"""Catalog rows in the format of Consul's API: nodes, service instances and health checks."""
 
 from __future__ import annotations
 
@@ -10,26 +10,26 @@ from raftstate.model.wire import Row, Wire
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 STATUSES = (PASSING, WARNING, CRITICAL)
 TOKEN_CHECK_SUFFIX = ":acl-token"  # noqa: S105 - no secret
-"""Ends the id of the check that a sidecar has while its ACL token is rejected."""
+"""ID suffix of the check that a sidecar has while its ACL token is rejected."""
 ENVOY_NOTE = "Envoy"
-"""The notes of the stream check of a sidecar that is an Envoy."""
+"""The ``Notes`` of the stream check of an Envoy sidecar."""
 SERF_HEALTH = "serfHealth"
 """Consul's name of the node liveness check; every registered agent node has one."""
 NODE_WARNING = "_node_warning:"
-"""Begins the ids of checks by which a node warns its operators. They do not count for the health of its services."""
+"""ID prefix of checks that carry a node's warnings for operators. They do not affect service health."""
 KIND_TYPICAL, KIND_CONNECT_PROXY = "", "connect-proxy"
 KIND_API_GATEWAY, KIND_INGRESS_GATEWAY = "api-gateway", "ingress-gateway"
 GATEWAYS = (KIND_API_GATEWAY, KIND_INGRESS_GATEWAY)
-"""Kinds of instances at which calls come in from outside of the mesh."""
+"""The kinds of ingress gateway."""
 KIND_TERMINATING_GATEWAY = "terminating-gateway"
-"""The kind of those that lead calls out."""
+"""The kind of egress gateway."""
 ALL_GATEWAYS = (*GATEWAYS, KIND_TERMINATING_GATEWAY)
 SIDECAR_SUFFIX = "-sidecar-proxy"
-"""Ends the id and the name of a sidecar that has none of its own."""
+"""Suffix of a sidecar's default ID and name."""
 
 
 class Node(Row, frozen=True):
-    """A host that runs an agent (or one registered from outside through the catalog API)."""
+    """A host that runs an agent, or an external node registered through the catalog API."""
 
     node: str
     address: str
@@ -47,23 +47,25 @@ class Weights(Wire, frozen=True):
 
 
 class Upstream(Wire, frozen=True):
-    """One upstream of a sidecar: a local listener that leads to a service elsewhere."""
+    """One upstream of a sidecar: a local listener that forwards to another service."""
 
     destination_name: Name = ""
-    """The service to reach; empty when it is to be found by ``destination_port`` (Lictor's NAME:PORT form)."""
+    """The destination service; empty if it is looked up by ``destination_port`` (Lictor's NAME:PORT form)."""
     destination_type: str = ""
-    """``service`` or ``prepared_query``; empty for a service, if a registration through the catalog says nothing."""
+    """``service`` or ``prepared_query``. A catalog registration may leave it empty, which means ``service``."""
     local_bind_address: Host = ""
-    """Empty for 127.0.0.1: clients compare a registration with what they sent."""
+    """Empty means 127.0.0.1. The default is not filled in, because clients compare what they read with what they
+    sent.
+    """
     local_bind_port: int = 0
     upstream_name: str = ""
-    """The name of the environment variables (``backend`` -> ``BACKEND_ADDR``); defaults to destination_name."""
+    """The stem of the environment variables (``backend`` -> ``BACKEND_ADDR``); defaults to ``destination_name``."""
     destination_port: int = 0
     config: dict[str, Any] = {}
 
     @property
     def label(self) -> str:
-        """What the sidecar calls it."""
+        """The upstream's name in the sidecar."""
         return self.upstream_name or self.destination_name
 
     @property
@@ -73,7 +75,7 @@ class Upstream(Wire, frozen=True):
 
 
 class ServiceProxy(Wire, frozen=True):
-    """What a connect-proxy instance stands in front of, and what it dials."""
+    """The local service of a connect-proxy instance, and its upstreams."""
 
     destination_service_name: Name = ""
     destination_service_id: Name = ""
@@ -105,8 +107,10 @@ class ServiceInstance(Row, frozen=True):
 
 
 def serves_gateway(service: ServiceInstance, instance_kind: str, instance_name: str) -> bool:
-    """Whether ``service`` is what a gateway's process registers beside the gateway. ``instance_kind`` and
-    ``instance_name`` are those of the instance with the id ``service.proxy.destination_service_id``."""
+    """Whether ``service`` is the proxy that a gateway process registers alongside the gateway.
+
+    ``instance_kind`` and ``instance_name`` describe the instance ``service.proxy.destination_service_id``.
+    """
     proxy = service.proxy
     return (
         proxy is not None
@@ -138,7 +142,7 @@ class Check(Row, frozen=True):
 
 
 class CatalogService(Row, frozen=True):
-    """An instance with its node in one flat row, as ``/v1/catalog/service/:name`` shows it."""
+    """An instance and its node in one flat row, as returned by ``/v1/catalog/service/:name``."""
 
     id: str
     """The node's id."""
@@ -194,7 +198,7 @@ def flat(node: Node, row: ServiceInstance) -> CatalogService:
 
 
 class InstanceHealth(Wire, frozen=True):
-    """An instance with its node and all checks that decide its health (its own and the node's)."""
+    """An instance with its node and all checks that determine its health: its own and the node's."""
 
     node: Node
     service: ServiceInstance
@@ -216,7 +220,7 @@ class InstanceHealth(Wire, frozen=True):
 
 
 class CatalogNode(Wire, frozen=True):
-    """A node and all instances on it by id, as ``/v1/catalog/node/:node`` shows it."""
+    """A node and its instances by ID, as returned by ``/v1/catalog/node/:node``."""
 
     node: Node
     services: dict[str, ServiceInstance]

@@ -1,4 +1,4 @@
-"""The certificate authority's public side: roots, leaves, revocations."""
+"""The mesh CA's data: roots, leaf certificates, revocations and configuration."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class CARoot(Row, frozen=True):
 
 
 class CARoots(Wire, frozen=True):
-    """The trust bundle as ``/v1/connect/ca/roots`` shows it."""
+    """The trust bundle, as returned by ``/v1/connect/ca/roots``."""
 
     active_root_id: str = ""
     trust_domain: str = ""
@@ -33,7 +33,7 @@ class CARoots(Wire, frozen=True):
 
 
 class Leaf(Row, frozen=True):
-    """A leaf certificate with its key, as ``/v1/agent/connect/ca/leaf/:service`` shows it (loopback only)."""
+    """A leaf certificate and its key, as returned by ``/v1/agent/connect/ca/leaf/:service`` (loopback only)."""
 
     serial_number: str
     cert_pem: str
@@ -46,9 +46,9 @@ class Leaf(Row, frozen=True):
 
 
 class Revocation(Row, frozen=True):
-    """A withdrawn identity. ``kind`` is ``instance``, ``service`` or ``serial``; ``value`` names it.
+    """A revoked identity. ``kind`` is ``instance``, ``service`` or ``serial``; ``value`` names it.
 
-    For ``instance``, ``value`` is the instance id (any service's), unless ``service`` narrows it.
+    For ``instance``, ``value`` matches that instance ID in any service, unless ``service`` is set.
     """
 
     kind: str
@@ -59,18 +59,18 @@ class Revocation(Row, frozen=True):
 
 
 class CAConfig(Row, frozen=True):
-    """The authority's configuration, as ``/v1/connect/ca/configuration`` shows it (plus the trust domain)."""
+    """The CA configuration, as returned by ``/v1/connect/ca/configuration``, plus the trust domain."""
 
     provider: str = "consul"
     config: dict[str, Any] = {}
     state: dict[str, str] = {}
     force_without_cross_signing: bool = False
     trust_domain: str = ""
-    """Made once, with the first configuration; later configurations keep it."""
+    """Generated with the first configuration and never changed."""
 
 
 class SigningMaterial(Wire, frozen=True):
-    """The active root with its sealed key. Only the authority on a server may ask for it."""
+    """The active root and its encrypted key. Only the CA on a server may request it."""
 
     root: CARoot
     sealed_key: bytes

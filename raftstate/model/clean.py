@@ -1,7 +1,7 @@
-"""Types of fields that people fill with more than they mean, such as blanks around a name. Pure.
+"""Field types whose input needs cleaning, such as names with surrounding whitespace. Pure.
 
-For Python and msgspec they are texts. `node.input.consul_json` reads a request's and a file's values of such a field
-by the functions here; what is stored is clean.
+To Python and msgspec they are plain strings. `node.input.consul_json` passes such fields of requests and files
+through the functions here, so stored values are clean.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from raftstate.model.input_warnings import tolerated, warn
 
 NAME, HOST, ADDRESS, TAGGED_ADDRESS = "a name", "a host", "an address", "a tagged address"
 Name = Annotated[str, NAME]
-"""A name. Blanks around it mean nothing."""
+"""A name. Surrounding whitespace is removed."""
 Host = Annotated[str, HOST]
-"""An IP address or a host's name, without anything else."""
+"""A bare IP address or hostname."""
 Address = Annotated[str, ADDRESS]
 """The address of a service or node. Anything but a `Host`, such as a URL, is stored with a warning."""
 TaggedAddress = Annotated[str, TAGGED_ADDRESS]
@@ -28,7 +28,7 @@ _USER_OR_QUERY = re.compile(r"(?:(?<=://)|^(?!.*://)).*@|\?.*", re.DOTALL)
 
 
 def clean_name(value: Any) -> Any:
-    """Return a name without the blanks around it; another value as it is."""
+    """Strip whitespace from a string; return any other value unchanged."""
     return value.strip() if isinstance(value, str) else value
 
 
@@ -51,7 +51,7 @@ def clean_host(value: Any) -> Any:
 
 
 def clean_address(value: Any) -> Any:
-    """As `clean_tagged_address`, with a warning for a string that is not a host."""
+    """Like `clean_tagged_address`, but warn about a string that is not a host."""
     if isinstance(value, str) and bare_host(value) is None:
         warn(f"Address {_not_a_host(value)}. It is stored as given, but left out of DNS and Prometheus targets")
     return clean_tagged_address(value)
@@ -68,12 +68,12 @@ def _not_a_host(text: str) -> str:
     shown = repr(text[:80])
     if "/" in text:
         host = re.split(r"[/:]", text.rpartition("://")[2])[0][:80] or "10.0.0.1"
-        return f"{shown} is not an IP address or hostname: leave out scheme, port and path, as in {host}"
+        return f"{shown} is not an IP address or hostname: omit the scheme, port and path, as in {host}"
     if re.search(r":[0-9]+$", text):
-        return f"{shown} has a port: give the address alone, as in 10.0.0.1, and the port in its own field"
+        return f"{shown} has a port: specify only the address, as in 10.0.0.1, and put the port in its own field"
     return f"{shown} is not an IP address or hostname"
 
 
 def is_clean_host(value: Any) -> bool:
-    """Whether `clean_host` returns the value as it is; of an IPv6 address it is not known."""
+    """Whether `clean_host` certainly returns the value unchanged. Always False for an IPv6 address."""
     return not isinstance(value, str) or not _NOT_IN_HOST.search(value)

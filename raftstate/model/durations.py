@@ -19,9 +19,10 @@ _NANOSECONDS_PER_MS = 1_000_000
 
 
 def parse_duration_s(value: str | int | float) -> float:
-    """Return seconds. A string is Go's form (``1h30m``, ``15.0s``, ``0``); a number is nanoseconds.
+    """Return a duration in seconds. A string is in Go's format (``1h30m``, ``15.0s``, ``0``); a number is
+    nanoseconds.
 
-    Raises :class:`ValueError` whose text repeats what was given.
+    Raises :class:`ValueError`, which quotes the input.
     """
     if isinstance(value, bool):
         raise ValueError(f"invalid duration {value!r}")
@@ -42,7 +43,7 @@ def parse_duration_s(value: str | int | float) -> float:
 
 
 def stored_duration_s(value: str | int | float) -> float:
-    """As `parse_duration_s`, except that a number below 1000 is seconds, as in Consul's LockDelay."""
+    """Like `parse_duration_s`, except that a number below 1000 is seconds, as in Consul's LockDelay."""
     if isinstance(value, str | bool) or not abs(value) < _SECONDS_BELOW:
         return parse_duration_s(value)
     return float(value)

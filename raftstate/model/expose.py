@@ -1,4 +1,4 @@
-"""Paths that a sidecar serves without mutual TLS, for checks and monitoring: Consul's ``Expose``."""
+"""Paths that a sidecar serves without mTLS, for health checks and monitoring: Consul's ``Expose``."""
 
 from __future__ import annotations
 
@@ -6,23 +6,24 @@ from raftstate.model.wire import Wire
 
 PATHS_MAX = 32
 CONNECTIONS_MAX = 256
-"""Open connections of a port with exposed paths, whose callers nobody knows; further ones are closed."""
+"""Maximum open connections on a port with exposed paths, whose clients are unauthenticated. Excess ones are closed.
+"""
 IDLE_S = 60.0
-"""How long one of them may stay open between two requests."""
+"""Idle timeout of those connections."""
 
 
 class ExposedPath(Wire, frozen=True):
-    """A path of the app that anybody may ask for, at a port of its own."""
+    """An application path that anyone may request, on a separate port."""
 
     path: str = ""
-    """Without a query; requests may have one."""
+    """Matched without the query string."""
     listener_port: int = 0
     local_path_port: int = 0
     """The app's port."""
     protocol: str = "http"
     """``http`` or ``http2``."""
     parsed_from_check: bool = False
-    """False: Consul's clients send it with every path."""
+    """Must be False. It exists because Consul's clients send it with every path."""
 
 
 class Expose(Wire, frozen=True):
@@ -32,24 +33,26 @@ class Expose(Wire, frozen=True):
     paths: tuple[ExposedPath, ...] = ()
 
     def problem(self) -> str:
-        """Return what is wrong, or an empty text."""
+        """Return a validation error, or an empty string."""
         if self.checks:
-            return "Checks is not supported: name the paths that checks ask for in Paths"
+            return "Checks is not supported: list the health check paths in Paths"
         if len(self.paths) > PATHS_MAX:
             return f"there are more than {PATHS_MAX} Paths"
         ports: dict[int, tuple[int, str]] = {}
         for number, one in enumerate(self.paths):
             at, protocol = f"Paths[{number}]", one.protocol.lower() or "http"
             if not one.path.startswith("/") or "?" in one.path:
-                return f"{at}.Path {one.path[:80]!r} must begin with '/', and have no query"
+                return f"{at}.Path {one.path[:80]!r} must begin with '/' and have no query string"
             for field, port in (("ListenerPort", one.listener_port), ("LocalPathPort", one.local_path_port)):
                 if not 0 < port < 65536:
-                    return f"{at}.{field} {port} is no port"
+                    return f"{at}.{field} {port} is not a valid port"
             if one.parsed_from_check:
-                return f"{at}.ParsedFromCheck is for paths that an agent finds by itself: leave it out"
+                return f"{at}.ParsedFromCheck is reserved for paths that the agent derives from checks: remove it"
             if protocol not in ("http", "http2"):
                 return f"{at}.Protocol {one.protocol[:40]!r} must be http or http2"
             target = one.local_path_port, protocol
             if ports.setdefault(one.listener_port, target) != target:
-                return f"{at}: ListenerPort {one.listener_port} has another LocalPathPort or Protocol already"
+                return (
+                    f"{at}: ListenerPort {one.listener_port} is already used with another LocalPathPort or Protocol"
+                )
         return ""

@@ -15,4 +15,4 @@ class ExposedKey(Wire, frozen=True):
     name: str
     """The name of the entry, or the ID of the intention."""
     public_keys: tuple[str, ...] = ()
-    """Fingerprints of those of the entry's certificates that the key belongs to."""
+    """Fingerprints of the entry's certificates that match the key."""

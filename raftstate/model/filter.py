@@ -1,10 +1,9 @@
 """Consul's filter expressions: ``ServiceMeta.env == "prod" and (not "old" in ServiceTags or Port is empty)``.
 
-:func:`compile_filter` parses once; the result is a predicate over rows in Consul's JSON shape (builtins). Selectors
-are dotted names, ``Meta["a.b"]`` or JSON pointers ``"/Meta/a.b"``. A selector that a row does not have is empty,
-since optional fields are left out of rows; compared, it is what it stands for if the caller says so (`Absent`). A
-selector that leads through a list means any of its elements.
-Work is bounded: length and nesting here, the time of ``matches`` by RE2.
+:func:`compile_filter` returns a predicate over rows in Consul's JSON shape (built-in types). Selectors are dotted
+names, ``Meta["a.b"]`` or JSON pointers such as ``"/Meta/a.b"``. Rows omit optional fields, so a missing field is
+empty; it compares as its zero value if the caller lists it in `Absent`. A selector that passes through a list matches
+any element. Work is bounded: length and nesting are limited here, and RE2 bounds the time of ``matches``.
 
 Source: Consul's "Filtering" page and hashicorp/go-bexpr's description of its language.
 """
@@ -22,7 +21,7 @@ MAX_DEPTH = 64
 
 Predicate = Callable[[Any], bool]
 Absent = tuple[tuple[tuple[str, ...], str], ...]
-"""Paths of fields that rows leave out when they are zero, each with its type: ``bool``, ``int`` or ``float``."""
+"""Paths of fields that rows omit when they are zero, each with its type: ``bool``, ``int`` or ``float``."""
 _ZEROS: dict[str, Any] = {"bool": False, "int": 0, "float": 0.0}
 
 _GRAMMAR = r"""
@@ -57,18 +56,18 @@ _GRAMMAR = r"""
 
 @cache
 def _parser() -> Any:
-    import lark  # some 3 MiB with the grammar's tables: most agents never see a filter
+    import lark  # about 3 MiB with the grammar's tables, and most agents never see a filter
 
     return lark.Lark(_GRAMMAR, parser="lalr", maybe_placeholders=False)
 
 
 def load_parser() -> None:
-    """Build the parser, which takes some 100 ms once."""
+    """Build the parser ahead of its first use, which takes about 100 ms."""
     _parser()
 
 
 class BadFilter(ValueError):
-    """The expression is malformed, or does not fit the values it meets; the text shows where."""
+    """The expression is malformed or compares incompatible types; the message says where."""
 
 
 def compile_filter(expression: str, absent: Absent = ()) -> Predicate:
@@ -162,7 +161,7 @@ def _comparison(kind: str, operands: list[Any], absent: dict[tuple[str, ...], st
         try:
             pattern = compiled(text)
         except ValueError as error:
-            raise BadFilter(f"filter has a bad regular expression {text[:80]!r}: {error}") from error
+            raise BadFilter(f"filter has an invalid regular expression {text[:80]!r}: {error}") from error
         return lambda row: any(
             isinstance(value, str) and pattern.search(value) is not None for value in _select(row, path)
         )
@@ -187,7 +186,7 @@ def _path(operand: Any) -> tuple[str, ...]:
         text = _unquote(str(operand.children[0]))
         if text.startswith("/") and len(text) > 1:
             return tuple(part.replace("~1", "/").replace("~0", "~") for part in text[1:].split("/"))
-    raise BadFilter(f"filter needs a field's name where it has {operand.children[0]!s}")
+    raise BadFilter(f"filter needs a field name in place of {operand.children[0]!s}")
 
 
 def _text(operand: Any) -> str:
@@ -211,7 +210,7 @@ def _unquote(token: str) -> str:
 
 
 def _select(row: Any, path: tuple[str, ...]) -> list[Any]:
-    """Return the values a selector leads to; one ``None`` when the row has none."""
+    """Return the values that a selector matches, or ``[None]`` if there are none."""
     values = [row]
     for part in path:
         following: list[Any] = []

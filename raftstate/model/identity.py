@@ -1,4 +1,4 @@
-"""Who a workload is: the SPIFFE id and the instance id that a leaf certificate carries.
+"""Workload identity: the SPIFFE ID and the instance ID in a leaf certificate.
 
 Source: SPIFFE-ID standard, section 2; Consul's form ``spiffe://<trust-domain>/ns/<ns>/dc/<dc>/svc/<name>``.
 """
@@ -17,16 +17,16 @@ _SEGMENT = re.compile(r"[A-Za-z0-9._-]+")
 
 
 def is_portable(service: str) -> bool:
-    """Whether any implementation of SPIFFE takes the id of a service of this name (SPIFFE-ID standard, section 2.2).
+    """Whether every SPIFFE implementation accepts an ID with this service name (SPIFFE-ID standard, section 2.2).
 
-    Other characters are percent-encoded in it, as Consul does. It stays so: a sidecar knows the other by its id, and
-    the two may be of different releases.
+    Other characters are percent-encoded, as in Consul. That encoding cannot change, because sidecars of different
+    releases identify each other by these IDs.
     """
     return _SEGMENT.fullmatch(service) is not None
 
 
 class InvalidSpiffeId(ValueError):
-    """The text is not a SPIFFE id of a service; the message says which part is wrong."""
+    """The text is not a service's SPIFFE ID; the message says which part is wrong."""
 
 
 class SpiffeId(Wire, frozen=True):
@@ -38,7 +38,7 @@ class SpiffeId(Wire, frozen=True):
     namespace: str = "default"
 
     def uri(self) -> str:
-        """Return the URI form, as it stands in the certificate's one URI SAN."""
+        """Return the URI, as it appears in the certificate's only URI SAN."""
         parts = (
             quote(self.namespace, safe=""),
             quote(self.datacenter, safe=""),
@@ -66,7 +66,7 @@ class SpiffeId(Wire, frozen=True):
 
 
 class Identity(Wire, frozen=True):
-    """What a verified peer certificate says of its bearer; the subject of every decision."""
+    """The identity in a verified peer certificate. Every authorization decision is based on it."""
 
     service: str
     instance: str = ""

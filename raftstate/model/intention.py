@@ -1,9 +1,8 @@
-"""Intentions: who may call whom.
+"""Intentions: rules that allow or deny traffic between services.
 
-An intention names its source and destination each as a service, as one instance of a service, or as ``*``.
-The form of a reference outside is ``name``, ``*`` or ``service:instance``; an instance intention keeps the
-service beside the instance id, because instance ids alone are not unique across services and a foreign
-service must not gain rights by picking somebody's instance id.
+The source and the destination are each a service, one instance of a service, or ``*``. Users write them as ``name``,
+``service:instance`` or ``*``. An instance intention stores the service along with the instance ID: instance IDs are
+not unique across services, and a service must not gain access by choosing another service's instance ID.
 
 Source of shapes and precedence: Consul's ``/v1/connect/intentions`` API and its "Precedence and match order".
 """
@@ -20,15 +19,17 @@ from raftstate.model.wire import Wire
 
 ALLOW, DENY = "allow", "deny"
 ALLOW_JWT = "allow-jwt"
-"""How an ``allow`` that asks for a token is stored and sent to sidecars. Users write and read ``allow`` with ``JWT``.
-A release that does not know of tokens takes it for an unknown action, and denies."""
+"""How an ``allow`` that requires a JWT is stored and sent to sidecars. Users see it as ``allow`` with ``JWT``. A
+release without JWT support treats it as an unknown action, and denies.
+"""
 WILDCARD = "*"
 ENFORCE, RECORD, AUDIT = "enforce", "record", "audit"
-"""How a service's sidecars take intentions. ``record``: they also note the method and path of requests; ``audit``:
-and let through what they would refuse."""
+"""How a service's sidecars apply intentions. ``record`` also records the method and path of requests. ``audit``
+records them too, and allows the calls that would be denied.
+"""
 MODES = (ENFORCE, RECORD, AUDIT)
 MODE_KEY = "lictor-intentions"
-"""The key in ``Meta`` of service-defaults and proxy-defaults that says so."""
+"""The ``Meta`` key of service-defaults and proxy-defaults that sets the mode."""
 
 
 class HeaderMatch(Wire, frozen=True):
@@ -43,11 +44,11 @@ class HeaderMatch(Wire, frozen=True):
     regex: str = ""
     invert: bool = False
     ignore_case: bool = False
-    """Of ASCII letters, in ``exact``, ``prefix``, ``suffix`` and ``contains``."""
+    """Applies to ASCII letters in ``exact``, ``prefix``, ``suffix`` and ``contains``."""
 
 
 class HTTPMatch(Wire, frozen=True):
-    """What of a request a permission covers; empty parts match everything."""
+    """The requests that a permission matches. Empty fields match everything."""
 
     path_exact: str = ""
     path_prefix: str = ""
@@ -58,7 +59,7 @@ class HTTPMatch(Wire, frozen=True):
 
 
 class Permission(Wire, frozen=True):
-    """One ordered L7 rule; the first permission whose match covers the request decides."""
+    """An L7 rule. The first permission that matches a request applies."""
 
     field_levels: ClassVar[Mapping[str, int]] = {"jwt": 1}
     action: str
@@ -76,7 +77,7 @@ class Intention(Wire, frozen=True):
     description: str = ""
     source_ns: str = "default"
     source_service: str = ""
-    """The service whose instance ``source_name`` is; empty when it names a service or ``*``."""
+    """If ``source_name`` is an instance, its service; otherwise empty."""
     destination_ns: str = "default"
     destination_service: str = ""
     """As ``source_service``, for the destination."""
@@ -86,20 +87,22 @@ class Intention(Wire, frozen=True):
     meta: dict[str, str] = {}
     precedence: int = 0
     position: int = 0
-    """Its place, from 1, in the service-intentions entry that it was written with; 0 for one that was written alone.
-    It decides nothing: clients compare what they read with what they wrote."""
+    """Its position, from 1, in the service-intentions entry that wrote it; 0 if it was written individually. It does
+    not affect precedence: it preserves the order for clients that compare what they read with what they wrote.
+    """
     created_at: str = ""
-    """RFC 3339, UTC; made by the proposer."""
+    """RFC 3339, UTC; set by the proposer."""
     updated_at: str = ""
     create_index: int = 0
     modify_index: int = 0
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
-    """What is asked of every request that it allows. In a command None says nothing of it, and one without providers
-    that nothing is asked for."""
+    """The JWT required of every request that it allows. In a command, None leaves the requirement unspecified, and a
+    requirement without providers removes it.
+    """
 
 
 def with_jwt(row: Intention, jwt: JwtRequirement | None) -> Intention:
-    """Return an intention whose requests need such a token, as it is stored."""
+    """Return the stored form of an intention with this JWT requirement."""
 
     def stored(action: str, *asked: JwtRequirement | None) -> str:
         if action not in (ALLOW, ALLOW_JWT):
@@ -113,13 +116,13 @@ def with_jwt(row: Intention, jwt: JwtRequirement | None) -> Intention:
 
 
 def without_tokens(row: Intention) -> Intention:
-    """Return an intention as sidecars of an older release read it, which deny what asks for a token."""
+    """Return an intention for sidecars of an older release, which deny whatever requires a JWT."""
     permissions = tuple(msgspec.structs.replace(one, jwt=None) for one in row.permissions)
     return msgspec.structs.replace(row, permissions=permissions, jwt=None)
 
 
 def shown_action(action: str) -> str:
-    """Return a stored action as users know it."""
+    """Return a stored action as it is shown to users."""
     return ALLOW if action == ALLOW_JWT else action
 
 
@@ -128,20 +131,20 @@ def rank(name: str, service: str) -> int:
     return 0 if name == WILDCARD else 2 if service else 1
 
 
-# Destination counts before source, as in Consul; 9, 8, 6 and 5 are the numbers Consul shows for its four forms.
+# The destination outranks the source, as in Consul. 9, 8, 6 and 5 are Consul's numbers for its four forms.
 _PRECEDENCE = {
     (2, 2): 14, (2, 1): 13, (2, 0): 12, (1, 2): 10, (1, 1): 9, (1, 0): 8, (0, 2): 7, (0, 1): 6, (0, 0): 5,
 }  # fmt: skip
 
 
 def precedence(intention: Intention) -> int:
-    """Return the precedence of an intention; among those that match, the highest decides."""
+    """Return the precedence of an intention. Among those that match, the highest wins."""
     destination = rank(intention.destination_name, intention.destination_service)
     return _PRECEDENCE[destination, rank(intention.source_name, intention.source_service)]
 
 
 def by_precedence(intentions: Iterable[Intention]) -> tuple[Intention, ...]:
-    """Return intentions in the order in which they decide."""
+    """Return intentions in evaluation order."""
 
     def place(one: Intention) -> tuple[int, str, str, str]:
         return -precedence(one), one.destination_name, one.source_name, one.source_service

@@ -1,7 +1,7 @@
-"""Whether an address leads inside: to a host itself, to its link, or to a host of the mesh. Pure.
+"""SSRF protection: detects loopback, link-local, cloud metadata and mesh host addresses. Pure.
 
-A name that somebody outside controls can lead to such an address. So calls and checks of what is outside judge
-each address that the name resolves to, and then dials that address, not the name again.
+A hostname that a third party controls can resolve to such an address. Calls to external services and their health
+checks therefore check each resolved address, then connect to that address without resolving the name again.
 """
 
 from __future__ import annotations
@@ -12,29 +12,28 @@ from collections.abc import Container
 Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 _TRANSLATED = ipaddress.ip_network("64:ff9b::/96")
-"""IPv4 addresses behind a translator (RFC 6052)."""
+"""The NAT64 prefix, which embeds an IPv4 address (RFC 6052)."""
 _METADATA = frozenset(map(ipaddress.ip_address, ("fd00:ec2::254", "100.100.100.200")))
-"""Where clouds tell a host its secrets, if that is no link-local address."""
+"""Cloud metadata services that are not on a link-local address."""
 
 
 def inward(address: str, mesh: Container[Ip] = ()) -> str:
-    """Return what makes an IP address one inside, such as "a loopback address"; empty if it is none.
+    """Return why an IP address is internal, such as "a loopback address", or an empty string if it is not.
 
-    ``mesh``: the addresses of the mesh's own hosts, where these count as inside. Raises ValueError for what is no IP
-    address.
+    ``mesh`` holds the addresses of mesh hosts, if those count as internal. Raises ValueError for an invalid address.
     """
     ip = _plain(ipaddress.ip_address(address))
     if ip.is_loopback or ip.is_unspecified or ip in ipaddress.ip_network("0.0.0.0/8"):
-        return "a loopback address"  # Linux takes 0.0.0.0 and :: for its own loopback address
+        return "a loopback address"  # Linux treats 0.0.0.0 and :: as loopback
     if ip.is_link_local:
         return "a link-local address"
     if ip in _METADATA:
-        return "the address of a cloud's metadata service"
-    return "the address of a host of the mesh" if ip in mesh else ""
+        return "a cloud metadata address"
+    return "the address of a mesh host" if ip in mesh else ""
 
 
 def _plain(ip: Ip) -> Ip:
-    """Return the IPv4 address that an IPv6 address stands for, or the address itself, without a zone."""
+    """Return the IPv4 address embedded in an IPv6 address, or else the address itself without its zone."""
     if isinstance(ip, ipaddress.IPv4Address):
         return ip
     if ip.ipv4_mapped is not None:

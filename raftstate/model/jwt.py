@@ -1,4 +1,4 @@
-"""JSON Web Tokens: what is asked of a request's token, and the providers of tokens as sidecars get them.
+"""JWT requirements, and JWT providers in the form that sidecars receive.
 
 Source of the fields: Consul's pages on the ``jwt-provider`` and ``service-intentions`` configuration entries.
 """
@@ -10,51 +10,51 @@ import msgspec
 from raftstate.model.wire import Wire
 
 CLOCK_SKEW_S = 30
-"""How far the clocks of issuer and sidecar may differ, unless a provider says otherwise."""
+"""The default clock skew allowed between issuer and sidecar."""
 
 
 class VerifyClaim(Wire, frozen=True):
     """A condition on one claim."""
 
     path: tuple[str, ...] = ()
-    """The claim's name; for one within an object the names that lead to it."""
+    """The claim's name, or the path to a nested claim."""
     value: str = ""
-    """What the claim must be, or have in its list."""
+    """The value that the claim must equal or, if it is a list, contain."""
 
 
 class ProviderUse(Wire, frozen=True):
-    """A provider whose tokens are taken."""
+    """A provider whose JWTs are accepted."""
 
     name: str = ""
     verify_claims: tuple[VerifyClaim, ...] = ()
 
 
 class JwtRequirement(Wire, frozen=True):
-    """What is asked of a request's token: one of the providers has signed it, and its claims are those."""
+    """Requires a JWT that one of the providers signed and whose claims match."""
 
     providers: tuple[ProviderUse, ...] = ()
     allow_missing: bool = False
-    """Whether a request without a token passes. One that has a token must have a valid one in any case."""
+    """Whether a request without a JWT is allowed. A JWT that is present must still be valid."""
 
 
 class HeaderLocation(Wire, frozen=True):
-    """A header that has the token."""
+    """A header that carries the JWT."""
 
     name: str = ""
     value_prefix: str = ""
     forward: bool = False
-    """Whether the app gets the token too; otherwise it is taken out of the request."""
+    """Whether the JWT is forwarded to the application; otherwise it is removed from the request."""
 
 
 class PlainLocation(Wire, frozen=True):
-    """A query parameter or a cookie that has the token."""
+    """A query parameter or cookie that carries the JWT."""
 
     name: str = ""
     forward: bool = False
 
 
 class TokenLocation(Wire, frozen=True):
-    """Where a token may stand; exactly one is set."""
+    """Where to look for a JWT. Exactly one field is set."""
 
     header: HeaderLocation | None = None
     query_param: PlainLocation | None = None
@@ -65,27 +65,27 @@ DEFAULT_LOCATIONS = (
     TokenLocation(header=HeaderLocation("Authorization", "Bearer ")),
     TokenLocation(query_param=PlainLocation("access_token")),
 )
-"""Where tokens are looked for, unless a provider says otherwise."""
+"""The locations of a provider that specifies none."""
 
 
 class ClaimHeader(Wire, frozen=True):
-    """A header that tells the app a claim."""
+    """A header that passes a claim to the application."""
 
     name: str = ""
     path: tuple[str, ...] = ()
 
 
 class TokenForwarding(Wire, frozen=True):
-    """What the app is told of a verified token."""
+    """How the claims of a verified JWT are passed to the application."""
 
     header_name: str = ""
-    """Header for all claims, as the token has them: JSON in base64url."""
+    """The header for the whole payload, as base64url-encoded JSON."""
     pad_forward_payload_header: bool = False
     claim_headers: tuple[ClaimHeader, ...] = ()
 
     @property
     def header_names(self) -> set[str]:
-        """The names of all these headers, in lower case and with ``-`` for ``_``, as apps may read them."""
+        """All these header names, normalized as applications may read them: lower case, with ``-`` for ``_``."""
         names = (self.header_name, *(one.name for one in self.claim_headers))
         return {name.lower().replace("_", "-") for name in names if name}
 
@@ -100,7 +100,7 @@ class SidecarJwtProvider(Wire, frozen=True):
     locations: tuple[TokenLocation, ...] = DEFAULT_LOCATIONS
     forwarding: TokenForwarding = TokenForwarding()
     cache_size: int = 0
-    """Verified tokens that are kept; 0: the sidecar's own number."""
+    """How many verified JWTs are cached; 0 uses the sidecar's default."""
     key_set: str = msgspec.field(default="", name="KeySet")
     """A JSON Web Key Set; empty while there is none."""
     problem: str = ""
@@ -108,5 +108,5 @@ class SidecarJwtProvider(Wire, frozen=True):
 
 
 def provider_names(requirements: tuple[JwtRequirement | None, ...]) -> tuple[str, ...]:
-    """Return the names of the providers that are asked for, each once."""
+    """Return the distinct provider names in the requirements."""
     return tuple(dict.fromkeys(use.name for one in requirements if one is not None for use in one.providers))

@@ -1,6 +1,6 @@
-"""Changes between two dictionaries. Pure.
+"""Differences between two dictionaries. Pure.
 
-Most values are the same objects in both, and those are passed over without a step in Python.
+Most values are the same object in both, and those are skipped without running any Python bytecode.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def changed_items(before: Mapping[K, V], after: Mapping[K, V]) -> dict[K, V | No
 
 
 def with_items(before: dict[K, V], changes: Mapping[K, V | None]) -> dict[K, V]:
-    """Return a dictionary after the changes; the same one if there are none."""
+    """Return a copy of a dictionary with the changes applied, or the dictionary itself if there are none."""
     if not changes:
         return before
     after = before.copy()

@@ -1,4 +1,4 @@
-"""Key/value entries and sessions, as Consul's API shows them."""
+"""Key/value entries and sessions, in the format of Consul's API."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from raftstate.model.wire import Row, Wire
 BEHAVIOR_RELEASE, BEHAVIOR_DELETE = "release", "delete"
 DEFAULT_LOCK_DELAY_NS = 15_000_000_000
 INTERNAL_PREFIX = "_lictor/internal/"
-"""Keys below it are the servers' own. Lists leave them out, but for a list of these."""
+"""Keys under this prefix belong to the servers. Listings omit them unless they request this prefix."""
 
 
 def grouped(keys: Sequence[str], prefix: str, separator: str) -> list[str]:
-    """Return keys up to the separator's first place after the prefix, each once."""
+    """Return the distinct keys, each cut after the first separator that follows the prefix."""
     start, width = len(prefix), len(separator)
     ends = ((key, key.find(separator, start)) for key in keys)
     return list(dict.fromkeys(key if at < 0 else key[: at + width] for key, at in ends))
@@ -30,7 +30,7 @@ class KVEntry(Row, frozen=True):
     flags: int
     value: bytes | None
     session: str | msgspec.UnsetType = msgspec.UNSET
-    """The session that holds the lock; left out when there is none."""
+    """The session that holds the lock; omitted if there is none."""
 
 
 class ServiceCheck(Wire, frozen=True):
@@ -41,13 +41,13 @@ class ServiceCheck(Wire, frozen=True):
 
 
 class Session(Row, frozen=True):
-    """A claim on locks that ends when its node, one of its checks or its TTL fails."""
+    """A session, which holds locks until its node or one of its checks fails, or its TTL expires."""
 
     id: str
     node: str
     name: str = ""
     lock_delay: int = DEFAULT_LOCK_DELAY_NS
-    """Nanoseconds for which a key that an ended session held cannot be locked."""
+    """Nanoseconds after the session ends during which its keys cannot be locked."""
     behavior: str = BEHAVIOR_RELEASE
     ttl: str = ""
     node_checks: tuple[str, ...] = ("serfHealth",)

@@ -1,11 +1,11 @@
-"""Feature levels: what servers of an older release cannot apply, and from when on a cluster may store it.
+"""Feature levels, which keep all servers' state identical during a rolling upgrade.
 
-In a cluster that is upgraded server by server, an older server refuses or drops what a newer one applies, and their
-states would differ for good. So the cluster has a level, which is part of its state. The leader raises it to `LEVEL`
-once every server says that it knows that level. Until then, what needs it is refused where it is handed in, and the
-refusal names the servers that are older. Afterwards no older server can join.
+An older server rejects or drops what only a newer one can apply, so their states would diverge permanently. To
+prevent that, the cluster has a level, which is part of its state. The leader raises it to `LEVEL` once every server
+reports that it supports that level. Until then, a write that needs the level is rejected on submission, with an error
+that names the older servers. Afterwards, no older server can join.
 
-Whoever adds something that the last release cannot apply says so in one place, where it is defined:
+When you add something that the last release cannot apply, declare its level where it is defined:
 
     class SetPeer(Command, frozen=True):                # a command, or a struct within one
         since_level: ClassVar[int] = 1
@@ -17,7 +17,7 @@ Whoever adds something that the last release cannot apply says so in one place, 
     API_GATEWAY = Kind("api-gateway", …, level=1)       # a kind of configuration entry, in `raftstate.chain.kinds`
 
 Nothing else is needed: no check in a handler, and none in the state machine. A new table needs no level, as only new
-commands write to it. A field that the last release stores, and merely does not act on, needs none either.
+commands write to it. A field that the last release stores, and merely ignores, needs none either.
 """
 
 from __future__ import annotations
@@ -31,20 +31,22 @@ from msgspec import inspect
 from msgspec.structs import FieldInfo, fields
 
 LEVEL = 2
-"""The level that this version knows. All that is added between two releases shares one: raise it with the first such
-thing after a release."""
+"""The level that this release supports. All features added between two releases share one level: raise it with the
+first such feature after a release.
+"""
 RAFT_PROTOCOLS = tuple(f"lictor-raft/{level + 1}" for level in range(LEVEL, -1, -1))
-"""What servers offer each other as the application protocol of their links, the one they prefer first. It says which
-level both of them know, and changes nothing else."""
+"""The ALPN protocols that servers offer on Raft links, preferred first. The negotiated one only identifies the
+highest level that both servers support.
+"""
 
 
 def level_spoken(protocol: str) -> int:
-    """Return the level that both servers of a link know."""
+    """Return the highest level that both servers of a link support."""
     return int(protocol.rpartition("/")[2]) - 1
 
 
 class Needed(msgspec.Struct, frozen=True, order=True):
-    """A level that is needed, and what needs it, as users name it."""
+    """A required level, and the user-facing name of the feature that requires it."""
 
     level: int
     by: str
@@ -76,7 +78,7 @@ def _parts(value: Any) -> Iterator[Needed]:
 
 @cache
 def _fields(kind: type[msgspec.Struct]) -> list[tuple[FieldInfo, int]]:
-    """Return those fields of a struct that need a level, or may have parts that do, each with its own level."""
+    """Return the fields of a struct that need a level or may contain values that do, each with its own level."""
     levels: dict[str, int] = {}
     for base in reversed(kind.__mro__):
         levels |= vars(base).get("field_levels", {})

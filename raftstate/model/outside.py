@@ -1,4 +1,4 @@
-"""Services outside of the mesh, as a terminating gateway needs them to lead calls there."""
+"""External services, in the form that a terminating gateway needs to forward calls to them."""
 
 from __future__ import annotations
 
@@ -11,66 +11,66 @@ from raftstate.model.wire import Wire
 
 
 class Place(Wire, frozen=True):
-    """Where a service outside listens."""
+    """An address on which an external service listens."""
 
     host: str
-    """An address or a host name."""
+    """An IP address or hostname."""
     port: int
 
 
 class OutsideTls(Wire, frozen=True):
-    """TLS to a service outside. The files are on the gateway's host."""
+    """TLS origination to an external service. The files are on the gateway's host."""
 
     ca_file: str = ""
-    """The authorities that may sign its certificate; empty: those that the host's system trusts."""
+    """The CAs that verify the service's certificate; empty uses the system trust store."""
     cert_file: str = ""
-    """The certificate that the gateway shows, with its chain; empty: none."""
+    """The client certificate chain that the gateway presents, if any."""
     key_file: str = ""
     sni: str = ""
-    """The name that is asked for and must be in the certificate; empty: the host of the place."""
+    """The SNI to send, which the certificate must match; empty uses the endpoint's host."""
 
 
 class OutsideService(Wire, frozen=True):
-    """One service outside, and who may call it."""
+    """An external service and the intentions that apply to it."""
 
     name: str
     protocol: str = "tcp"
     places: tuple[Place, ...] = ()
     by_name: bool = False
-    """Whether callers that speak TLS get the host that they ask for. A place may be ``*.DOMAIN`` then."""
+    """Whether TLS callers choose the host by SNI. If so, an endpoint may be a wildcard, ``*.DOMAIN``."""
     tls: OutsideTls | None = None
-    """None: what callers send goes on as it is."""
+    """None forwards the caller's bytes unchanged."""
     keeps_host: bool = False
-    """Whether requests go on with the ``Host`` of their caller, and not with that of the place."""
+    """Whether requests keep the caller's ``Host`` header; otherwise it is rewritten to the endpoint's host."""
     intentions: tuple[Intention, ...] = ()
-    """Those on calls to it, by falling precedence."""
+    """The intentions with this destination, highest precedence first."""
     mode: str = ENFORCE
-    """How the intentions are taken, one of ``raftstate.model.intention.MODES``."""
+    """How intentions are applied: one of ``raftstate.model.intention.MODES``."""
     config: dict[str, object] = {}
-    """Limits and timeouts, by its ``service-defaults``."""
+    """Limits and timeouts from its ``service-defaults``."""
     limits: tuple[RequestLimits, ...] = ()
-    """How many requests are admitted."""
+    """Rate limits."""
     tests: tuple[RequestTests, ...] = ()
     """Injected faults and mirrors."""
 
 
 class OutsideState(Wire, frozen=True, omit_defaults=True):
-    """What a gateway knows of a service outside."""
+    """The status of an external service, as a gateway reports it."""
 
     service: str
     places: tuple[str, ...] = ()
-    """``HOST:PORT`` of each."""
+    """Each endpoint as ``HOST:PORT``."""
     tls: bool = False
     names: tuple[str, ...] = ()
-    """Those in the certificate that was shown last."""
+    """The names in the certificate that the service last presented."""
     expires: float = 0.0
-    """When that ends, in seconds since the epoch; 0: none was shown."""
+    """When that certificate expires, in seconds since the epoch; 0 if none was presented."""
     trouble: str = ""
-    """Why nothing is reached by TLS."""
+    """Why TLS connections to the service fail."""
 
 
 class GatewayLink(Wire, frozen=True, omit_defaults=True):
-    """That a terminating gateway leads calls to a service, with what its entry says of it."""
+    """A service linked to a terminating gateway, with its settings from the gateway's entry."""
 
     service: str
     ca_file: str = ""

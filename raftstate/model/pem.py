@@ -59,12 +59,12 @@ def joined(found: Iterable[Block]) -> str:
 
 
 def certificates(pem: str | bytes) -> str:
-    """Return the certificates of a PEM text in strict form, without anything else."""
+    """Return only the certificates of a PEM text, in strict form."""
     return joined(block for block in blocks(pem) if block.is_certificate)
 
 
 def private_keys(pem: str | bytes) -> str:
-    """Return the private keys of a PEM text in strict form, without anything else."""
+    """Return only the private keys of a PEM text, in strict form."""
     return joined(block for block in blocks(pem) if block.is_private_key)
 
 

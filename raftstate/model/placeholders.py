@@ -1,7 +1,6 @@
-"""Texts with ``${…}`` in them, as Consul takes them in templates of prepared queries and in binding rules.
+"""``${…}`` interpolation, as Consul supports it in prepared query templates and binding rules.
 
-``$${`` is a literal ``${``. Of the expressions of Consul's language there are those that its pages name, not its
-arithmetic.
+``$${`` is a literal ``${``. Only the expressions in Consul's documentation are supported; arithmetic is not.
 """
 
 from __future__ import annotations
@@ -13,13 +12,13 @@ _MARK = re.compile(r"\$\$\{|\$\{([^{}]*)(\}?)")
 
 
 class BadPlaceholder(ValueError):
-    """A ``${…}`` that cannot be filled in; the message shows it."""
+    """A ``${…}`` that cannot be interpolated; the message quotes it."""
 
 
 def fill(text: str, value_of: Callable[[str], str | None], known: str) -> str:
-    """Return the text with each placeholder replaced by its value. Raises BadPlaceholder where that is None.
+    """Replace each placeholder with its value. Raises BadPlaceholder if ``value_of`` returns None.
 
-    ``known``: the expressions that there are, for the message.
+    ``known`` lists the supported expressions for the error message.
     """
 
     def value(mark: re.Match[str]) -> str:
@@ -27,7 +26,9 @@ def fill(text: str, value_of: Callable[[str], str | None], known: str) -> str:
             return "${"
         found = value_of(mark[1].strip()) if mark[2] else None
         if found is None:
-            raise BadPlaceholder(f"Bad format {mark[0][:80]!r}: known are {known or 'none'}, each as ${{…}}")
+            raise BadPlaceholder(
+                f"Bad format {mark[0][:80]!r}: the supported ${{…}} expressions are {known or 'none'}"
+            )
         return found
 
     return _MARK.sub(value, text)

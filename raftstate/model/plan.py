@@ -1,10 +1,10 @@
-"""The way of a call to a service, compiled from configuration entries: router -> splitter -> resolver -> target.
+"""The compiled discovery chain of a service: router -> splitter -> resolver -> target.
 
-One :class:`Plan` is a graph of named nodes, without cycles. A call starts at ``start``: a router chooses by the
-request, a splitter by chance, a resolver names a target (instances of a service, or a subset of them) with those that
-take over when it has no healthy instance. Splitters are flattened: none leads to another one.
+A :class:`Plan` is an acyclic graph of named nodes, and a call begins at ``start``. A router chooses by the request
+and a splitter at random. A resolver names a target (a service's instances, or a subset of them) and the failover
+targets to use when it has no healthy instance. Splitters are flattened, so none points to another.
 
-Times are seconds; 0 means that the entry says nothing. Source of the model: Consul's discovery chain.
+Times are in seconds, and 0 means unset. Source of the model: Consul's discovery chain.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ CONNECT_TIMEOUT_S = 5.0
 
 
 class HeaderChange(Wire, frozen=True):
-    """What is done to the headers of a request or a response: first ``remove``, then ``set``, then ``add``."""
+    """Changes to request or response headers, applied in the order ``remove``, ``set``, ``add``."""
 
     add: dict[str, str] = {}
     set: dict[str, str] = {}
@@ -45,14 +45,14 @@ class QueryCondition(Wire, frozen=True):
 
 
 class Match(Wire, frozen=True):
-    """Which requests a route takes: all parts that are set must hold; none set means all requests."""
+    """The requests that a route matches. All fields that are set must match; with none set, every request does."""
 
     path_exact: str = ""
     path_prefix: str = ""
     path_regex: str = ""
     """RE2, against the whole path without the query."""
     case_insensitive: bool = False
-    """For the path."""
+    """Applies to the path."""
     header: tuple[HeaderMatch, ...] = ()
     query_param: tuple[QueryCondition, ...] = ()
     methods: tuple[str, ...] = ()
@@ -64,33 +64,33 @@ class Match(Wire, frozen=True):
 
     @property
     def to_path(self) -> str:
-        """The path as the end of a sentence about requests, such as `` to /login``; empty if any will do."""
+        """The path as a phrase for messages, such as `` to /login``; empty if any path matches."""
         path = self.path_exact or self.path_prefix or self.path_regex
         return f" to {path}" if path else ""
 
 
 class Redirect(Wire, frozen=True):
-    """Where clients outside of the mesh are sent in place of an answer. What is empty stays as it was asked for."""
+    """An HTTP redirect at an ingress gateway. Empty fields keep the value from the request."""
 
     scheme: str = ""
     hostname: str = ""
     port: int = 0
-    """0: the scheme's own, if the scheme changes."""
+    """0 uses the scheme's default port if the scheme changes."""
     status_code: int = 0
-    """0: 308."""
+    """0 means 308."""
 
 
 class Route(Wire, frozen=True):
-    """What happens to the requests that match. A router's last route matches all."""
+    """What to do with matching requests. A router's last route matches every request."""
 
     match: Match
     next_node: str
     prefix_rewrite: str = ""
-    """Takes the place of the matched prefix (of the whole path, for an exact match or a regex)."""
+    """Replaces the matched prefix, or the whole path for an exact or regex match."""
     request_timeout_s: float = 0.0
     idle_timeout_s: float = 0.0
     num_retries: int = 0
-    """0: nothing is said of retries unless one of the ``retry_on`` below is set, then 1."""
+    """0 means unset, or 1 if one of the ``retry_on`` fields is set."""
     retry_on_connect_failure: bool = False
     retry_on: tuple[str, ...] = ()
     """Envoy's names: ``5xx``, ``gateway-error``, ``reset``, ``connect-failure``, …"""
@@ -98,13 +98,13 @@ class Route(Wire, frozen=True):
     request_headers: HeaderChange = HeaderChange()
     response_headers: HeaderChange = HeaderChange()
     redirect: Redirect | None = None
-    """At a gateway's listener: the route leads to no service."""
+    """Gateway listeners only: redirect the request instead of forwarding it."""
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
-    """At a gateway's listener: what is asked of the requests' tokens."""
+    """Gateway listeners only: the JWT that requests must carry."""
 
 
 class Split(Wire, frozen=True):
-    """A share of the calls."""
+    """A weighted share of the traffic."""
 
     weight: float
     """Percent; the weights of a splitter add up to 100."""
@@ -115,7 +115,7 @@ class Split(Wire, frozen=True):
 
 
 class HashPolicy(Wire, frozen=True):
-    """One part of what a request is hashed by. Exactly one of ``field`` and ``source_ip`` is set."""
+    """One input of a request's hash. Exactly one of ``field`` and ``source_ip`` is set."""
 
     field: str = ""
     """``header``, ``cookie`` or ``query_parameter``."""
@@ -123,47 +123,47 @@ class HashPolicy(Wire, frozen=True):
     """The header's, cookie's or parameter's name."""
     source_ip: bool = msgspec.field(default=False, name="SourceIP")
     terminal: bool = False
-    """When this part gave a value, the rest is not looked at."""
+    """If this policy yields a value, the remaining ones are skipped."""
     cookie_ttl_s: float = 0.0
-    """For a cookie that is made when the request has none; 0 with ``cookie_session`` false: none is made."""
+    """TTL of the cookie generated for a request without one. With 0 and no ``cookie_session``, none is generated."""
     cookie_session: bool = False
     cookie_path: str = ""
 
 
 class Balancing(Wire, frozen=True):
-    """How an instance of a target is chosen."""
+    """The load balancing settings of a target."""
 
     policy: str = ""
     """One of :data:`POLICIES`; empty: the sidecar's default (least request)."""
     choice_count: int = 2
-    """least_request: instances compared."""
+    """For least_request: how many instances are compared."""
     ring_size_min: int = 1024
-    """ring_hash: points on the ring, at least and at most."""
+    """For ring_hash: the minimum and maximum number of points on the ring."""
     ring_size_max: int = 8_388_608
     hash_policies: tuple[HashPolicy, ...] = ()
     locality: str = ""
-    """``zone``: instances of the caller's zone go first; empty: nothing is said."""
+    """``zone`` prefers instances in the caller's zone; empty means unset."""
 
 
 class RouterNode(Wire, frozen=True, tag="router", tag_field="Type"):
-    """Chooses by the request; the first route that matches."""
+    """Chooses the first route that matches the request."""
 
     routes: tuple[Route, ...]
 
 
 class SplitterNode(Wire, frozen=True, tag="splitter", tag_field="Type"):
-    """Chooses by chance."""
+    """Chooses a split at random, by weight."""
 
     splits: tuple[Split, ...]
 
 
 class ResolverNode(Wire, frozen=True, tag="resolver", tag_field="Type"):
-    """Names the instances."""
+    """Selects a target and its failover targets."""
 
     target: str
     """Key of :attr:`Plan.targets`."""
     failover: tuple[str, ...] = ()
-    """Targets that take over, in order, when those before have no healthy instance."""
+    """Targets to use, in order, when the preceding ones have no healthy instance."""
     connect_timeout_s: float = CONNECT_TIMEOUT_S
     request_timeout_s: float = 0.0
     balancing: Balancing = Balancing()
@@ -173,26 +173,26 @@ Node = RouterNode | SplitterNode | ResolverNode
 
 
 class Target(Wire, frozen=True):
-    """Some instances of a service."""
+    """A service's instances, or a subset of them."""
 
     id: str
     service: str
     subset: str = ""
     filter: str = ""
-    """Consul's filter expression over ``/v1/health/connect`` rows that makes the subset; empty: all."""
+    """The filter expression over ``/v1/health/connect`` rows that defines the subset; empty matches all."""
     only_passing: bool = False
     """Instances with a warning count as unhealthy."""
     protocol: str = ""
-    """What the service speaks. Said in the plans of gateways alone, which lead to services of several protocols."""
+    """The service's protocol. Set only in gateway plans, whose targets may have different protocols."""
 
     @property
     def named(self) -> str:
-        """The target in words."""
+        """A description of the target for messages."""
         return f"subset {self.subset} of {self.service}" if self.subset else self.service
 
 
 class Backend(Wire, frozen=True, omit_defaults=True):
-    """One of the services that share the requests of a gateway's rule."""
+    """One of the weighted services of a gateway rule."""
 
     service: str
     weight: float = 100.0
@@ -202,7 +202,7 @@ class Backend(Wire, frozen=True, omit_defaults=True):
 
 
 class GatewayRule(Wire, frozen=True, omit_defaults=True):
-    """What a gateway does with the requests that meet one of ``matches``."""
+    """What a gateway does with requests that satisfy one of ``matches``."""
 
     matches: tuple[Match, ...]
     action: Route
@@ -233,23 +233,24 @@ def precedence(match: Match) -> tuple[int, int, bool, int, int]:
 
 
 class Plan(Wire, frozen=True):
-    """The way of a call to ``service``."""
+    """The compiled discovery chain of ``service``."""
 
     service: str
     protocol: str = ""
-    """What ``service-defaults`` (else ``proxy-defaults``) says; empty when neither says anything."""
+    """From ``service-defaults``, else ``proxy-defaults``; empty if neither sets it."""
     start: str = ""
     nodes: dict[str, Node] = {}
-    """By name: ``router:SERVICE.default.default``, ``splitter:…`` alike, ``resolver:TARGET``."""
+    """By name: ``router:SERVICE.default.default``, ``splitter:SERVICE.default.default``, ``resolver:TARGET``."""
     targets: dict[str, Target] = {}
     default: bool = True
-    """No router, splitter or resolver bears on the service: calls go to its instances, chosen by the defaults."""
+    """True if no router, splitter or resolver applies, so calls go to the service's instances with default settings.
+    """
     error: str = ""
-    """Why there is no plan; no call can be made then."""
+    """Why the chain could not be compiled. If set, all calls fail."""
     http_routes: dict[str, GatewayRoute] = {}
-    """Of a gateway's HTTP listener, by name. ``start`` then takes the requests that none of them matches."""
+    """The routes of a gateway's HTTP listener, by name. ``start`` handles the requests that none of them matches."""
     entrances: dict[str, str] = {}
-    """The node at which the requests for each backend of ``http_routes`` start; a service without a plan has none."""
+    """The start node of each backend of ``http_routes``. A service without a plan has none."""
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     """The listener's own requirement; see :attr:`GatewayRule.listener_jwt`."""
 

@@ -1,4 +1,4 @@
-"""Prepared queries: a stored question for the healthy instances of a service, under an id and perhaps a name."""
+"""Prepared queries: stored lookups of a service's healthy instances, with an ID and an optional name."""
 
 from __future__ import annotations
 
@@ -8,33 +8,33 @@ from raftstate.model.clean import Name
 from raftstate.model.wire import Row, Wire
 
 NAME_PREFIX_MATCH = "name_prefix_match"
-"""The one type of templates: the query answers for all names that begin with its own."""
+"""The only template type: the query matches every name that has its own name as a prefix."""
 
 
 class QueryTemplate(Wire, frozen=True):
-    """Makes a query one for many names; see `raftstate.model.query_template`."""
+    """Makes a query match many names; see `raftstate.model.query_template`."""
 
     type: str = ""
-    """`NAME_PREFIX_MATCH`, or empty for a query that is no template."""
+    """`NAME_PREFIX_MATCH`, or empty if the query is not a template."""
     regexp: str = ""
     remove_empty_tags: bool = False
 
 
 class ServiceQuery(Wire, frozen=True):
-    """Which instances of a service are asked for."""
+    """Which instances of a service a query returns."""
 
     service: Name = ""
     only_passing: bool = False
-    """Leave out instances with warnings, too."""
+    """Also exclude instances with warnings."""
     ignore_check_ids: tuple[str, ...] = msgspec.field(default=(), name="IgnoreCheckIDs")
     near: str = ""
-    """Put those first that are near this node; ``_agent`` is the one that is asked, ``_ip`` the one that asks."""
+    """Sort by proximity to this node. ``_agent`` is the agent that handles the request, and ``_ip`` the client."""
     tags: tuple[str, ...] = ()
-    """Tags that an instance must have; must not, where one begins with ``!``."""
+    """Required tags. A tag that begins with ``!`` must be absent."""
     node_meta: dict[str, str] = {}
     service_meta: dict[str, str] = {}
     connect: bool = False
-    """Ask for what answers for the service in the mesh."""
+    """Return the service's mesh endpoints."""
 
 
 class PreparedQuery(Row, frozen=True):
@@ -46,7 +46,7 @@ class PreparedQuery(Row, frozen=True):
     session: str = ""
     """The query is deleted when this session ends."""
     token_hash: str = ""
-    """Hash of the secret that the query is run with, whoever asks; empty: with the asker's."""
+    """Hash of the ACL token that the query runs with; empty uses the client's token."""
     sealed_token: bytes = b""
     """That secret, encrypted under the cluster key."""
     template: QueryTemplate = QueryTemplate()
@@ -54,5 +54,5 @@ class PreparedQuery(Row, frozen=True):
 
     @property
     def rule_name(self) -> str | None:
-        """The name that rules of access control apply to; None for a query that is known by its id alone."""
+        """The name that ACL rules apply to; None for a query that has only an ID."""
         return self.name if self.name or self.template.type else None

@@ -1,4 +1,4 @@
-"""Certificates that an authority issues by ACME (RFC 8555) for gateways, and its challenges."""
+"""Gateway certificates issued through ACME (RFC 8555), with their challenges and accounts."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from raftstate.model.wire import Row, Wire
 
 
 class AcmeChallenge(Wire, frozen=True):
-    """A challenge to a host, with the answer that gateways give (RFC 8555, section 8). It has no secret."""
+    """An ACME challenge for a host, and the response that gateways serve (RFC 8555, section 8). Not secret."""
 
     host: str
     token: str
-    """Stands in the path that is asked for."""
+    """The last segment of the challenge's URL path."""
     answer: str
     """The key authorization: the token with the thumbprint of the account's key."""
 
@@ -19,40 +19,39 @@ class PublicCertificate(Row, frozen=True):
     """The certificate of an ``acme-certificate`` entry, and the state of its order."""
 
     name: str
-    """The entry's."""
+    """The name of the entry."""
     certificate: str = ""
-    """The chain that listeners show, PEM; empty: none was issued yet."""
+    """The PEM chain that listeners serve; empty until one is issued."""
     sealed_key: bytes = b""
     """Its private key, encrypted under the cluster key."""
     ordered: str = ""
-    """For what it was issued: another text asks for another certificate."""
+    """Describes what it was issued for. When this changes, a new certificate is ordered."""
     expires_at: str = ""
-    """As all times here, RFC 3339."""
+    """RFC 3339, like all times here."""
     renew_at: str = ""
-    """When the next one is ordered."""
+    """When to renew it."""
     challenges: tuple[AcmeChallenge, ...] = ()
-    """Those of the order that is open."""
+    """The challenges of the pending order."""
     problem: str = ""
-    """Why the last order failed, or is not made yet; empty: nothing is wrong."""
+    """Why the last order failed or has not been placed; empty if there is no error."""
     failures: int = 0
     """Orders that have failed since the last certificate."""
     retry_at: str = ""
-    """When it is tried again, unless the entry changes."""
+    """When to retry, unless the entry changes first."""
     tried_index: int = 0
-    """The entry's ModifyIndex when it was tried last."""
+    """The entry's ModifyIndex at the last attempt."""
 
 
 def issued_name(name: str) -> str:
-    """Return under which name the key of an ``acme-certificate`` is sealed and opened."""
+    """Return the name under which the key of an ``acme-certificate`` is encrypted and decrypted."""
     return f"acme-certificate/{name}"
 
 
 class AcmeAccount(Row, frozen=True):
-    """An account at an ACME directory. Its key is stored before the directory hears of it, so there is never a second
-    one."""
+    """An ACME account. Its key is stored before it is registered, so that a retry never creates a second account."""
 
     id: str
-    """What the account was made for: directory, e-mail and external account."""
+    """Identifies the directory, email address and external account binding."""
     sealed_key: bytes
 
 

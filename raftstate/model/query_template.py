@@ -1,7 +1,7 @@
-"""Templates of prepared queries: what stands for ``${…}`` in the texts of a service query, for the name asked for.
+"""Renders prepared query templates: interpolates ``${…}`` in a service query for the requested name.
 
-Source: Consul's "Prepared queries" page. There are ``name.full``, ``name.prefix``, ``name.suffix``, ``match(N)`` (the
-N-th group of ``Regexp``, 0 for the whole match) and ``agent.segment``.
+Source: Consul's "Prepared queries" page. The variables are ``name.full``, ``name.prefix``, ``name.suffix``,
+``match(N)`` (group N of ``Regexp``, or the whole match for 0) and ``agent.segment``.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _KNOWN = "name.full, name.prefix, name.suffix, match(N), agent.segment"
 
 
 class BadTemplate(ValueError):
-    """The template cannot be used; the message names the place."""
+    """The template is invalid; the message names the field."""
 
 
 def check_template(query: PreparedQuery) -> None:
@@ -32,7 +32,7 @@ def check_template(query: PreparedQuery) -> None:
 
 
 def render(query: PreparedQuery, name: str) -> PreparedQuery:
-    """Return the query that a template stands for when ``name`` is asked for. Raises BadTemplate."""
+    """Render a template for the requested ``name``. Raises BadTemplate."""
     template = query.template
     if template.type != NAME_PREFIX_MATCH:
         raise BadTemplate(f"Bad Template.Type {template.type[:40]!r}: use {NAME_PREFIX_MATCH}")
@@ -73,7 +73,7 @@ def render(query: PreparedQuery, name: str) -> PreparedQuery:
 
 
 def _groups(regexp: str, name: str) -> tuple[str, ...]:
-    """Return what the expression finds in a name: the whole match, then its groups; nothing where it finds none."""
+    """Return the whole match followed by its groups, or an empty tuple if the name does not match."""
     if not regexp:
         return ()
     found = _pattern(regexp).search(name)

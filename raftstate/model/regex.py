@@ -1,4 +1,4 @@
-"""Regular expressions that users write. RE2 matches them in a time that grows with the text alone."""
+"""User-supplied regular expressions. RE2 matches them in time linear in the input."""
 
 from __future__ import annotations
 
@@ -8,11 +8,8 @@ MEMORY_BYTES = 1 << 20
 
 
 def compiled(pattern: str, *, fold: bool = False) -> Any:
-    """Return a pattern, ready to be matched; ``fold``: whatever the case of letters.
-
-    Raises ValueError: why RE2 does not take it.
-    """
-    import re2  # 3 MiB with libstdc++: little has a pattern
+    """Compile a pattern, case-insensitively if ``fold``. Raises ValueError with RE2's reason if it is invalid."""
+    import re2  # 3 MiB with libstdc++, and few configurations use patterns
 
     options = re2.Options()
     options.max_mem = MEMORY_BYTES

@@ -1,4 +1,4 @@
-"""Limits on how many requests a second sidecars and gateways admit, and how several of them share one."""
+"""Rate limits of sidecars and gateways, and the reports through which several proxies share one limit."""
 
 from __future__ import annotations
 
@@ -11,27 +11,28 @@ from raftstate.model.wire import Wire
 
 CLIENT, CALLER, HEADER, CLAIM = "client", "caller", "header", "claim"
 PER = ("", CLIENT, CALLER, HEADER, CLAIM)
-"""Whose requests are counted together: everybody's, those of a client's address, of a calling service, of one
-value of a header, or of a claim of the request's token."""
+"""What a limit is keyed by: nothing (all requests together), the client address, the calling service, a header value,
+or a JWT claim.
+"""
 
 
 class RequestLimit(Wire, frozen=True, omit_defaults=True):
-    """So many requests a second, of those that match."""
+    """A rate limit for matching requests."""
 
     requests_per_second: float
     requests_max_burst: int = 0
-    """How many may come at once; 0: as many as in a second, and at least one."""
+    """The burst size; 0 means one second's worth of requests, and at least one."""
     match: Match = Match()
     per: str = ""
     """One of :data:`PER`."""
     header: str = ""
-    """With ``header``: its name."""
+    """The header name, if ``per`` is ``header``."""
     claim: tuple[str, ...] = ()
-    """With ``claim``: its name; for one within an object the names that lead to it."""
+    """The claim's name or path, if ``per`` is ``claim``."""
 
     @property
     def burst(self) -> float:
-        """How many requests may come at once."""
+        """The effective burst size."""
         return self.requests_max_burst or max(1.0, self.requests_per_second)
 
 
@@ -39,47 +40,47 @@ class RequestLimits(Wire, frozen=True, omit_defaults=True):
     """The limits of one configuration entry."""
 
     named: str
-    """The entry as people know it: ``service-defaults 'api'``."""
+    """The entry's display name, such as ``service-defaults 'api'``."""
     limits: tuple[RequestLimit, ...]
     first_only: bool = False
-    """Whether a request counts for the first limit alone that it matches, else for each of them."""
+    """Whether a request counts only against the first limit that it matches, or against all of them."""
     shared: bool = False
-    """Whether all instances have one limit together, else each has its own."""
+    """Whether all instances share one limit, or each has its own."""
 
 
 class Demand(Wire, frozen=True):
-    """What was lately asked for at one place of what a shared limit allows one client, caller or value."""
+    """One proxy worker's recent demand for one key (a client, caller or value) of a shared limit."""
 
     limit: str
-    """The entry, and the limit's number in it."""
+    """The entry and the limit's index in it."""
     key: str
     asked: float
-    """How many times as much as the limit."""
+    """The request rate as a multiple of the limit."""
     admitted_s: float
-    """In how many seconds the limit would allow what was admitted since the last report."""
+    """The requests admitted since the last report, expressed in seconds at the limit's rate."""
     burst_s: float
-    """In how many seconds it would allow a burst."""
+    """The burst size, expressed in seconds at the limit's rate."""
     worker: int = 0
-    """Which of the sidecar's processes counted it."""
+    """The worker that counted it."""
 
 
 class LimitShare(Wire, frozen=True):
-    """What one place may admit of a shared limit."""
+    """One proxy worker's share of a shared limit."""
 
     limit: str
     key: str
     share: float
-    """Of the whole: 0 to 1."""
+    """A fraction from 0 to 1."""
     worker: int = 0
 
 
 def limit_ids(entries: tuple[RequestLimits, ...]) -> tuple[str, ...]:
-    """Return what the shared limits are called in reports."""
+    """Return the IDs of the shared limits, as used in reports."""
     return tuple(f"{one.named} {number}" for one in entries if one.shared for number in range(len(one.limits)))
 
 
 def joined_demands(before: Iterable[Demand], new: Iterable[Demand]) -> tuple[Demand, ...]:
-    """Return a report's demands, with what was admitted since a report before that nobody has read."""
+    """Return the new demands, adding the admitted requests from an earlier report that was never read."""
     admitted = {(one.limit, one.key, one.worker): one.admitted_s for one in before}
     if not admitted:
         return tuple(new)

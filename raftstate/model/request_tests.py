@@ -1,5 +1,7 @@
-"""Fault injection and mirroring until a set time: faults show how callers take them, copies of requests how another
-service would answer."""
+"""Time-limited fault injection and request mirroring.
+
+Faults test how callers handle failures. Mirrored requests test how another service would respond.
+"""
 
 from __future__ import annotations
 
@@ -13,79 +15,84 @@ from raftstate.model.wire import Wire
 
 
 class Fault(Wire, frozen=True, omit_defaults=True):
-    """An injected fault: a delay, an answer in the app's place, or one after the other."""
+    """An injected fault: a delay, an error response, or a delay followed by an error response."""
 
     percent: float
-    """Share of the requests that match."""
+    """The percentage of matching requests that are affected."""
     delay_s: float = 0.0
     status: int = 0
-    """0: the app answers."""
+    """0 forwards the request to the application."""
     callers: tuple[str, ...] = ()
-    """Services whose requests it meets; empty: all."""
+    """The calling services that are affected; empty means all."""
     match: Match = Match()
 
     @property
     def words(self) -> str:
-        """The fault as a part of a sentence."""
-        whose = f" of {', '.join(self.callers)}" if self.callers else ""
-        what = [f"wait {format_duration(self.delay_s)}"] if self.delay_s else []
+        """A description of the fault for messages."""
+        whose = f" from {', '.join(self.callers)}" if self.callers else ""
+        what = [f"are delayed by {format_duration(self.delay_s)}"] if self.delay_s else []
         what += [f"get a {self.status}"] if self.status else []
         return f"{self.percent:g} % of the requests{whose}{self.match.to_path} {' and '.join(what)}"
 
 
 class Mirror(Wire, frozen=True, omit_defaults=True):
-    """Copies of requests for another service, whose answers nobody gets."""
+    """Mirrors requests to another service, whose responses are discarded."""
 
     service: str
     percent: float
-    """Share of the requests that match."""
+    """The percentage of matching requests that are mirrored."""
     match: Match = Match()
 
     @property
     def words(self) -> str:
-        """The mirror as a part of a sentence."""
-        return f"{self.percent:g} % of the requests{self.match.to_path} are copied to {self.service}"
+        """A description of the mirror for messages."""
+        return f"{self.percent:g} % of the requests{self.match.to_path} are mirrored to {self.service}"
 
 
 class CopyCounts(Wire, frozen=True, omit_defaults=True):
-    """What became of copies for one service."""
+    """The results of the requests mirrored to one service."""
 
     service: str
     same: int = 0
-    """Those that were answered with the same status as the request itself."""
+    """Mirrored requests that got the same status as the original."""
     other: int = 0
-    """With another one."""
+    """Mirrored requests that got a different status."""
     differed: str = ""
-    """How the last one differed: ``404 in place of 200``."""
+    """The most recent difference, with both statuses."""
     lost: int = 0
-    """Without an answer."""
+    """Mirrored requests that got no response."""
     left_out: int = 0
-    """Requests that were not copied: their body was too long, or too many copies were under way."""
+    """Requests that were not mirrored, because the body was too large or too many were in flight."""
     request_s: float = 0.0
-    """How long the requests took in all whose copies were answered."""
+    """Total duration of the original requests whose mirrored request got a response."""
     copy_s: float = 0.0
-    """How long these copies took."""
+    """Total duration of those mirrored requests."""
 
     def __add__(self, more: CopyCounts) -> CopyCounts:
-        """Return both together; ``more`` is the newer."""
+        """Return the sum of both; ``more`` is the newer one."""
         summed = ("same", "other", "lost", "left_out", "request_s", "copy_s")
         changes: dict[str, Any] = {name: getattr(self, name) + getattr(more, name) for name in summed}
         return CopyCounts(self.service, differed=more.differed or self.differed, **changes)
 
     @property
     def words(self) -> str:
-        """The comparison as a sentence."""
+        """A one-sentence summary of the comparison."""
         answered = self.same + self.other
         if not answered:
-            return f"no copy was answered by {self.service} yet" + (f", {self.lost} were lost" if self.lost else "")
-        times = f"{1000 * self.copy_s / answered:.1f} ms in place of {1000 * self.request_s / answered:.1f} ms"
-        text = f"{self.service} answered {answered} copies, {100 * self.same / answered:.0f} % with the same status"
-        text += f" (the last other one: {self.differed})" if self.differed else ""
-        return f"{text}, on average after {times}" + (f"; {self.lost} were lost" if self.lost else "")
+            return f"{self.service} has not responded to a mirrored request yet" + (
+                f"; {self.lost} got no response" if self.lost else ""
+            )
+        times = f"{1000 * self.copy_s / answered:.1f} ms (originals: {1000 * self.request_s / answered:.1f} ms)"
+        text = (
+            f"{self.service} responded to {answered} mirrored requests, {100 * self.same / answered:.0f} % with the "
+            "same status"
+        )
+        text += f" (last difference: {self.differed})" if self.differed else ""
+        return f"{text}, in an average of {times}" + (f"; {self.lost} got no response" if self.lost else "")
 
 
 def joined_copies(parts: Iterable[CopyCounts]) -> tuple[CopyCounts, ...]:
-    """Return the counts of several processes or instances as one for each service."""
+    """Merge the counts of several workers or instances into one per service."""
     found: dict[str, CopyCounts] = {}
     for one in parts:
         found[one.service] = found.get(one.service, CopyCounts(one.service)) + one
@@ -96,15 +103,15 @@ class RequestTests(Wire, frozen=True, omit_defaults=True):
     """The faults and mirrors of one configuration entry."""
 
     named: str
-    """The entry as people know it: ``request-tests 'api'``."""
+    """The entry's display name, such as ``request-tests 'api'``."""
     until: float
-    """When it ends, seconds since the epoch."""
+    """When it expires, in seconds since the epoch."""
     faults: tuple[Fault, ...] = ()
     mirrors: tuple[Mirror, ...] = ()
 
     def words(self, now: float) -> str:
-        """Return what is done now, in a sentence; empty if it is over."""
+        """Describe the active faults and mirrors in a sentence; empty once they have expired."""
         if now >= self.until or not (self.faults or self.mirrors):
             return ""
         done = "; ".join([one.words for one in self.faults] + [one.words for one in self.mirrors])
-        return f"{done}, on purpose, until {time_of(self.until)}, by {self.named}"
+        return f"{done} until {time_of(self.until)}, as configured by {self.named}"

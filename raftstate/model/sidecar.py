@@ -1,10 +1,10 @@
-"""The one stream of configuration from an agent to a sidecar.
+"""The configuration stream from an agent to a sidecar.
 
-The agent serves it as newline-delimited JSON at ``POST /v1/agent/connect/proxy/<sidecar-id>/stream``. Each line
-is one :class:`SidecarUpdate`; a section that is not ``None`` replaces the sidecar's copy whole, except that changes
-among instances may come alone (``changes``). The first line carries every section; an update with no section is a
-heartbeat. When the stream ends, the sidecar keeps what it has and dials again: nothing opens that was closed, nothing
-closes that was open.
+The agent serves it as newline-delimited JSON at ``POST /v1/agent/connect/proxy/<sidecar-id>/stream``. Each line is a
+:class:`SidecarUpdate`. A section that is not ``None`` replaces the sidecar's copy, except that upstreams may be
+updated incrementally (``changes``). The first line carries every section, and a line with none is a heartbeat. When
+the stream ends, the sidecar reconnects and keeps its last configuration, so it allows and denies the same traffic as
+before.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from raftstate.model.traffic import SidecarTraffic, Tap, TappedCall
 from raftstate.model.wire import Wire
 
 HANDSHAKE_TIMEOUT_S = 10.0
-"""How long a caller may take for the TLS handshake, unless ``handshake_timeout_ms`` says otherwise."""
+"""The TLS handshake timeout for callers, unless ``handshake_timeout_ms`` overrides it."""
 GATEWAY_MODES = ("none", "local", "remote")
-"""Ways of calls to other datacenters. Where there is one datacenter, each of them changes nothing, as in Consul."""
+"""Mesh gateway modes for calls to other datacenters. With one datacenter they have no effect, as in Consul."""
 
 
 class SidecarSelf(Wire, frozen=True):
-    """Which instance the sidecar stands for and where it listens."""
+    """The instance that the sidecar represents, and where it listens."""
 
     proxy_id: str
     service: str
@@ -42,20 +42,21 @@ class SidecarSelf(Wire, frozen=True):
     trust_domain: str
     public_address: str
     public_port: int
-    """``public_address`` and this: where others reach the sidecar."""
+    """With ``public_address``: where other proxies reach the sidecar's mTLS listener."""
     local_address: str
-    """Host of the app's own port; plain."""
+    """The application's address, reached without TLS."""
     local_port: int
-    """0 when the app takes no calls; the public listener then refuses every stream."""
+    """0 if the application accepts no calls; the mesh listener then rejects every stream."""
     protocol: str = "tcp"
-    """``tcp``, ``http``, ``http2`` or ``grpc``: what the app speaks. With ``tcp``, L7 permissions still make the
-    sidecar parse HTTP."""
+    """The application's protocol: ``tcp``, ``http``, ``http2`` or ``grpc``. With ``tcp``, L7 permissions still make
+    the sidecar parse HTTP.
+    """
     zone: str = ""
     config: dict[str, object] = {}
     listen_address: str = ""
-    """Address of an Envoy's public listener. A Lictor sidecar listens before it has a configuration."""
+    """The bind address of Envoy's public listener. A Lictor sidecar binds before it has a configuration."""
     exposed: tuple[ExposedPath, ...] = ()
-    """Served at ``listen_address`` by both."""
+    """Served on ``listen_address``, by both kinds of sidecar."""
 
 
 class Endpoint(Wire, frozen=True):
@@ -70,7 +71,7 @@ class Endpoint(Wire, frozen=True):
     weight: int = 1
     zone: str = ""
     healthy: bool = True
-    """False when a check is critical; kept for panic routing."""
+    """False if a check is critical. Such endpoints are still sent, for panic routing."""
     meta: dict[str, str] = {}
     gateway: str = ""
     """For an external service: the terminating gateway that is the next hop, of which ``service_id`` is then an
@@ -125,7 +126,7 @@ def key_of(endpoint: Endpoint) -> Key:
 
 Instances = dict[Key, Endpoint]
 _key_fields: Callable[[Endpoint], Any] = attrgetter("address", "port", "service", "service_id", "gateway")
-"""As :func:`key_of`: a plain tuple equals a Key. It is made several times as fast, which counts for thousands."""
+"""A faster :func:`key_of` for thousands of endpoints. It returns a plain tuple, which equals the Key."""
 
 
 def by_key(endpoints: Iterable[Endpoint]) -> Instances:
@@ -135,62 +136,62 @@ def by_key(endpoints: Iterable[Endpoint]) -> Instances:
 
 
 LEFT_MAX = 1000
-"""How many instances that its calls have left a sidecar may bring to an agent's mind again, for one upstream."""
+"""The maximum number of former endpoints per upstream that a sidecar may report to its agent."""
 
 
 class ListenerCertificate(Wire, frozen=True):
-    """A certificate that a listener shows to clients outside of the mesh."""
+    """A certificate that an ingress listener serves."""
 
     certificate: str
-    """The chain as PEM, the host's own certificate first; with ``from_files`` the path of such a file."""
+    """The PEM chain, leaf first, or with ``from_files`` the path of a file that contains it."""
     private_key: str
-    """Its key as PEM, or the path of the file that has it."""
+    """The PEM key, or with ``from_files`` the path of a file that contains it."""
     from_files: bool = False
-    """The sidecar reads both files on its host, and again when they change."""
+    """The sidecar reads both files on its host, and reloads them when they change."""
     of_mesh: bool = False
-    """The mesh's authority has made it, and the agent renews it."""
+    """Issued by the mesh CA and renewed by the agent."""
 
     def __repr__(self) -> str:
         return f"ListenerCertificate({self.certificate if self.from_files else 'PEM'})"
 
 
 class ClientValidation(Wire, frozen=True):
-    """Which certificates a listener takes from clients outside of the mesh."""
+    """Which client certificates an ingress listener accepts."""
 
     ca_cert: str = ""
-    """The authorities that sign them, PEM."""
+    """The trusted CAs, PEM."""
     ca_file: str = ""
-    """The same as a file on the gateway's host, which is read again when it changes."""
+    """A file of trusted CAs on the gateway's host, reloaded when it changes."""
     allow_missing: bool = False
-    """Whether clients without a certificate are served too. One that is shown must be valid in any case."""
+    """Whether clients without a certificate are accepted. A certificate that is presented must still be valid."""
 
 
 class ListenerTls(Wire, frozen=True):
-    """TLS of a listener for clients outside of the mesh."""
+    """The TLS termination settings of an ingress listener."""
 
     certificates: tuple[ListenerCertificate, ...] = ()
-    """The first is shown where none has the name that is asked for. Without any, nobody is served."""
+    """The first is the default when none matches the SNI. With no certificates, every client is rejected."""
     min_version: str = ""
     """``TLSv1_2`` or ``TLSv1_3``; empty or ``TLS_AUTO``: 1.2."""
     max_version: str = ""
-    """Alike; empty or ``TLS_AUTO``: 1.3."""
+    """Like ``min_version``; empty or ``TLS_AUTO``: 1.3."""
     cipher_suites: tuple[str, ...] = ()
-    """For TLS 1.2, by the names of the standard or of OpenSSL; empty: OpenSSL's choice."""
+    """For TLS 1.2, by IANA or OpenSSL name; empty uses OpenSSL's defaults."""
     client_validation: ClientValidation | None = None
-    """None: clients are asked for no certificate."""
+    """None requests no client certificate."""
 
 
 class GatewayListener(Wire, frozen=True):
-    """What a gateway's listener has beside an upstream."""
+    """The settings that a gateway listener has in addition to those of an upstream."""
 
     tls: ListenerTls | None = None
-    """None: it takes plain connections."""
+    """None accepts plaintext connections."""
     head_bytes_max: int = 0
-    """Size limit of a request's head; 0: the sidecar's own."""
+    """Maximum size of a request's line and headers; 0 uses the sidecar's default."""
     trusted_proxies: tuple[str, ...] = ()
-    """Addresses and networks of the load balancers in front, which say for whom a request is."""
+    """Addresses and networks of the load balancers that are trusted to report the client's address."""
     challenges: tuple[AcmeChallenge, ...] = ()
-    """What authorities that issue certificates may ask about hosts now, with the answers."""
+    """The pending ACME challenges and their responses."""
 
 
 class SidecarUpstream(Wire, frozen=True):
@@ -204,34 +205,34 @@ class SidecarUpstream(Wire, frozen=True):
     protocol: str = "tcp"
     endpoints: tuple[Endpoint, ...] = ()
     loopback_port: int = 0
-    """When non-zero the upstream is the sidecar's own app: relay plainly to local_address at this port."""
+    """If non-zero, the upstream is the sidecar's own application: relay without TLS to this port of local_address."""
     error: str = ""
     config: dict[str, object] = {}
     plan: Plan | None = None
-    """How calls are routed, split and resolved; None: straight to ``endpoints``, which are empty with a plan."""
+    """The discovery chain. If None, calls go directly to ``endpoints``; otherwise ``endpoints`` is empty."""
     targets: dict[str, tuple[Endpoint, ...]] = {}
-    """With a plan: the instances of each of its targets, filtered already."""
+    """With a plan: the instances of each target, already filtered."""
     deregistered: tuple[Endpoint, ...] = ()
-    """Instances to which calls were led before and that are no more: what is still under way there ends."""
+    """Former endpoints that have been deregistered. Calls still in flight to them are closed."""
     denied: str = ""
-    """The service on the upstream's port that no intention lets the app call; ``error`` says so too."""
+    """The service on the upstream's port that intentions deny to the application; ``error`` reports it too."""
     listener: GatewayListener | None = None
-    """Set for a gateway's listener, whose calls come from outside of the mesh."""
+    """Set for the listener of an ingress gateway."""
     copies: bool = False
-    """Only copies of requests go there: the upstream has no listener."""
+    """The upstream receives only mirrored requests, and has no listener."""
 
 
 class Splice(Wire, frozen=True, omit_defaults=True):
-    """A change of a list of instances: from ``at`` on, ``drop`` of them leave it and ``put`` take their place."""
+    """A change to a list of instances: replace ``drop`` items, starting at ``at``, with ``put``."""
 
     at: int = 0
-    """As the list was before the line that has this."""
+    """An index into the list as it was before this update."""
     drop: int = 0
     put: tuple[Endpoint, ...] = ()
 
 
 class CertificateSplice(Wire, frozen=True, omit_defaults=True):
-    """As :class:`Splice`, for the certificates of a listener."""
+    """Like :class:`Splice`, for the certificates of a listener."""
 
     at: int = 0
     drop: int = 0
@@ -264,69 +265,71 @@ class UpstreamChange(Wire, frozen=True, omit_defaults=True):
 
 
 TRIALS_MAX = 16
-"""Instances that one trial may name."""
+"""The maximum number of instances in one probe."""
 
 
 class Trial(Wire, frozen=True):
-    """Asks a sidecar what would become of calls of its app to some instances."""
+    """Asks a sidecar to test whether its application could call certain instances."""
 
     id: str
     callees: tuple[Endpoint, ...]
 
 
 class Tried(Wire, frozen=True):
-    """What became of a trial call to one instance."""
+    """The result of probing one instance."""
 
     cause: str = ""
-    """A label of the data plane's, such as ``refused`` or ``denied``; empty: the call would be taken."""
+    """A data plane label such as ``refused`` or ``denied``; empty if the call would be accepted."""
     text: str = ""
     address: str = ""
 
 
 class TrialOutcome(Wire, frozen=True):
-    """What became of a :class:`Trial`, in the order of its instances."""
+    """The results of one probe, in the order of its instances."""
 
     id: str
     tried: tuple[Tried, ...]
 
 
 class SidecarAnswer(Wire, frozen=True, omit_defaults=True):
-    """What a sidecar may say when it answers a line of its stream."""
+    """What a sidecar may report when it acknowledges a line of its stream."""
 
     left: dict[str, tuple[Endpoint, ...]] = {}
-    """By upstream: instances that calls were led to once and are led to no more, and of which the agent has not said
-    that they are no more. Said after the stream was opened anew: an agent that has restarted does not know them."""
+    """By upstream: former endpoints that the agent has not reported as deregistered. Sent after the stream is
+    reopened, because a restarted agent does not know about them.
+    """
     draining: bool = False
-    """The sidecar takes no new calls: others are to go to other instances."""
+    """The sidecar accepts no new calls, so callers should use other instances."""
     traffic: SidecarTraffic | None = None
-    """Only for an agent that has asked for it by a :class:`Watch`."""
+    """Sent only to an agent that requested it with a :class:`Watch`."""
     calls: tuple[TappedCall, ...] = ()
-    """Calls that a tap of that asks for."""
+    """Calls that match the taps of that watch."""
     tried: tuple[TrialOutcome, ...] = ()
     version: int = 0
-    """Of the last line that is in force; 0: not said, as to an agent that has not asked for ``details``."""
+    """The version of the last applied line; 0 if the agent has not requested ``details``."""
     trouble: str = ""
-    """What of the configuration is not in force, and why; said as the version is."""
+    """Which part of the configuration was not applied, and why. Sent with ``version``."""
     demands: tuple[Demand, ...] = ()
-    """What is asked for of limits that several sidecars share; said as the version is."""
+    """The demand on rate limits that several sidecars share. Sent with ``version``."""
     unknown_keys: tuple[str, ...] = ()
-    """Providers of tokens of which one is signed by a key that is not known: it may be new."""
+    """JWT providers for which a JWT was signed with an unknown key, which may have been added recently."""
     copied: tuple[CopyCounts, ...] = ()
-    """What became of the copies of requests; said as the version is."""
+    """The results of mirrored requests. Sent with ``version``."""
     outside: tuple[OutsideState, ...] = ()
-    """Of a terminating gateway: the services outside; said as the version is."""
+    """From a terminating gateway: the status of its external services. Sent with ``version``."""
 
 
 class Watch(Wire, frozen=True, omit_defaults=True):
-    """What the agent wants to know about the calls to the app."""
+    """The traffic reports that the agent requests."""
 
     every_s: float
-    """How long the sidecar waits between two reports of its traffic."""
+    """The interval between traffic reports."""
     taps: tuple[Tap, ...] = ()
     """Calls that are reported as they happen."""
     details: bool = False
-    """Whether the agent takes what sidecars of older releases do not tell: how calls failed, which instances are left
-    out, which line is in force."""
+    """Whether the agent accepts fields that older releases lack: how calls failed, which instances are ejected, and
+    which line was applied.
+    """
 
 
 class TrustedGateway(Wire, frozen=True, omit_defaults=True):
@@ -356,43 +359,44 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     roots: tuple[str, ...] | None = None
     """The trust bundle, PEM, active root first."""
     intentions: tuple[Intention, ...] | None = None
-    """Those whose destination may be this instance (its id, its service, ``*``), by falling precedence."""
+    """Those whose destination matches this instance (its ID, its service or ``*``), highest precedence first."""
     default_allow: bool | None = None
-    """What holds when no intention matches. Missing knowledge is deny, whatever this says."""
+    """The default when no intention matches. Until intentions are known, calls are denied regardless."""
     mode: str | None = None
-    """How the intentions are taken, one of ``raftstate.model.intention.MODES``; until a line says: they are
-    enforced."""
+    """How intentions are applied: one of ``raftstate.model.intention.MODES``. They are enforced until this is sent.
+    """
     jwt_providers: tuple[SidecarJwtProvider, ...] | None = None
-    """Those whose tokens the intentions ask for."""
+    """The providers that the intentions refer to."""
     revocations: tuple[Revocation, ...] | None = None
     limits: tuple[RequestLimits, ...] | None = None
-    """How many requests are admitted. Sidecars of older releases admit any number."""
+    """Rate limits. Sidecars of older releases ignore them."""
     tests: tuple[RequestTests, ...] | None = None
     """Injected faults and mirrors."""
     shares: tuple[LimitShare, ...] | None = None
-    """The sidecar's shares of limits that are asked for too much. Of all others it admits as much as the whole."""
+    """The sidecar's shares of oversubscribed limits. For every other limit it may use the full rate."""
     upstreams: tuple[SidecarUpstream, ...] | None = None
     changes: tuple[UpstreamChange, ...] | None = None
     """In place of ``upstreams`` where only parts of them changed, for a sidecar that accepts this."""
     registered: bool | None = None
-    """False, in a stream's last line: the sidecar or its instance was deregistered. Calls to the app end, and none is
-    taken until a line says True; the app's own calls go on."""
+    """False in a stream's last line if the sidecar or its instance was deregistered. Inbound calls are closed, and
+    rejected until a line sets this to True. Outbound calls continue.
+    """
     watch: Watch | None = None
-    """Until a line has this, the sidecar reports no traffic."""
+    """The sidecar reports no traffic until this is sent."""
     trials: tuple[Trial, ...] | None = None
-    """Trial calls that the sidecar is to make once."""
+    """Probes for the sidecar to run once."""
     outside: tuple[OutsideService, ...] | None = None
-    """For a terminating gateway: the services outside of the mesh to which it leads calls."""
+    """For a terminating gateway: the external services that it forwards to."""
     outside_changes: dict[str, OutsideService | None] | None = None
     """In place of ``outside``, for a gateway that accepts this: the services that changed; None removes one."""
     hosts: tuple[str, ...] | None = None
-    """For the same: the addresses of the mesh's hosts. No name outside may lead there."""
+    """For a terminating gateway: the addresses of mesh hosts, which external hostnames must not resolve to."""
     token_error: str | None = None
-    """With ``registered`` False: the sidecar is still registered, but its ACL token was rejected, as this says."""
+    """With ``registered`` False: the sidecar is still registered, but its ACL token was rejected for this reason."""
     trust: CallerTrust | None = None
     """Agents before 0.4.0 do not send it."""
 
 
 def settings_of(config: object) -> dict[str, Any]:
-    """Return a proxy's ``Config`` with its names in lower case. Consul reads them in any."""
+    """Return a proxy's ``Config`` with lower-case keys, because Consul reads them case-insensitively."""
     return {str(name).lower(): value for name, value in config.items()} if isinstance(config, Mapping) else {}

@@ -1,7 +1,7 @@
-"""What changed in a sidecar's configuration, to send it in place of whole sections. Pure.
+"""Incremental updates of a sidecar's configuration, sent in place of whole sections. Pure.
 
-Instances, routes, certificates and external services that have not changed are the same objects before and after;
-that is how they are recognized. Among thousands, a change then costs little more than what it changes.
+Unchanged instances, routes, certificates and external services are recognized by object identity. Even among
+thousands, the cost of an update is then roughly proportional to what changed.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ Upstreams = tuple[SidecarUpstream, ...]
 
 
 def _agree(before: Sequence[T], after: Sequence[T]) -> int:
-    """Return how many objects both begin with."""
+    """Return the length of the common prefix, comparing by identity."""
     return next(compress(count(), map(is_not, before, after)), min(len(before), len(after)))
 
 
 def difference(before: Sequence[T], after: Sequence[T]) -> list[tuple[int, int, Sequence[T]]]:
-    """Return (position before, how many are dropped there, what is put there) for each place that changed."""
+    """Return (old position, number of items removed, items inserted) for each change."""
     start = _agree(before, after)
     left, right = before[start:], after[start:]
     same = _agree(left[::-1], right[::-1])
@@ -72,14 +72,14 @@ def _splices(kind: Callable[..., S], before: tuple[T, ...], after: tuple[T, ...]
 
 
 def _spliced(before: tuple[T, ...], splices: Sequence[Any]) -> tuple[T, ...]:
-    """Return the list after the changes. Raises ValueError where they are of another list."""
+    """Apply splices to a list. Raises ValueError if they do not fit it."""
     if not splices:
         return before
     found: list[T] = []
     at = 0
     for splice in splices:
         if not at <= splice.at <= splice.at + splice.drop <= len(before):
-            raise ValueError("changes to a list that is not held here")
+            raise ValueError("the update does not match the list that was last received")
         found += before[at : splice.at]
         found += splice.put
         at = splice.at + splice.drop
@@ -145,7 +145,7 @@ def _by_name(services: Sequence[OutsideService]) -> dict[str, OutsideService]:
 def changes_of(
     before: Upstreams, after: Upstreams, accepts: Accepts = Accepts.INSTANCES
 ) -> tuple[UpstreamChange, ...] | None:
-    """Return what changed; None if the reader needs the whole section."""
+    """Return the changes, or None if the reader needs the whole section."""
     if [one.name for one in before] != [one.name for one in after]:
         return None
     found = []
@@ -192,10 +192,10 @@ def _certificate_splices(
 
 
 def with_changes(before: Upstreams, changes: tuple[UpstreamChange, ...]) -> Upstreams:
-    """Return the upstreams after the changes. Raises ValueError where they are of other upstreams."""
+    """Apply changes to the upstreams. Raises ValueError if they do not fit."""
     by_name = {change.name: change for change in changes}
     if not by_name.keys() <= {one.name for one in before}:
-        raise ValueError("changes to an upstream that is not held here")
+        raise ValueError("the update changes an unknown upstream")
     return tuple(_changed(one, by_name[one.name]) if one.name in by_name else one for one in before)
 
 
@@ -203,7 +203,7 @@ def _changed(old: SidecarUpstream, change: UpstreamChange) -> SidecarUpstream:
     targets: dict[str, tuple[Endpoint, ...] | None] = dict.fromkeys(change.added_targets, ())
     for id, splices in change.targets.items():
         if id not in targets and id not in old.targets:
-            raise ValueError("changes to a target that is not held here")
+            raise ValueError("the update changes an unknown target")
         targets[id] = _spliced(old.targets.get(id, ()), splices)
     frame = change.frame or old
     plan, listener = frame.plan, frame.listener

@@ -1,4 +1,4 @@
-"""The known name that a misspelled one resembles."""
+"""Spelling suggestions for misspelled names."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 
 def most_similar(word: str, known: Iterable[str]) -> str:
-    """Return the known name that is most like ``word``; empty when none is much like it."""
+    """Return the known name closest to ``word``, or an empty string if none is close."""
     import difflib  # half a megabyte, which most processes never need
 
     return next(iter(difflib.get_close_matches(word, list(known), 1)), "")

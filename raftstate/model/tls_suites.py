@@ -1,4 +1,4 @@
-"""Cipher suites of TLS 1.2, by the standard's names and by OpenSSL's."""
+"""TLS 1.2 cipher suites, by IANA name and OpenSSL name."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ SUITES = {
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA": "ECDHE-RSA-AES128-SHA",
     "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA": "ECDHE-RSA-AES256-SHA",
 }
-"""The suites that Consul takes and that keep what was said secret after the key is lost."""
+"""The suites that Consul accepts and that provide forward secrecy."""
 
 
 def openssl_names(suites: Iterable[str]) -> list[str]:
-    """Return OpenSSL's names of suites. Raises ValueError for one that is not served."""
+    """Return the OpenSSL names of cipher suites. Raises ValueError for an unsupported one."""
     found = []
     for suite in suites:
         name = suite.strip()
         if name not in SUITES and name not in SUITES.values():
-            raise ValueError(f"{suite!r} is no cipher suite that is served: {', '.join(SUITES)}")
+            raise ValueError(f"{suite!r} is not a supported cipher suite: use one of {', '.join(SUITES)}")
         found.append(SUITES.get(name, name))
     return found

@@ -1,6 +1,6 @@
-"""What a sidecar reports to its agent about the calls to its app, and about calls of its app that it refused itself.
+"""The traffic that a sidecar reports to its agent: inbound calls, and outbound calls that it rejected itself.
 
-Counters only grow while the sidecar runs.
+Counters only increase while the sidecar runs.
 """
 
 from __future__ import annotations
@@ -13,21 +13,22 @@ from raftstate.model.wire import Wire
 LATENCY_BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """Upper bounds of the latency histogram's buckets; the last bucket has none."""
 REQUESTS_MAX = 128
-"""Different requests that are noted of one caller: as many as an intention may have permissions."""
+"""The maximum number of distinct requests recorded per caller, which equals an intention's permission limit."""
 CALLERS_MAX = 1000
-"""Calling services that one sidecar reports."""
+"""The maximum number of calling services that one sidecar reports."""
 
 
 class Refusal(Wire, frozen=True):
-    """Why calls of a service were refused last."""
+    """Why a service's calls were last rejected."""
 
     reason: str = ""
-    """``denied``: by an intention or the default policy; ``limited``: there were too many; ``unavailable``: the
-    caller's sidecar sent them to no instance; ``revoked``: it did so because its own identity is revoked."""
+    """``denied``: by an intention or the default policy. ``limited``: by a rate limit. ``unavailable``: the caller's
+    sidecar had no instance to send them to. ``revoked``: the caller's own identity is revoked.
+    """
     intention_id: str = ""
-    """Empty when the default policy refused."""
+    """Empty if the default policy denied them."""
     text: str = ""
-    """A sentence for people."""
+    """A human-readable explanation."""
 
 
 class SeenRequest(Wire, frozen=True):
@@ -35,18 +36,19 @@ class SeenRequest(Wire, frozen=True):
 
     method: str = ""
     path: str = ""
-    """In normal form, escaped, without the query. Both are empty for requests that were not noted: the sidecar was
-    not asked to, they were too many, or no permission can cover them."""
+    """Normalized and escaped, without the query. Method and path are empty for requests that were not recorded:
+    recording was off, there were too many, or no permission could match them.
+    """
     last: float = 0.0
     """Seconds since the epoch."""
 
 
 UNNOTED = ("", "")
-"""Method and path of requests that were not noted."""
+"""The method and path of requests that were not recorded."""
 
 
 def joined_requests(parts: Iterable[Iterable[SeenRequest]]) -> tuple[SeenRequest, ...]:
-    """Return the requests that several sidecars or processes have noted of one caller."""
+    """Merge the requests that several sidecars or workers recorded for one caller."""
     found: dict[tuple[str, str], float] = {}
     for part in parts:
         for one in part:
@@ -58,83 +60,85 @@ def joined_requests(parts: Iterable[Iterable[SeenRequest]]) -> tuple[SeenRequest
 
 
 class CallerCounts(Wire, frozen=True, omit_defaults=True):
-    """The calls of one service to a sidecar's app, since the sidecar's start."""
+    """The calls from one service to a sidecar's application since the sidecar started."""
 
     source: str
     protocol: str = "tcp"
     calls: int = 0
-    """Calls that were admitted: requests of an HTTP app, else connections."""
+    """Admitted calls: requests for an HTTP application, otherwise connections."""
     errors: int = 0
     """Admitted calls that failed: status 5xx, a failing gRPC status, no response, or an app that is down."""
     refusals: int = 0
     active: int = 0
     """Connections that are open."""
     latency: tuple[int, ...] = ()
-    """Requests by bucket of their duration; empty for TCP."""
+    """Request counts per latency bucket; empty for TCP."""
     last_call: float = 0.0
     """When a call was last noticed, seconds since the epoch; 0: never."""
     last_refusal: float = 0.0
     refused_by: Refusal = Refusal()
     audited: int = 0
-    """Admitted calls that would have been refused but for the audit mode."""
+    """Calls that would have been denied, but were admitted in audit mode."""
     last_audited: float = 0.0
     audited_by: Refusal = Refusal()
     requests: tuple[SeenRequest, ...] = ()
     destination: str = ""
-    """Of calls that the caller's own sidecar refused, or that a terminating gateway led out: the service that they
-    were for. Empty: they came to the app beside the sidecar."""
+    """The destination service, for calls that the caller's own sidecar rejected or a terminating gateway forwarded.
+    Empty for calls to the sidecar's own application.
+    """
     last_error: float = 0.0
-    """When an admitted call was last noticed to fail, seconds since the epoch; 0: never. This and ``failed_by`` are
-    sent only to an agent that asks for them by ``Watch.details``: those of older releases refuse them."""
+    """When an admitted call last failed, in seconds since the epoch; 0 if never. This and ``failed_by`` are sent only
+    if the agent sets ``Watch.details``, because older agents reject them.
+    """
     failed_by: str = ""
-    """How most of the calls that were new then had failed: ``api-1 answered 500``."""
+    """The most common cause among the failures at that time, such as a 500 from ``api-1``."""
 
 
 class LeftOut(Wire, frozen=True):
-    """An instance to which a sidecar sends none of its app's calls for a while, because they failed there."""
+    """An instance that a sidecar has temporarily ejected from load balancing because calls to it failed."""
 
     service: str
     instance: str
     reason: str = ""
-    """``answered 500 too often in a row``."""
+    """Why it was ejected, such as consecutive 500 responses."""
     until: float = 0.0
     """Seconds since the epoch."""
 
 
 class SidecarTraffic(Wire, frozen=True, omit_defaults=True):
-    """A sidecar's report: the callers whose counts have changed since the last report that the agent has taken."""
+    """A sidecar's report: the callers whose counts changed since the last report that the agent accepted."""
 
     since: float
-    """When the counters began, seconds since the epoch; it tells one run of a sidecar from the next."""
+    """When the counters started, in seconds since the epoch. It distinguishes one run of a sidecar from the next."""
     callers: tuple[CallerCounts, ...] = ()
     mode: str = ENFORCE
-    """How the sidecar takes its intentions, one of ``raftstate.model.intention.MODES``."""
+    """How the sidecar applies intentions: one of ``raftstate.model.intention.MODES``."""
     refused: tuple[CallerCounts, ...] = ()
-    """Calls of the sidecar's own app that it sent to no instance, by destination; those that have changed."""
+    """Outbound calls that the sidecar rejected itself, by destination. Only changed counts are included."""
     whole: bool = True
-    """Whether admitted calls are counted, too. An Envoy reports only those that intentions deny."""
+    """Whether admitted calls are counted too. Envoy reports only the calls that intentions deny."""
     left_out: tuple[LeftOut, ...] = ()
-    """All instances that are left out now."""
+    """All currently ejected instances."""
 
 
 class Tap(Wire, frozen=True):
-    """Which calls somebody wants to see as they happen. Empty fields match every call."""
+    """A filter for calls to report live. Empty fields match every call."""
 
     id: str
-    """Made by the node that was asked."""
+    """Generated by the node that received the tap request."""
     service: str
     """The service that is called."""
     source: str = ""
     """The calling service, or one of its instances."""
     path: str = ""
-    """Beginning of the request's path."""
+    """A prefix of the request path."""
     method: str = ""
     status: str = ""
     """An HTTP status, or its class such as ``5xx``."""
 
 
 class TappedCall(Wire, frozen=True):
-    """One call that has ended, as its callee's sidecar saw it."""
+    """A completed call, as the destination's sidecar saw it."""
 
     time: str
     """When it ended, RFC 3339."""
@@ -147,16 +151,16 @@ class TappedCall(Wire, frozen=True):
     path: str
     """Without the query, which may contain secrets."""
     status: int
-    """0 without a response: of TCP, or where the call was cut."""
+    """0 if there was no response: a TCP connection, or an aborted request."""
     outcome: str
     """``app``, or the reason why the sidecar ended it: ``denied``, ``cut``, ``app-down``, ``timeout``, …"""
     duration_ms: float
     missed: int = 0
-    """Calls that were left out before this one, because there were too many."""
+    """The number of calls dropped from the tap before this one, because there were too many."""
 
 
 def matches(tap: Tap, call: TappedCall) -> bool:
-    """Whether somebody wants to see this call."""
+    """Whether a call matches a tap."""
     return (
         tap.service == call.destination
         and (not tap.source or tap.source in (call.source, call.source_instance))

@@ -11,13 +11,13 @@ from raftstate.model.intention import ALLOW, HTTPMatch, Permission
 L4_VERBS = ("tcp", "any")
 HTTP_VERB = "http"
 METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE")
-"""RFC 9110, section 9, and RFC 5789; without CONNECT, which a sidecar refuses always."""
+"""RFC 9110, section 9, and RFC 5789, except CONNECT, which a sidecar always rejects."""
 
 
 def verbs_to_permissions(verb: str) -> tuple[Permission, ...]:
-    """Return the permissions that ``verb`` stands for; none means that the intention is an L4 ``allow``.
+    """Return the permissions for ``verb``. An empty result means an L4 ``allow``.
 
-    Raises :class:`ValueError` with a text that names the verbs there are.
+    Raises :class:`ValueError`, which lists the valid verbs.
     """
     words = [word.strip() for word in verb.split(",")]
     if len(words) == 1 and words[0].lower() in L4_VERBS:
@@ -28,8 +28,8 @@ def verbs_to_permissions(verb: str) -> tuple[Permission, ...]:
     unknown = [word for word in words if word.upper() not in METHODS]
     if unknown:
         raise ValueError(
-            f"unknown verb {unknown[0]!r}: use http (any HTTP request), a list of methods out of "
-            f"{', '.join(METHODS)} (such as GET,POST), or tcp or any (the whole connection); "
-            "http, tcp and any stand alone"
+            f"unknown verb {unknown[0]!r}: use http (any HTTP request), a list of methods from {', '.join(METHODS)} "
+            "(such as GET,POST), or tcp or any (the whole connection); http, tcp and any cannot be combined with "
+            "other verbs"
         )
     return (Permission(action=ALLOW, http=HTTPMatch(path_prefix="/", methods=methods)),)

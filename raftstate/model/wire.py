@@ -1,8 +1,7 @@
-"""How model types look outside: Consul's JSON names, and MessagePack for RPC, journal and snapshots.
+"""Serialization of model types: JSON with Consul's names, and MessagePack for RPC, the journal and snapshots.
 
-Field names are snake_case in Python and Consul's spelling outside (``service_id`` <-> ``ServiceID``).
-Decoding is the edge where network input becomes typed values; it raises :class:`msgspec.ValidationError`
-whose text names the field.
+Field names are snake_case in Python and use Consul's spelling on the wire (``service_id`` <-> ``ServiceID``).
+Decoding turns network input into typed values, and raises :class:`msgspec.ValidationError` naming the invalid field.
 """
 
 from __future__ import annotations
@@ -25,11 +24,11 @@ def consul_name(field: str) -> str:
 
 
 class Wire(msgspec.Struct, frozen=True, rename=consul_name):
-    """Base of all model types: immutable, Consul's names outside."""
+    """Base of all model types: immutable, with Consul's field names on the wire."""
 
 
 class Row(Wire, frozen=True, kw_only=True):
-    """What the state keeps, with the log indexes of its making and of its last change."""
+    """A stored row, with the log indexes of its creation and last change."""
 
     create_index: int = 0
     modify_index: int = 0
@@ -39,9 +38,9 @@ T = TypeVar("T")
 
 
 def made_from(kind: type[T], row: Any, **own: Any) -> T:
-    """Return a struct with the values of another one's fields of the same names, and ``own`` where it differs.
+    """Build a ``kind`` from the same-named fields of ``row``, overridden by ``own``.
 
-    A field that is in neither has its default.
+    A field that is in neither gets its default.
     """
     types: Any = kind, type(row)
     names, values = _shared_fields(types, tuple(own))
@@ -51,7 +50,7 @@ def made_from(kind: type[T], row: Any, **own: Any) -> T:
 
 @cache
 def _shared_fields(types: Any, own: tuple[str, ...]) -> tuple[tuple[str, ...], Any]:
-    """Return the fields that both types have, without ``own``, and what takes their values from a row."""
+    """Return the fields that both types have, except ``own``, and a getter for their values."""
     kind, source = types
     names = tuple(name for name in kind.__struct_fields__ if name in source.__struct_fields__ and name not in own)
     return names, operator.attrgetter(*names) if len(names) > 1 else lambda row: [getattr(row, one) for one in names]

@@ -97,8 +97,8 @@ def test_expressions_mean_what_they_say(expression: tuple[str, Any], rows: list[
 
 OK = "accepted"
 CAUSE = re.compile(
-    OK + r"|filter expression is malformed at column \d+: ['\"]|filter has a bad regular expression ['\"]|"
-    r"filter compares a (boolean|number) with ['\"]|filter compares a list or map with ==|filter needs a field's name"
+    OK + r"|filter expression is malformed at column \d+: ['\"]|filter has an invalid regular expression ['\"]|"
+    r"filter compares a (boolean|number) with ['\"]|filter compares a list or map with ==|filter needs a field name"
 )
 """What a refusal names: the column, or the operand that does not fit."""
 

@@ -87,10 +87,13 @@ def path(path: str = "/a", port: int = 1, to: int = 2, protocol: str = "http") -
         (Expose(checks=True), "Checks is not supported"),
         (Expose(paths=(path("a"),)), r"Paths\[0\].Path 'a' must begin with '/'"),
         (Expose(paths=(path("/a?b"),)), "have no query"),
-        (Expose(paths=(path(port=0),)), r"Paths\[0\].ListenerPort 0 is no port"),
-        (Expose(paths=(path(to=70000),)), "LocalPathPort 70000 is no port"),
+        (Expose(paths=(path(port=0),)), r"Paths\[0\].ListenerPort 0 is not a valid port"),
+        (Expose(paths=(path(to=70000),)), "LocalPathPort 70000 is not a valid port"),
         (Expose(paths=(path(protocol="tcp"),)), "'tcp' must be http or http2"),
-        (Expose(paths=(path(), path(to=3))), r"Paths\[1\]: ListenerPort 1 has another LocalPathPort"),
+        (
+            Expose(paths=(path(), path(to=3))),
+            r"Paths\[1\]: ListenerPort 1 is already used with another LocalPathPort",
+        ),
         (Expose(paths=(path(),) * 33), "more than 32"),
     ],
 )

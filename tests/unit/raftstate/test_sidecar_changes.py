@@ -70,7 +70,7 @@ def test_whatever_else_changes_is_sent_whole() -> None:
     ],
 )
 def test_changes_of_other_upstreams_are_refused(change: UpstreamChange) -> None:
-    with pytest.raises(ValueError, match="not held here"):
+    with pytest.raises(ValueError, match="does not match|unknown (upstream|target)"):
         with_changes((upstream(EVERYONE),), (change,))
 
 

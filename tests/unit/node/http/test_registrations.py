@@ -15,7 +15,7 @@ BODY = {"Node": "db", "Address": "db.example.com", "Service": {"Service": "db", 
 @pytest.mark.parametrize(
     ("wrong", "said"),
     [
-        ({"Service": {"Proxy": {"LocalServiceAddress": "http://db"}}}, "leave out scheme, port and path, as in db"),
+        ({"Service": {"Proxy": {"LocalServiceAddress": "http://db"}}}, "omit the scheme, port and path, as in db"),
         ({"Locality": {"Region": "eu"}}, "'Locality': move it into Service"),
         ({"Meta": {"external-node": "true"}}, "'Meta': use NodeMeta"),
         ({"NodeMeta": {"external-node": True}}, "NodeMeta['external-node']: expected a string: write \"true\""),

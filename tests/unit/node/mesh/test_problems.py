@@ -264,8 +264,9 @@ def test_what_is_done_on_purpose_is_named_with_how_copies_compare_and_why_they_a
     one = tested(CopyCounts("next", same=3, other=1, differed="404 in place of 200", request_s=0.04, copy_s=0.08))
     assert (one.cause, one.level, one.service) == ("tested", NOTED, "api")
     assert one.text == (
-        "api: all requests are copied to next, by request-tests 'api'; next answered 8 copies, 75 % with the same "
-        "status (the last other one: 404 in place of 200), on average after 20.0 ms in place of 10.0 ms"
+        "api: all requests are copied to next, by request-tests 'api'; next responded to 8 mirrored requests, "
+        "75 % with the same status "
+        "(last difference: 404 in place of 200), in an average of 20.0 ms (originals: 10.0 ms)"
     )
     assert one.remedy == "to stop the test early: lictor config delete -kind request-tests -name api"
     assert tested(CopyCounts("next", lost=4)).remedy == "lictor why api next"

@@ -108,7 +108,7 @@ def test_the_comparison_in_words() -> None:
     one = CopyCounts("next", 90, 0, "", 1, 0, 1.0, 2.0)
     (both,) = joined_copies((one, CopyCounts("next", 0, 10, "404 in place of 200", 0, 0, 0.0, 1.0)))
     assert both.words == (
-        "next answered 100 copies, 90 % with the same status (the last other one: 404 in place of 200), on average "
-        "after 30.0 ms in place of 10.0 ms; 1 were lost"
+        "next responded to 100 mirrored requests, 90 % with the same status (last difference: 404 in place of 200), "
+        "in an average of 30.0 ms (originals: 10.0 ms); 1 got no response"
     )
-    assert CopyCounts("next", lost=2).words == "no copy was answered by next yet, 2 were lost"
+    assert CopyCounts("next", lost=2).words == "next has not responded to a mirrored request yet; 2 got no response"

@@ -38,7 +38,7 @@ def test_a_duration_becomes_the_time_when_it_is_over() -> None:
     assert with_end({"Until": "2001-09-10"}, 1_000_000_000.0)["Until"] == "2001-09-11T00:00:00Z"
     found = read_tests("api", msgspec.convert(with_end(entry, 1_000_000_000.0), Entry))
     assert found.until == 1_000_001_800.0
-    said = "100 % of the requests wait 2s, on purpose, until 2001-09-09T02:16:40Z, by request-tests 'api'"
+    said = "100 % of the requests are delayed by 2s until 2001-09-09T02:16:40Z, as configured by request-tests 'api'"
     assert (found.words(1_000_001_799.0), found.words(1_000_001_800.0)) == (said, "")
 
 

@@ -38,8 +38,8 @@ def test_private_networks_are_outside_but_for_the_hosts_of_the_mesh() -> None:
     assert not inward("10.0.0.7")
     assert not inward("10.0.0.8", HOSTS)
     assert not inward("2001:db8::1%eth0", HOSTS)
-    assert inward("10.0.0.7", HOSTS) == inward("::ffff:10.0.0.7", HOSTS) == "the address of a host of the mesh"
-    assert inward("fd12:0::0007", HOSTS) == "the address of a host of the mesh"
+    assert inward("10.0.0.7", HOSTS) == inward("::ffff:10.0.0.7", HOSTS) == "the address of a mesh host"
+    assert inward("fd12:0::0007", HOSTS) == "the address of a mesh host"
 
 
 def test_a_name_is_no_address() -> None:
