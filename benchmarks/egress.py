@@ -25,8 +25,8 @@ from benchmarks import data_plane_envoy as envoys
 from benchmarks import data_plane_lictor as sidecars
 from benchmarks import data_plane_report, traffic
 from benchmarks.data_plane import HTTP, TCP, Target, caption, free_port, measure, running, wait_for, wait_for_response
+from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls
 from raftstate.model.intention import HTTPMatch, Intention, Permission
-from raftstate.model.outside import OutsideService, OutsideTls, Place
 from raftstate.model.sidecar import Endpoint, SidecarUpstream
 from tests.support.certs import TestCA
 from tests.support.gateways import certificate_for
@@ -68,11 +68,11 @@ def lictor(directory: Path, ca: TestCA, _: int, *, protocol: str) -> Target:
     if protocol == HTTP:
         allowed = Permission("allow", HTTPMatch(path_prefix="/", methods=("GET",)))
         intention = msgspec.structs.replace(intention, action="", permissions=(allowed,))
-    service = OutsideService(
+    service = ExternalService(
         "backend",
         protocol,
-        places=(Place("127.0.0.1", port),),
-        tls=OutsideTls(ca_file=f"{directory}/outside-ca.pem"),
+        places=(ExternalEndpoint("127.0.0.1", port),),
+        tls=ExternalTls(ca_file=f"{directory}/outside-ca.pem"),
         intentions=(intention,),
     )
     gateway = sidecars.first_update(ca, intention, TCP, "egress", public, 0, ())

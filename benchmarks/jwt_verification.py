@@ -25,7 +25,7 @@ import msgspec
 from benchmarks import data_plane_lictor as sidecars
 from benchmarks.data_plane import HTTP, HTTP2, Target, caption, running, wait_for
 from raftstate.model.intention import Intention, with_jwt
-from raftstate.model.jwt import ClaimHeader, JwtRequirement, ProviderUse, SidecarJwtProvider, TokenForwarding
+from raftstate.model.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderUse, SidecarJwtProvider
 from raftstate.model.sidecar import Endpoint, SidecarUpstream
 from tests.support.certs import TestCA
 from tests.support.ports import free_ports
@@ -60,7 +60,7 @@ def called(directory: Path, ca: TestCA, app_port: int, *, signer: Signer, name: 
         "login",
         issuer=ISSUER,
         audiences=("shop",),
-        forwarding=TokenForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),)),
+        forwarding=JwtForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),)),
         key_set=json.dumps({"keys": [signer.jwk()]}),
     )
     if name.startswith("checked"):

@@ -22,7 +22,7 @@ from cli.sidecar.startup import waiting_text
 from cli.sidecar.traffic_reports import TrafficReports
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.reason_codes import REASON_HEADER, STREAM_HELD, TOKEN_UNVERIFIED, reason_code
-from raftstate.model.sidecar import SidecarAnswer, SidecarUpdate
+from raftstate.model.sidecar import SidecarAck, SidecarUpdate
 from raftstate.model.sidecar_changes import Expander
 from raftstate.model.wire import to_json
 
@@ -280,7 +280,7 @@ class UpdateStream:
                 draining=self._draining,
                 tried=self._trials.outcomes(),
             )
-            body = to_json(answer) if answer != SidecarAnswer() else None
+            body = to_json(answer) if answer != SidecarAck() else None
             try:
                 async with self._session.put(
                     self._answer_url,

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 
 from raftstate.model.keyed_changes import changed_items
-from raftstate.model.sidecar import LEFT_MAX, Endpoint, Instances, SidecarUpstream, by_key, key_of
+from raftstate.model.sidecar import FORMER_ENDPOINTS_MAX, Endpoint, Instances, SidecarUpstream, by_key, key_of
 from raftstate.model.sidecar_changes import difference
 
 
@@ -36,7 +36,7 @@ class FormerInstances:
                 if left:  # usually empty, which avoids scanning thousands of current endpoints
                     led_to = by_key(chain(now.endpoints, *now.targets.values()))
                     left = {key: one for key, one in left.items() if key not in led_to}
-                while len(left) > LEFT_MAX:
+                while len(left) > FORMER_ENDPOINTS_MAX:
                     del left[next(iter(left))]
                 self._left[name] = left
 

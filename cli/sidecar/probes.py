@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from proxy.clusters.probe import try_calls
 from proxy.config.configuration import Configuration
 from proxy.net.tasks import Tasks
-from raftstate.model.sidecar import Trial, TrialOutcome, Tried
+from raftstate.model.sidecar import ProbeReport, ProbeRequest, ProbeResult
 
 
 class Prober:
@@ -15,26 +15,26 @@ class Prober:
 
     def __init__(self, config: Configuration) -> None:
         self._config = config
-        self._outcomes: list[TrialOutcome] = []
+        self._outcomes: list[ProbeReport] = []
         self._tasks = Tasks("probes")
         self.on_outcome: Callable[[], None] = lambda: None
         """Called when a result is ready for the agent."""
 
-    def make(self, trials: Sequence[Trial]) -> None:
+    def make(self, trials: Sequence[ProbeRequest]) -> None:
         """Send probes in the background."""
         for trial in trials:
             self._tasks.spawn(self._make(trial))
 
-    async def _make(self, trial: Trial) -> None:
+    async def _make(self, trial: ProbeRequest) -> None:
         config = self._config
         if config.leaf is None:
-            tried = (Tried("certificate", "the caller's sidecar has no certificate yet"),) * len(trial.callees)
+            tried = (ProbeResult("certificate", "the caller's sidecar has no certificate yet"),) * len(trial.callees)
         else:
             tried = await try_calls(config.leaf, config.roots, trial.callees)
-        self._outcomes.append(TrialOutcome(trial.id, tried))
+        self._outcomes.append(ProbeReport(trial.id, tried))
         self.on_outcome()
 
-    def outcomes(self) -> tuple[TrialOutcome, ...]:
+    def outcomes(self) -> tuple[ProbeReport, ...]:
         """Return and clear the queued results."""
         found = tuple(self._outcomes)
         self._outcomes.clear()

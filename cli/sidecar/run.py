@@ -38,7 +38,7 @@ from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.address import LOOPBACK, host_port
 from raftstate.model.catalog import GATEWAYS
-from raftstate.model.outside import OutsideService
+from raftstate.model.external import ExternalService
 from raftstate.model.sidecar import Endpoint, SidecarUpdate, SidecarUpstream, by_key
 from raftstate.model.sidecar_changes import difference
 
@@ -74,7 +74,7 @@ class Runner:
         self.stopping = asyncio.Event()
         self.ports = BoundPorts(0)
         self._printed_upstreams: tuple[SidecarUpstream, ...] = ()
-        self._printed_external: tuple[OutsideService, ...] = ()
+        self._printed_external: tuple[ExternalService, ...] = ()
         self._upstream_lines: dict[str, str] = {}
         self._registered = True
         self._token_error = ""
@@ -444,7 +444,7 @@ def _listener_line(listener: SidecarUpstream) -> str:
     return f"listener {listener.name}: {listener.protocol}{tls} on port {listener.bind_port}, {behind}"
 
 
-def _external_service_line(service: OutsideService) -> str:
+def _external_service_line(service: ExternalService) -> str:
     """Return the status line of an external service."""
     if not service.places:
         return f"service {service.name}: no address, because it has neither an instance nor a Destination"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from raftstate.model.sidecar import SidecarAnswer, Watch
+from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import CallerCounts, SidecarTraffic, Tap, TappedCall
 
 if TYPE_CHECKING:
@@ -105,10 +105,10 @@ class TrafficReports:
         before, self._failed = self._failed, _failed(self._taken.values())
         self._fails = self._failed > before
 
-    def answer(self, now: float, version: int) -> SidecarAnswer:
+    def answer(self, now: float, version: int) -> SidecarAck:
         """Return the next acknowledgement. ``now`` is as for `due`; ``version`` is the last applied version."""
         sidecar = self._sidecar
-        told = SidecarAnswer(traffic=self.due(now), calls=self.calls(), unknown_keys=sidecar.unknown_keys())
+        told = SidecarAck(traffic=self.due(now), calls=self.calls(), unknown_keys=sidecar.unknown_keys())
         if not self.details:
             return told
         report = sidecar.report()

@@ -25,7 +25,7 @@ from node.version import LICTOR_VERSION
 from proxy.net.memory_file import memory_file
 from raftstate.chain.kinds.acme_certificate import TLS_ALPN_01, AcmeEntry
 from raftstate.model import pem
-from raftstate.model.public_certificate import AcmeChallenge
+from raftstate.model.acme import AcmeChallenge
 
 T = TypeVar("T")
 REQUEST_TIMEOUT_S = 30

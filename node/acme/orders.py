@@ -24,10 +24,10 @@ from node.tls.served_certificates import key_problem
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, AcmeEntry, challenge_for
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.errors import RaftError
-from raftstate.model.public_certificate import AcmeAccount, AcmeChallenge, PublicCertificate, issued_name
+from raftstate.model.acme import AcmeAccount, AcmeCertificate, AcmeChallenge, issued_name
 from raftstate.model.times import time_of
-from raftstate.state.commands import Command, DeletePublicCertificate, SetAcmeAccount, SetPublicCertificate
-from raftstate.state.public_certificates import AcmeAccounts, PublicCertificates
+from raftstate.state.acme_certificates import AcmeAccounts, AcmeCertificates
+from raftstate.state.commands import Command, DeleteAcmeCertificate, SetAcmeAccount, SetAcmeCertificate
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.store import Store
 
@@ -101,9 +101,9 @@ class CertificateOrders:
                 task.cancel()
 
     async def _look(self, entries: Mapping[tuple[str, str], ConfigEntry], now: float) -> None:
-        for name in self._store().of(PublicCertificates).rows.keys() - {name for _, name in entries}:
+        for name in self._store().of(AcmeCertificates).rows.keys() - {name for _, name in entries}:
             self._usable.pop(name, None)
-            await self._try(DeletePublicCertificate(name))
+            await self._try(DeleteAcmeCertificate(name))
         for (_, name), entry in list(entries.items()):
             if name not in self._under_way and (work := await self._due(name, entry, now)) is not None:
                 self._under_way[name] = entry.modify_index, self._tasks.spawn(work)
@@ -132,7 +132,7 @@ class CertificateOrders:
                 found += listeners
         return found
 
-    async def _is_usable(self, row: PublicCertificate) -> bool:
+    async def _is_usable(self, row: AcmeCertificate) -> bool:
         """Whether gateways can serve a stored certificate. The keys in a backup of another cluster cannot be
         opened, and an older release may have stored a certificate for another key."""
         index, usable = self._usable.get(row.name, (None, False))
@@ -153,8 +153,8 @@ class CertificateOrders:
             return False
         return True
 
-    def _row(self, name: str) -> PublicCertificate:
-        return self._store().of(PublicCertificates).rows.get(name) or PublicCertificate(name)
+    def _row(self, name: str) -> AcmeCertificate:
+        return self._store().of(AcmeCertificates).rows.get(name) or AcmeCertificate(name)
 
     async def _try(self, command: Command) -> bool:
         """Write; return whether that succeeded."""
@@ -178,11 +178,11 @@ class CertificateOrders:
             failures = self._row(name).failures + 1
             retry_at = time_of(time.time() + schedule.pause_s(error, failures, random.random()))
             row = replace(self._row(name), challenges=(), problem=str(error), failures=failures, retry_at=retry_at)
-        command = SetPublicCertificate(replace(row, tried_index=index))
+        command = SetAcmeCertificate(replace(row, tried_index=index))
         while not await self._try(command) and self._leads():
             pass  # another order would count at the authority, which issues few certificates for the same hosts
 
-    async def _ordered(self, name: str, form: AcmeEntry) -> PublicCertificate:
+    async def _ordered(self, name: str, form: AcmeEntry) -> AcmeCertificate:
         """Return the row with a new certificate. Raises NodeError, RaftError."""
         from node.acme.directory import Directory, in_thread, signing_request  # costs ten megabytes, which few need
 
@@ -192,14 +192,14 @@ class CertificateOrders:
             key, request = await in_thread(lambda: signing_request(form))
             order = await directory.order(request)
         if challenges := tuple(one.challenge for one in order.challenges):
-            await self._write(SetPublicCertificate(replace(self._row(name), challenges=challenges, retry_at="")))
+            await self._write(SetAcmeCertificate(replace(self._row(name), challenges=challenges, retry_at="")))
             await self._await_answers(name, challenges, form.challenge)
         async with self._slots:
             chain = await directory.finish(order)
         if problem := await asyncio.to_thread(key_problem, chain, key):
             raise schedule.OrderError(f"{form.url} issued an unusable certificate: {problem}", refused=False)
         renew_s, ends_s = schedule.life_of(chain, random.random())
-        return PublicCertificate(
+        return AcmeCertificate(
             name,
             chain,
             self._secrets.seal(issued_name(name), key),
@@ -216,7 +216,7 @@ class CertificateOrders:
             if waited_s > PATIENCE_S:
                 return
             if waited_s > SPREAD_S and why != self._row(name).problem:
-                await self._write(SetPublicCertificate(replace(self._row(name), problem=why)))
+                await self._write(SetAcmeCertificate(replace(self._row(name), problem=why)))
             await asyncio.sleep(LOOK_S)
 
     async def _ask_renewal_time(self, name: str, form: AcmeEntry) -> None:
@@ -233,7 +233,7 @@ class CertificateOrders:
             return
         if wanted_s is not None and wanted_s < schedule.seconds_of(row.renew_at) and self._row(name) == row:
             log.info("acme: the directory wants %s renewed at %s", name, time_of(wanted_s))
-            await self._try(SetPublicCertificate(replace(row, renew_at=time_of(wanted_s))))
+            await self._try(SetAcmeCertificate(replace(row, renew_at=time_of(wanted_s))))
 
     async def _account_key(self, form: AcmeEntry) -> str:
         """Return the key of the account, which is stored before it is used."""

@@ -11,9 +11,9 @@ from cryptography import x509
 
 from proxy.identity.challenge_tls import ANSWER_OID, PROTOCOL, answer_extension
 from raftstate.chain.kinds.acme_certificate import HTTP_01, HTTP_PORT, HTTPS_PORT
+from raftstate.model.acme import AcmeChallenge, challenge_path
 from raftstate.model.address import host_port
-from raftstate.model.inward import inward
-from raftstate.model.public_certificate import AcmeChallenge, challenge_path
+from raftstate.model.internal_address import internal_address_kind
 
 CONNECT_S = 3.0
 ANSWER_BYTES_MAX = 8192
@@ -28,7 +28,7 @@ async def addresses_of(host: str) -> list[str] | None:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):  # the latter for a label that is too long
         return None
-    return [one for one in dict.fromkeys(str(one[4][0]) for one in found) if not inward(one)]
+    return [one for one in dict.fromkeys(str(one[4][0]) for one in found) if not internal_address_kind(one)]
 
 
 async def why_unanswered(challenges: Iterable[AcmeChallenge], kind: str) -> str:

@@ -8,7 +8,7 @@ from cryptography import x509
 
 from node.errors import NodeError
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
-from raftstate.model.public_certificate import PublicCertificate
+from raftstate.model.acme import AcmeCertificate
 from raftstate.model.wire import to_json
 
 RENEWED_AT, RENEWED_EARLIER = 2 / 3, 0.05
@@ -39,7 +39,7 @@ def ordered_as(form: AcmeEntry) -> str:
     return to_json([form.names, form.url, form.key_type]).decode()
 
 
-def due_s(form: AcmeEntry, index: int, row: PublicCertificate) -> float:
+def due_s(form: AcmeEntry, index: int, row: AcmeCertificate) -> float:
     """Return when a certificate is to be ordered. ``index``: the entry's ModifyIndex."""
     if row.retry_at and row.tried_index == index:
         return seconds_of(row.retry_at)

@@ -11,8 +11,8 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from node.agent.views import HeldViews
+from raftstate.model.external import ExternalService
 from raftstate.model.gateway_trust import EVERY_SERVICE, TrustRow
-from raftstate.model.outside import OutsideService
 from raftstate.model.sidecar import CallerTrust
 
 
@@ -23,7 +23,7 @@ class CallerTrustFeed:
         self._service = service.lower()
         self._view = held.hold("gateway.trust", {"datacenter": datacenter})
         self._rows: Mapping[str, TrustRow] = {}
-        self._external: Sequence[OutsideService] = ()
+        self._external: Sequence[ExternalService] = ()
         self._trust: CallerTrust | None = None
 
     @property
@@ -31,7 +31,7 @@ class CallerTrustFeed:
         """Whether a server has responded, if only that it does not know the query."""
         return self._view.known
 
-    def current(self, external: Sequence[OutsideService]) -> CallerTrust | None:
+    def current(self, external: Sequence[ExternalService]) -> CallerTrust | None:
         """Return the trust; None until a server of 0.4.0 or later has sent it. ``external``: the services of a
         terminating gateway."""
         rows = self._view.by_key(TrustRow)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from raftstate.model.sidecar import LEFT_MAX, Endpoint, Instances, Key, key_of
+from raftstate.model.sidecar import FORMER_ENDPOINTS_MAX, Endpoint, Instances, Key, key_of
 
 LEFT_SERVICES_MAX = 50
 """The most services whose instances are followed for this."""
@@ -44,7 +44,7 @@ class Departures:
                 continue
             if endpoint.service not in services and len(services) >= LEFT_SERVICES_MAX:
                 continue
-            if len(self._left) >= LEFT_MAX:
+            if len(self._left) >= FORMER_ENDPOINTS_MAX:
                 return
             services.add(endpoint.service)
             self._left[key] = endpoint

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from node.agent.views import HeldViews, View
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, HTTP_01, HTTP_PORT, AcmeEntry, challenge_for
 from raftstate.chain.kinds.api_gateway import GatewayEntry, Listener
-from raftstate.chain.listener_name import FOR_AUTHORITIES
-from raftstate.model.public_certificate import AcmeChallenge
+from raftstate.chain.listener_name import ACME_LISTENER
+from raftstate.model.acme import AcmeChallenge
 
 
 class GatewayChallenges:
@@ -29,10 +29,10 @@ class GatewayChallenges:
         """Return a gateway's listeners, with one of its own for authorities if they are to ask by plain HTTP and no
         other takes that."""
         plain = any(one.protocol == "http" and one.tls is None for one in form.listeners)
-        taken = any(one.port == HTTP_PORT or one.name == FOR_AUTHORITIES for one in form.listeners)
+        taken = any(one.port == HTTP_PORT or one.name == ACME_LISTENER for one in form.listeners)
         if plain or taken or all(challenge_for(one, form.listeners) != HTTP_01 for one in self._named(form)):
             return form.listeners
-        return (*form.listeners, Listener(FOR_AUTHORITIES, HTTP_PORT))
+        return (*form.listeners, Listener(ACME_LISTENER, HTTP_PORT))
 
     def _named(self, form: GatewayEntry) -> Iterator[AcmeEntry]:
         for listener in form.listeners:

@@ -14,9 +14,9 @@ from node.agent.views import HeldViews, View
 from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certified_hosts, ingress_names, listeners_of
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.chain.listener_name import listener_service
+from raftstate.model.acme import AcmeChallenge
 from raftstate.model.catalog import Upstream
 from raftstate.model.identity import Identity
-from raftstate.model.public_certificate import AcmeChallenge
 from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls
 from raftstate.model.sidecar_changes import certificates_of
 

@@ -36,7 +36,7 @@ from node.mesh.reports import (
 )
 from node.tasks import Tasks
 from raftstate.model.catalog import CRITICAL, KIND_CONNECT_PROXY, PASSING
-from raftstate.model.sidecar import Tried, Watch
+from raftstate.model.sidecar import ProbeResult, Watch
 from raftstate.model.traffic import TappedCall
 from raftstate.model.wire import to_msgpack
 
@@ -98,7 +98,7 @@ class MeshReports:
         if self._looked_at and (self._extra is None or self._extra.done()):
             self._extra = self._tasks.spawn(report())
 
-    async def make_trials(self, request: TrialRequest) -> tuple[Tried, ...]:
+    async def make_trials(self, request: TrialRequest) -> tuple[ProbeResult, ...]:
         """Return what becomes of calls from an instance of this host to others. Raises NodeError."""
         return await make_trials(self._backend, self._leaves, self._probes, request)
 

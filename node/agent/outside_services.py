@@ -14,9 +14,9 @@ from node.agent.traffic import default_protocol, mode_of, own_config
 from node.agent.views import HeldViews, View
 from raftstate.chain.destination import place_of
 from raftstate.model.catalog import CRITICAL, KIND_TYPICAL, Check, InstanceHealth, Node
+from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls, GatewayLink
 from raftstate.model.intention import Intention, by_precedence
 from raftstate.model.keyed_changes import changed_items
-from raftstate.model.outside import GatewayLink, OutsideService, OutsideTls, Place
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import SidecarUpstream
 
@@ -44,8 +44,8 @@ class OutsideServices:
         """By service, with how to stop listening to each view."""
         self._stale: set[str] = set()
         self._everyone: Entry | None = None
-        self._built: dict[str, OutsideService] = {}
-        self._services: tuple[OutsideService, ...] | None = None
+        self._built: dict[str, ExternalService] = {}
+        self._services: tuple[ExternalService, ...] | None = None
         self._hosts: tuple[str, ...] = ()
         self._hosts_are_current: Callable[[], bool] = lambda: False
 
@@ -66,7 +66,7 @@ class OutsideServices:
         """Whether the gateway forwards to this external service."""
         return self._links.known and service in self._links.by_key(GatewayLink)
 
-    def services(self, everyone: Entry | None, rules: RequestRules) -> tuple[OutsideService, ...] | None:
+    def services(self, everyone: Entry | None, rules: RequestRules) -> tuple[ExternalService, ...] | None:
         """Return the services by name; None while something is not known. ``everyone``: the ``proxy-defaults``."""
         if not self._links.known:
             return None
@@ -89,7 +89,7 @@ class OutsideServices:
         """Stop following the services."""
         self._follow({})
 
-    def _build(self, name: str, rules: RequestRules) -> OutsideService:
+    def _build(self, name: str, rules: RequestRules) -> ExternalService:
         views, _ = self._views[name]
         defaults, instances = views.defaults.row, views.instances.typed(InstanceHealth)
         service = service_of(
@@ -144,12 +144,12 @@ def service_of(
     defaults: Entry | None,
     intentions: tuple[Intention, ...],
     everyone: Entry | None,
-) -> OutsideService:
+) -> ExternalService:
     """Return a service as its gateway needs it."""
     protocol = default_protocol(defaults, everyone) or "tcp"
     places, named = places_of(instances, defaults), place_of(defaults)
     tls = tls_of(link, protocol, places)
-    return OutsideService(
+    return ExternalService(
         name=link.service,
         protocol=protocol,
         places=places,
@@ -162,18 +162,18 @@ def service_of(
     )
 
 
-def places_of(instances: tuple[InstanceHealth, ...], defaults: Entry | None) -> tuple[Place, ...]:
+def places_of(instances: tuple[InstanceHealth, ...], defaults: Entry | None) -> tuple[ExternalEndpoint, ...]:
     """Return where a service is: its registered instances that are healthy, or all of them if none is, and what its
     ``Destination`` names."""
     known = [row for row in instances if row.service.kind == KIND_TYPICAL and row.service.port]
     healthy = [row for row in known if row.status() != CRITICAL]
-    places = {Place(row.dial_address(), row.service.port): None for row in healthy or known}
+    places = {ExternalEndpoint(row.dial_address(), row.service.port): None for row in healthy or known}
     if (named := place_of(defaults)) is not None:
-        places |= {Place(address, named.port): None for address in named.addresses}
+        places |= {ExternalEndpoint(address, named.port): None for address in named.addresses}
     return tuple(places)
 
 
-def tls_of(link: GatewayLink, protocol: str, places: tuple[Place, ...]) -> OutsideTls | None:
+def tls_of(link: GatewayLink, protocol: str, places: tuple[ExternalEndpoint, ...]) -> ExternalTls | None:
     """Return how the gateway speaks TLS to a service; None: what callers send goes on as it is.
 
     It does where the entry has ``CAFile``, ``CertFile`` or ``SNI``, and where HTTP is spoken at port 443. Consul does
@@ -182,4 +182,4 @@ def tls_of(link: GatewayLink, protocol: str, places: tuple[Place, ...]) -> Outsi
     by_port = protocol in HTTP_PROTOCOLS and any(place.port == HTTPS for place in places)
     if not (link.ca_file or link.cert_file or link.sni or by_port):
         return None
-    return OutsideTls(link.ca_file, link.cert_file, link.key_file, link.sni)
+    return ExternalTls(link.ca_file, link.cert_file, link.key_file, link.sni)

@@ -32,12 +32,20 @@ from raftstate.model.address import listen_address
 from raftstate.model.catalog import KIND_TERMINATING_GATEWAY, ServiceInstance, Upstream
 from raftstate.model.certificates import CARoots, Revocation
 from raftstate.model.expose import ExposedPath
+from raftstate.model.external import ExternalService
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW_JWT, ENFORCE, Intention, by_precedence
-from raftstate.model.outside import OutsideService
 from raftstate.model.request_limits import LimitShare, RequestLimits
 from raftstate.model.request_tests import RequestTests
-from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpdate, SidecarUpstream, Trial, Watch, settings_of
+from raftstate.model.sidecar import (
+    Endpoint,
+    ProbeRequest,
+    SidecarSelf,
+    SidecarUpdate,
+    SidecarUpstream,
+    Watch,
+    settings_of,
+)
 from raftstate.model.sidecar_changes import Accepts, Shortener
 
 ENVOY_HOLDER = "of Envoy"
@@ -102,7 +110,7 @@ class SidecarFeed:
         self._shortener = Shortener()
         self._shares: tuple[LimitShare, ...] = ()
         """The sidecar's shares of limits that it has together with others."""
-        self._trials: list[Trial] = []
+        self._trials: list[ProbeRequest] = []
         """Trial calls that the sidecar is still to be asked for."""
         self._wake = asyncio.Event()
         self._closed = False
@@ -147,14 +155,14 @@ class SidecarFeed:
     def limits(self) -> tuple[RequestLimits, ...]:
         """The limits of requests that the sidecar was sent; of a gateway also those of services outside."""
         found: tuple[RequestLimits, ...] = self._sent.get("limits", ())
-        outside: tuple[OutsideService, ...] = self._sent.get("outside") or ()
+        outside: tuple[ExternalService, ...] = self._sent.get("outside") or ()
         return (*found, *[limits for one in outside for limits in one.limits])
 
     @property
     def tests(self) -> tuple[RequestTests, ...]:
         """What the sidecar was told to do to requests on purpose; of a gateway also to those for services outside."""
         found: tuple[RequestTests, ...] = self._sent.get("tests", ())
-        outside: tuple[OutsideService, ...] = self._sent.get("outside") or ()
+        outside: tuple[ExternalService, ...] = self._sent.get("outside") or ()
         return (*found, *[tests for one in outside for tests in one.tests])
 
     @property
@@ -203,7 +211,7 @@ class SidecarFeed:
             self._shares = shares
             self._wake.set()
 
-    def ask(self, trial: Trial) -> None:
+    def ask(self, trial: ProbeRequest) -> None:
         """Have the sidecar make trial calls."""
         self._trials.append(trial)
         self._wake.set()

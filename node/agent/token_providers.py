@@ -13,9 +13,9 @@ from raftstate.model.intention import Intention
 from raftstate.model.jwt import (
     CLOCK_SKEW_S,
     DEFAULT_LOCATIONS,
+    JwtForwarding,
     JwtRequirement,
     SidecarJwtProvider,
-    TokenForwarding,
     provider_names,
 )
 from raftstate.model.plan import RouterNode
@@ -85,7 +85,7 @@ class TokenProviders:
             audiences=entry.audiences,
             clock_skew_s=entry.clock_skew_seconds or CLOCK_SKEW_S,
             locations=entry.locations or DEFAULT_LOCATIONS,
-            forwarding=entry.forwarding or TokenForwarding(),
+            forwarding=entry.forwarding or JwtForwarding(),
             cache_size=entry.cache_config.size if entry.cache_config is not None else 0,
             key_set=keys.text,
             problem=keys.problem,

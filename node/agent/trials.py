@@ -16,17 +16,17 @@ from node.backend import Backend
 from node.mesh.reports import TrialRequest
 from raftstate.model.address import host_port
 from raftstate.model.catalog import InstanceHealth
-from raftstate.model.sidecar import TRIALS_MAX, Endpoint, Tried
+from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
 
 CONNECT_S = 4.0
-GONE = Tried("gone", "its sidecar is not in the catalog, as the caller's agent knows it")
+GONE = ProbeResult("gone", "its sidecar is not in the catalog, as the caller's agent knows it")
 
 
 async def make_trials(
     backend: Backend, leaves: LeafManager, probes: SidecarProbes, request: TrialRequest
-) -> tuple[Tried, ...]:
+) -> tuple[ProbeResult, ...]:
     """Return what becomes of calls to instances, which are looked up in the catalog here. Raises NodeError."""
-    wanted = request.callees[:TRIALS_MAX]
+    wanted = request.callees[:PROBE_TARGETS_MAX]
     found: dict[tuple[str, str, str], Endpoint] = {}
     for service in {service for service, _, _ in wanted}:
         answer = await backend.query("health.connect", {"service": service}, mode="stale")
@@ -34,7 +34,7 @@ async def make_trials(
         found |= {(service, one.node, one.service_id): one for one in endpoints_of(rows, wanted=service)}
     known = [found[callee] for callee in wanted if callee in found]
     if not request.instance:
-        tried: tuple[Tried, ...] | None = tuple(await asyncio.gather(*map(_connect, known)))
+        tried: tuple[ProbeResult, ...] | None = tuple(await asyncio.gather(*map(_connect, known)))
     else:
         tried = await probes.run(request.instance, known)
     if tried is None:
@@ -43,24 +43,26 @@ async def make_trials(
     return tuple(outcomes.get(callee, GONE) for callee in wanted)
 
 
-async def _by_agent(leaves: LeafManager, request: TrialRequest, callees: Sequence[Endpoint]) -> tuple[Tried, ...]:
+async def _by_agent(
+    leaves: LeafManager, request: TrialRequest, callees: Sequence[Endpoint]
+) -> tuple[ProbeResult, ...]:
     from proxy.clusters.probe import try_calls  # with the package cryptography, which not every agent has loaded
 
     leaf, bundle = leaves.known(request.service, request.instance), leaves.roots()
     if leaf is None or bundle is None:
-        return (Tried("certificate", f"the agent has no certificate for {request.instance}"),) * len(callees)
+        return (ProbeResult("certificate", f"the agent has no certificate for {request.instance}"),) * len(callees)
     return await try_calls(leaf, [root.root_cert for root in bundle.roots], callees)
 
 
-async def _connect(callee: Endpoint) -> Tried:
+async def _connect(callee: Endpoint) -> ProbeResult:
     """Connect to a sidecar and send nothing."""
     address = host_port(callee.address, callee.port)
     try:
         async with asyncio.timeout(CONNECT_S):
             _, writer = await asyncio.open_connection(callee.address, callee.port)
     except TimeoutError:
-        return Tried("timeout", f"no answer in {CONNECT_S:g} s", address)
+        return ProbeResult("timeout", f"no answer in {CONNECT_S:g} s", address)
     except OSError as error:
-        return Tried("refused", os.strerror(error.errno) if error.errno else str(error), address)
+        return ProbeResult("refused", os.strerror(error.errno) if error.errno else str(error), address)
     writer.transport.abort()
-    return Tried("", "", address)
+    return ProbeResult("", "", address)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from raftstate.model.inward import inward
+from raftstate.model.internal_address import internal_address_kind
 
 OFFER_META = "lictor-external-checks"
 """The key of a node's metadata in which its agent says what it offers: some of `CHECKS`, `PING` and `INWARD`."""
@@ -108,7 +108,7 @@ def needs_of_host(host: str) -> frozenset[str]:
     """Return `INWARD` for a host that is written as an address inside."""
     host = host.strip("[] ")
     try:
-        leads_inward = bool(inward(host))
+        leads_inward = bool(internal_address_kind(host))
     except ValueError:
         leads_inward = host.lower().rstrip(".") in ("", "localhost")
     return frozenset((INWARD,)) if leads_inward else frozenset()

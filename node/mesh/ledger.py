@@ -15,7 +15,7 @@ from node.mesh.reports import PAIRS_MAX, REQUESTS_MAX, PairTraffic
 from raftstate.model.traffic import (
     CALLERS_MAX,
     LATENCY_BOUNDS_S,
-    UNNOTED,
+    UNRECORDED,
     CallerCounts,
     Refusal,
     SeenRequest,
@@ -224,7 +224,7 @@ class Ledger:
         for key, pair in self._pairs.items():
             requests = pair.requests
             if len(requests) > max(room, 1):
-                requests = (SeenRequest(*UNNOTED, max(one.last for one in requests)),)
+                requests = (SeenRequest(*UNRECORDED, max(one.last for one in requests)),)
             room -= len(requests)
             rows.append(_row(key, pair, live.get(key, ()), requests, pair.minutes.total(self._now)))
         return tuple(rows)

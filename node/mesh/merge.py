@@ -10,7 +10,7 @@ import msgspec
 
 from node.mesh.pairs import errors_per_s, refusals_per_s
 from node.mesh.reports import AgentTraffic, PairTraffic
-from raftstate.model.outside import OutsideState
+from raftstate.model.external import ExternalState
 from raftstate.model.traffic import LATENCY_BOUNDS_S, joined_requests
 
 
@@ -48,7 +48,7 @@ def traffic_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str
     }
 
 
-def _outside(one: OutsideState) -> dict[str, Any]:
+def _outside(one: ExternalState) -> dict[str, Any]:
     return {
         "Service": one.service,
         "Places": list(one.places),

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from node.external.sharing import EXTERNAL_NODE, is_set
 from node.mesh.restart import restart_command
 from raftstate.model.catalog import CRITICAL, SERF_HEALTH, TOKEN_CHECK_SUFFIX, Check, InstanceHealth
-from raftstate.model.sidecar import Tried
+from raftstate.model.sidecar import ProbeResult
 from raftstate.model.wire import Wire
 
 OUTPUT_CHARS = 300
@@ -48,7 +48,7 @@ class Party(Wire, frozen=True):
     """Callees only: why the caller's sidecar has ejected it."""
     tokens: str = ""
     """Callees only: why its sidecar cannot verify the JWTs that the intentions require."""
-    tried: Tried | None = None
+    tried: ProbeResult | None = None
     """Callees only: the result of the probe; None if it was not probed."""
     outside: bool = False
     """Whether it is on an external node that no running terminating gateway serves."""

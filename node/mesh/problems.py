@@ -29,7 +29,7 @@ from raftstate.model.catalog import (
     InstanceHealth,
 )
 from raftstate.model.exposed_key import ExposedKey
-from raftstate.model.request_tests import CopyCounts, joined_copies
+from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
 from raftstate.model.wire import Wire
 
 STOPPED, REFUSED, WEAKENED, NOTED = range(4)
@@ -478,13 +478,13 @@ def _external(mesh: Mesh) -> Iterator[Problem]:
 
 def _tested(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
     """Yield active fault injection and mirroring, with the results of the mirrored requests."""
-    found: dict[str, tuple[str, list[CopyCounts]]] = {}
+    found: dict[str, tuple[str, list[MirrorCounts]]] = {}
     for one in sidecars:
         if tested := one.get("Tested", ""):
             copied = found.setdefault(one["Service"], (tested, []))[1]
-            copied += msgspec.convert(one.get("Copied", ()), list[CopyCounts])
+            copied += msgspec.convert(one.get("Copied", ()), list[MirrorCounts])
     for service, (tested, copied) in sorted(found.items()):
-        joined = joined_copies(copied)
+        joined = merged_mirror_counts(copied)
         text = "; ".join((f"{service}: {tested}", *(one.words for one in joined)))
         unreachable = [one.service for one in joined if one.lost and not (one.same or one.other)]
         entry = tested.rpartition("request-tests ")[2].strip("'")  # a gateway applies its external services' entries

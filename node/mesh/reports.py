@@ -7,11 +7,11 @@ from typing import Any, TypeVar
 import msgspec
 
 from node.errors import BadRequest
+from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
-from raftstate.model.outside import OutsideState
-from raftstate.model.request_tests import CopyCounts
-from raftstate.model.sidecar import Tried
-from raftstate.model.traffic import LeftOut, Refusal, SeenRequest, Tap, TappedCall
+from raftstate.model.request_tests import MirrorCounts
+from raftstate.model.sidecar import ProbeResult
+from raftstate.model.traffic import EjectedInstance, Refusal, SeenRequest, Tap, TappedCall
 
 REPORT = "mesh.report"
 """The RPC verb for an agent's report. The reply is a :class:`Wanted`, sent when the next report is due."""
@@ -89,13 +89,13 @@ class SidecarState(_Row, frozen=True):
     """Whether it has reported admitted calls to the agent."""
     configuration: str = ""
     """``present``: its configuration is current; ``old``: it is out of date; empty: not reported."""
-    left_out: tuple[LeftOut, ...] = ()
+    left_out: tuple[EjectedInstance, ...] = ()
     """Instances that it has ejected because calls to them failed."""
     tested: str = ""
     """A description of its active fault injection and mirroring."""
-    copied: tuple[CopyCounts, ...] = ()
+    copied: tuple[MirrorCounts, ...] = ()
     """The results of its mirrored requests."""
-    outside: tuple[OutsideState, ...] = ()
+    outside: tuple[ExternalState, ...] = ()
     """Terminating gateways only: the external services that it serves."""
 
 
@@ -127,7 +127,7 @@ class TrialReply(_Row, frozen=True):
     """Probe results, in the order of the callees; empty if no agent could run the probes."""
 
     id: str = ""
-    tried: tuple[Tried, ...] = ()
+    tried: tuple[ProbeResult, ...] = ()
 
 
 class Wanted(_Row, frozen=True):

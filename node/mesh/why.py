@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import msgspec
 
 from node.mesh.parties import Party, Reason, blockers, health_problem
-from raftstate.model.sidecar import Tried
+from raftstate.model.sidecar import ProbeResult
 from raftstate.model.similar import most_similar
 from raftstate.model.wire import Wire
 
@@ -326,7 +326,7 @@ _EGRESS_REMEDY = "check the service's settings in the terminating-gateway entry;
 _PORT = frozenset(("refused", "timeout", "closed", "lost", "plain-text", "tls", "tls-version", "wrong-identity"))
 
 
-def _of_probe(facts: Facts, one: Party, tried: Tried) -> Reason:
+def _of_probe(facts: Facts, one: Party, tried: ProbeResult) -> Reason:
     clocks = next((side.clock for side in (*facts.callers, one) if side.clock), "")
     if tried.cause in _CERTIFICATE and clocks:
         return Reason("clock", f"{clocks} ({tried.text})", CLOCK_REMEDY)

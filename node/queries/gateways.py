@@ -11,9 +11,9 @@ from raftstate.chain.gateway_status import Entries, services_behind
 from raftstate.chain.ingress import INGRESS, ports_to_all
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.listener_name import is_listener, listener_service
+from raftstate.model.acme import AcmeCertificate
 from raftstate.model.catalog import GATEWAYS
 from raftstate.model.plan import Plan
-from raftstate.model.public_certificate import PublicCertificate
 
 
 async def entries_of(backend: Reads) -> Entries:
@@ -41,7 +41,7 @@ async def certificate_statuses_of(backend: Reads, entries: Entries) -> list[Cert
     """Return the status of the certificates that the servers order through ACME."""
     if not any(kind == ACME_CERTIFICATE.name for kind, _ in entries):
         return []  # the servers may not even support the query
-    rows = (await backend.query("public_certificates.list", {})).decode(list[PublicCertificate])
+    rows = (await backend.query("public_certificates.list", {})).decode(list[AcmeCertificate])
     return list(certificate_statuses(entries, rows, time.time()))
 
 

@@ -15,9 +15,9 @@ import msgspec
 from node.backend import ViewEvent
 from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance
 from raftstate.model.certificates import CARoots, Revocation
+from raftstate.model.external import GatewayLink
 from raftstate.model.gateway_trust import TrustRow
 from raftstate.model.intention import Intention
-from raftstate.model.outside import GatewayLink
 from raftstate.model.plan import TABLES, Plan, without_tables
 
 Rows = dict[str, Any]

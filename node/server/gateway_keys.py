@@ -17,9 +17,9 @@ from raftstate.chain.kinds.acme_certificate import ACCOUNT_KEY, ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, CertificateRef, GatewayEntry
 from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD, SEALED
 from raftstate.model import pem
+from raftstate.model.acme import issued_name
 from raftstate.model.catalog import GATEWAYS
-from raftstate.model.public_certificate import issued_name
-from raftstate.state.public_certificates import PublicCertificates
+from raftstate.state.acme_certificates import AcmeCertificates
 from raftstate.state.store import Store
 
 
@@ -95,7 +95,7 @@ class GatewayKeys:
 def _stored(store: Store, one: CertificateRef) -> Iterator[tuple[str, str, bytes]]:
     """Yield the encryption name, the certificate and the encrypted key, if they are stored."""
     if one.kind == ACME_CERTIFICATE.name:
-        issued = store.of(PublicCertificates).rows.get(one.name)
+        issued = store.of(AcmeCertificates).rows.get(one.name)
         if issued is not None and issued.certificate:
             yield issued_name(one.name), issued.certificate, issued.sealed_key
     row = store.config_entries.rows.get((one.kind, one.name))

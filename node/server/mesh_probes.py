@@ -17,7 +17,7 @@ from node.mesh.reports import TrialReply, TrialRequest, read
 
 WAIT_S = 10.0
 """How long to wait for an agent; its probes time out sooner."""
-TRIALS_MAX = 100
+IN_FLIGHT_MAX = 100
 
 
 class Probes:
@@ -40,7 +40,7 @@ class Probes:
     async def run(self, request: TrialRequest) -> TrialReply:
         """Run a probe on one of this server's agents. The reply is empty if the agent does not respond in time, or if
         too many probes are in flight."""
-        if len(self._asked) >= TRIALS_MAX:
+        if len(self._asked) >= IN_FLIGHT_MAX:
             return TrialReply()
         request = msgspec.structs.replace(request, id=uuid.uuid4().hex)
         answer: asyncio.Future[TrialReply] = asyncio.get_running_loop().create_future()

@@ -25,7 +25,7 @@ from node.xds.types import ANY
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import SpiffeId
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, Permission, precedence
-from raftstate.model.jwt import TokenForwarding
+from raftstate.model.jwt import JwtForwarding
 
 Rule = dict[str, Any]
 Source = tuple[str, str]
@@ -109,7 +109,7 @@ def access(snapshot: Snapshot) -> Access:
     """Compile the intentions of this instance."""
     sources: set[str] | None = set()
     http = False
-    headers = any(one.forwarding != TokenForwarding() for one in snapshot.jwt_providers)
+    headers = any(one.forwarding != JwtForwarding() for one in snapshot.jwt_providers)
     decided = decisions(snapshot)
     for one in decided:
         http, headers = http or one.by_request, headers or bool(headers_used(one.permissions))

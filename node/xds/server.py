@@ -39,7 +39,7 @@ from node.xds.session import Session
 from node.xds.withdrawn_endpoints import Checked
 from raftstate.model.intention import AUDIT, MODE_KEY, RECORD
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
-from raftstate.model.sidecar import SidecarAnswer
+from raftstate.model.sidecar import SidecarAck
 
 log = logging.getLogger("lictor.xds")
 
@@ -191,9 +191,7 @@ class XdsServer:
         """Report an Envoy's counts to the agent, until cancelled."""
         while True:
             before = self._agent.streams.traffic.mode(sidecar_id)
-            answer = SidecarAnswer(
-                traffic=calls.report(), version=stream.applied(), unknown_keys=calls.unknown_keys()
-            )
+            answer = SidecarAck(traffic=calls.report(), version=stream.applied(), unknown_keys=calls.unknown_keys())
             self._agent.streams.answered(sidecar_id, ENVOY_HOLDER, answer)
             if self._agent.streams.traffic.mode(sidecar_id) != before:
                 stream.tell_anew()

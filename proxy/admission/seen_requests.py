@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from proxy.authz import Request
-from raftstate.model.traffic import CALLERS_MAX, REQUESTS_MAX, UNNOTED, SeenRequest
+from raftstate.model.traffic import CALLERS_MAX, REQUESTS_MAX, UNRECORDED, SeenRequest
 
 PATH_MAX: Final = 512
 
@@ -21,7 +21,7 @@ class SeenRequests:
 
     def note(self, source: str, request: Request, now: float) -> None:
         """Note a request of the service ``source``. ``now``: seconds since the epoch."""
-        key = UNNOTED
+        key = UNRECORDED
         if not request.ambiguity:  # no permission covers an ambiguous path
             path = request.forward_target.partition("?")[0]
             if len(path) <= PATH_MAX:
@@ -30,7 +30,7 @@ class SeenRequests:
 
     def miss(self, source: str, now: float) -> None:
         """Note that ``source`` has sent requests of which nothing is known."""
-        self._put(source, UNNOTED, now)
+        self._put(source, UNRECORDED, now)
 
     def _put(self, source: str, key: tuple[str, str], now: float) -> None:
         seen = self._seen.get(source)
@@ -38,7 +38,7 @@ class SeenRequests:
             if len(self._seen) >= CALLERS_MAX:
                 return
             seen = self._seen[source] = {}
-        seen[key if key in seen or len(seen) < REQUESTS_MAX else UNNOTED] = now
+        seen[key if key in seen or len(seen) < REQUESTS_MAX else UNRECORDED] = now
 
     def of(self, source: str) -> tuple[SeenRequest, ...]:
         """Return the requests of one service."""

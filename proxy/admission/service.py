@@ -25,7 +25,7 @@ from proxy.telemetry.access_log import Observer
 from proxy.telemetry.metrics import Metrics, PairStats
 from proxy.telemetry.tracing import Tracer
 from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.request_tests import CopyCounts
+from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.traffic import CallerCounts
 
 APP_CONNECT_TIMEOUT_S: Final = 5.0
@@ -144,7 +144,7 @@ class AppService:
         found = self.cluster.diagnose(counters.requests) if counters is not None else ""
         return found or self.traffic.last_bad_response(source)
 
-    def mirrored(self) -> tuple[CopyCounts, ...]:
+    def mirrored(self) -> tuple[MirrorCounts, ...]:
         """Return the outcomes of mirrored requests, by service."""
         return self.mirrors.counts() if self.mirrors is not None else ()
 

@@ -9,7 +9,7 @@ from urllib.parse import unquote_to_bytes
 
 from proxy.authz.request import Request
 from proxy.message.headers import Field, HeaderNames, Headers
-from raftstate.model.jwt import TokenLocation
+from raftstate.model.jwt import JwtLocation
 
 
 class HeadEdit:
@@ -45,7 +45,7 @@ class HeadEdit:
 class Place:
     """A place in which requests may have their token."""
 
-    def __init__(self, location: TokenLocation) -> None:
+    def __init__(self, location: JwtLocation) -> None:
         self.kind = ""
         self.name = b""
         self.prefix = b""

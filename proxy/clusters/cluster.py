@@ -18,7 +18,7 @@ from proxy.mux.session import MuxSession
 from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
-from raftstate.model.traffic import LeftOut
+from raftstate.model.traffic import EjectedInstance
 
 log = logging.getLogger("lictor.proxy.outbound")
 
@@ -87,7 +87,7 @@ class Cluster:
         self._ejection_reasons[key] = reason
         self._log.warning(f"ejected {key}", f"upstream {self.name}: ejected {key.instance}: {reason}")
 
-    def ejections(self, now: float, epoch_s: float) -> Iterator[LeftOut]:
+    def ejections(self, now: float, epoch_s: float) -> Iterator[EjectedInstance]:
         """Yield the ejected instances whose calls go to others. ``epoch_s`` is ``now`` in Unix time."""
         reasons = self._ejection_reasons = {
             key: why for key, why in self._ejection_reasons.items() if key in self.keys
@@ -98,7 +98,7 @@ class Cluster:
             ejected = [one for one in balancer.instances.values() if one.ejected_until > now]
             for one in ejected if len(ejected) < len(balancer.instances) else ():
                 until = epoch_s + one.ejected_until - now
-                yield LeftOut(one.key.service, one.key.instance, reasons.get(one.key, ""), round(until, 1))
+                yield EjectedInstance(one.key.service, one.key.instance, reasons.get(one.key, ""), round(until, 1))
 
     def count(self, name: str, reason: str = "") -> None:
         """Increment one of the cluster's counters."""

@@ -20,19 +20,19 @@ from proxy.mux.trials import trial_name
 from raftstate.model.address import host_port
 from raftstate.model.caller_name import caller_name
 from raftstate.model.certificates import Leaf
-from raftstate.model.sidecar import TRIALS_MAX, Endpoint, Tried
+from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
 
 TIMEOUT_S: Final = 4.0
 READ_BYTES: Final = 64 * 1024
 
 
-async def try_calls(leaf: Leaf, roots: Sequence[str], callees: Sequence[Endpoint]) -> tuple[Tried, ...]:
+async def try_calls(leaf: Leaf, roots: Sequence[str], callees: Sequence[Endpoint]) -> tuple[ProbeResult, ...]:
     """Return what becomes of a call to each instance. ``roots``: the trust bundle, PEM."""
-    wanted = callees[:TRIALS_MAX]
+    wanted = callees[:PROBE_TARGETS_MAX]
     return tuple(await asyncio.gather(*(try_call(leaf, roots, one, time.time()) for one in wanted)))
 
 
-async def try_call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float) -> Tried:
+async def try_call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float) -> ProbeResult:
     """Return what becomes of a call to an instance."""
     address = host_port(callee.address, callee.port)
     try:
@@ -50,7 +50,7 @@ async def try_call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: fl
         # asyncio's own text of a refused connection repeats the address.
         number = error.errno or 0
         cause, text = "refused", os.strerror(number) if number > 0 else str(error) or type(error).__name__
-    return Tried(cause, text, address)
+    return ProbeResult(cause, text, address)
 
 
 async def _call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float) -> tuple[str, str]:

@@ -17,8 +17,8 @@ from proxy.identity.peer import Revoked
 from proxy.limits.rate_limiter import RequestLimiter
 from proxy.message.headers import folded
 from raftstate.model.certificates import Leaf, Revocation
+from raftstate.model.external import ExternalService
 from raftstate.model.intention import ENFORCE, Intention
-from raftstate.model.outside import OutsideService
 from raftstate.model.request_limits import LimitShare, RequestLimits
 from raftstate.model.request_tests import RequestTests
 from raftstate.model.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, SidecarUpstream
@@ -69,7 +69,7 @@ class Configuration:
         self.upstreams_known = False
         self.listeners = ListenerSpecs()
         """The listeners that ``upstreams`` describes."""
-        self.outside: tuple[OutsideService, ...] | None = None
+        self.outside: tuple[ExternalService, ...] | None = None
         """For a terminating gateway: the services to which it leads calls."""
         self.hosts: tuple[str, ...] = ()
         """The addresses of the mesh's hosts, to which no name outside may lead."""
@@ -124,7 +124,7 @@ class Configuration:
             changed |= self.set_registered(update.registered)
         return changed
 
-    def _apply_policy(self, source: SidecarUpdate | OutsideService, default_allow: bool | None) -> set[str]:
+    def _apply_policy(self, source: SidecarUpdate | ExternalService, default_allow: bool | None) -> set[str]:
         """Apply the sections that an external service has just like the local one; return those that changed."""
         changed: set[str] = set()
         new_default = default_allow not in (None, self.default_allow)
@@ -154,7 +154,7 @@ class Configuration:
         self.policy_version += 1
         return {REGISTERED}
 
-    def _takes(self, update: SidecarUpdate | OutsideService, *sections: str) -> bool:
+    def _takes(self, update: SidecarUpdate | ExternalService, *sections: str) -> bool:
         """Take these sections, as far as the update has them; return whether one has changed."""
         changed = False
         for name in sections:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from proxy.config.configuration import JWT, SELF, Configuration
-from raftstate.model.outside import OutsideService
+from raftstate.model.external import ExternalService
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import CallerTrust
 
@@ -13,7 +13,7 @@ from raftstate.model.sidecar import CallerTrust
 class ExternalServiceConfiguration(Configuration):
     """The service's own policy, with the gateway's identity, revocations and JWT providers."""
 
-    def follow(self, gateway: Configuration, spec: OutsideService) -> set[str]:
+    def follow(self, gateway: Configuration, spec: ExternalService) -> set[str]:
         """Apply the gateway's and the service's current settings; return the sections that changed."""
         self.tokens, self.material, self.revocations = gateway.tokens, gateway.material, gateway.revocations
         changed = self._apply_policy(spec, gateway.default_allow) | self.set_registered(gateway.registered)
@@ -36,6 +36,6 @@ def _trust_of(service: str, of_gateway: CallerTrust | None) -> CallerTrust | Non
     return of_gateway.external.get(service.lower()) or CallerTrust(of_gateway.gateways)
 
 
-def _requires_jwt(spec: OutsideService) -> bool:
+def _requires_jwt(spec: ExternalService) -> bool:
     """The providers are shared by all of a gateway's services, but must not turn one that speaks TCP into HTTP."""
     return any(one.jwt or any(each.jwt for each in one.permissions) for one in spec.intentions)

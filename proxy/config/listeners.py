@@ -10,9 +10,9 @@ import ipaddress
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from raftstate.model.acme import AcmeChallenge
 from raftstate.model.address import LOOPBACK, is_ip
 from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.public_certificate import AcmeChallenge
 from raftstate.model.sidecar import ListenerTls, SidecarUpstream
 
 

@@ -26,7 +26,7 @@ from proxy.net.tcp import TcpTransport
 from proxy.net.tls import TlsTransport
 from proxy.router.tcp import AppConnection, TcpCall
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.public_certificate import AcmeChallenge
+from raftstate.model.acme import AcmeChallenge
 from raftstate.model.sidecar import ListenerTls
 
 log = logging.getLogger("lictor.proxy.public")

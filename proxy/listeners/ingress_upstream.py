@@ -21,7 +21,7 @@ from proxy.router.ingress_client import IngressClient
 from proxy.router.mirror import Mirrors
 from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.public_certificate import challenge_path
+from raftstate.model.acme import challenge_path
 from raftstate.model.sidecar import GatewayListener, SidecarUpstream
 
 REQUESTS_MAX = 10_000

@@ -13,7 +13,7 @@ from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
 from proxy.telemetry.metrics import Labels
-from raftstate.model.request_tests import CopyCounts
+from raftstate.model.request_tests import MirrorCounts
 
 
 class IngressGatewayRole(Role):
@@ -62,7 +62,7 @@ class IngressGatewayRole(Role):
         errors = filter(None, (one.certificate_error for one in self.listeners.values()))
         return ProxyReport(error="; ".join(errors), mirrored=self.mirrored())
 
-    def mirrored(self) -> tuple[CopyCounts, ...]:
+    def mirrored(self) -> tuple[MirrorCounts, ...]:
         return self._context.upstreams.ingress_mirrors.counts()
 
     def _certificate_expiries(self) -> Iterator[tuple[Labels, float]]:

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 import msgspec
 
 from proxy.admission import callers
-from raftstate.model.outside import OutsideState
-from raftstate.model.request_tests import CopyCounts, joined_copies
-from raftstate.model.traffic import CallerCounts, LeftOut
+from raftstate.model.external import ExternalState
+from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
+from raftstate.model.traffic import CallerCounts, EjectedInstance
 
 
 class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -18,13 +18,13 @@ class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
 
     traffic: tuple[CallerCounts, ...] = ()
     """Inbound calls by caller, and outbound calls that were rejected locally."""
-    ejected: tuple[LeftOut, ...] = msgspec.field(default=(), name="left_out")
+    ejected: tuple[EjectedInstance, ...] = msgspec.field(default=(), name="left_out")
     """Upstream instances that are ejected."""
     error: str = msgspec.field(default="", name="trouble")
     """Which parts of the configuration could not be applied, and why."""
-    mirrored: tuple[CopyCounts, ...] = msgspec.field(default=(), name="copied")
+    mirrored: tuple[MirrorCounts, ...] = msgspec.field(default=(), name="copied")
     """Outcomes of mirrored requests, by target service."""
-    external: tuple[OutsideState, ...] = msgspec.field(default=(), name="outside")
+    external: tuple[ExternalState, ...] = msgspec.field(default=(), name="outside")
     """State of a terminating gateway's external services."""
     mesh_connections: int = 0
     """Connections from other proxies."""
@@ -36,7 +36,7 @@ def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
         traffic=callers.merged([report.traffic for report in reports]),
         ejected=tuple({(one.service, one.instance): one for report in reports for one in report.ejected}.values()),
         error="; ".join(dict.fromkeys(report.error for report in reports if report.error)),
-        mirrored=joined_copies(one for report in reports for one in report.mirrored),
+        mirrored=merged_mirror_counts(one for report in reports for one in report.mirrored),
         # Every worker has the same external services.
         external=next((report.external for report in reports if report.external), ()),
         mesh_connections=sum(report.mesh_connections for report in reports),

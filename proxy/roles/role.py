@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from proxy.admission.calls import InboundCalls
 from proxy.roles.report import ProxyReport
-from raftstate.model.request_tests import CopyCounts
+from raftstate.model.request_tests import MirrorCounts
 
 
 class Role(ABC):
@@ -29,7 +29,7 @@ class Role(ABC):
         """Return the role's part of the proxy's report."""
 
     @abstractmethod
-    def mirrored(self) -> tuple[CopyCounts, ...]:
+    def mirrored(self) -> tuple[MirrorCounts, ...]:
         """Return the outcomes of the requests that the role has mirrored, by target service."""
 
     def admissions(self) -> Iterable[InboundCalls]:

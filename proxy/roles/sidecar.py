@@ -16,7 +16,7 @@ from proxy.listeners.local import LocalListener
 from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
-from raftstate.model.request_tests import CopyCounts
+from raftstate.model.request_tests import MirrorCounts
 
 
 class SidecarRole(Role):
@@ -54,7 +54,7 @@ class SidecarRole(Role):
         service = self.inbound.service
         return ProxyReport(traffic=service.report(), error=service.config_error, mirrored=self.mirrored())
 
-    def mirrored(self) -> tuple[CopyCounts, ...]:
+    def mirrored(self) -> tuple[MirrorCounts, ...]:
         return self.inbound.service.mirrored()
 
     def admissions(self) -> Iterable[InboundCalls]:

@@ -19,9 +19,9 @@ from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
 from raftstate.model.address import is_ip
-from raftstate.model.inward import Ip
-from raftstate.model.outside import OutsideService
-from raftstate.model.request_tests import CopyCounts, joined_copies
+from raftstate.model.external import ExternalService
+from raftstate.model.internal_address import Ip
+from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
 
 _GATEWAY_SECTIONS = {
     sections.SELF,
@@ -37,7 +37,7 @@ _GATEWAY_SECTIONS = {
 class _ExternalService:
     """The admission and the cluster of one external service."""
 
-    def __init__(self, context: ProxyContext, spec: OutsideService, cluster: ExternalCluster) -> None:
+    def __init__(self, context: ProxyContext, spec: ExternalService, cluster: ExternalCluster) -> None:
         self.spec = spec
         self.cluster = cluster
         self.config = ExternalServiceConfiguration()
@@ -67,7 +67,7 @@ class TerminatingGatewayRole(Role):
             for service in self._services.values():
                 service.calls.follow(service.config.follow(gateway, service.spec))
 
-    def _update_services(self, specs: tuple[OutsideService, ...]) -> None:
+    def _update_services(self, specs: tuple[ExternalService, ...]) -> None:
         """Add, change and remove services. An unchanged one costs a comparison."""
         for name in self._services.keys() - {spec.name for spec in specs}:
             self._remove(name)
@@ -81,7 +81,7 @@ class TerminatingGatewayRole(Role):
             service.calls.follow(service.config.follow(self._context.config, spec))
             service.cluster.update(spec)
 
-    def _add(self, spec: OutsideService) -> _ExternalService:
+    def _add(self, spec: ExternalService) -> _ExternalService:
         context = self._context
         cluster = ExternalCluster(spec.name, context.poller, context.tasks, lambda: self._mesh_addresses)
         service = self._services[spec.name] = _ExternalService(context, spec, cluster)
@@ -107,8 +107,10 @@ class TerminatingGatewayRole(Role):
         """Yield the rate limiter of each service that has one."""
         return (one.config.limiter for one in self._services.values() if one.config.limiter is not None)
 
-    def mirrored(self) -> tuple[CopyCounts, ...]:
-        return joined_copies(one for service in self._services.values() for one in service.calls.service.mirrored())
+    def mirrored(self) -> tuple[MirrorCounts, ...]:
+        return merged_mirror_counts(
+            one for service in self._services.values() for one in service.calls.service.mirrored()
+        )
 
     def report(self) -> ProxyReport:
         services = self._services.items()

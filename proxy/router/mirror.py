@@ -19,7 +19,7 @@ from proxy.http.options import BYTES_ADDED, HEAD_BYTES_MAX
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.net.channel import NO_PEER, Channel, Data
-from raftstate.model.request_tests import CopyCounts, RequestTests
+from raftstate.model.request_tests import MirrorCounts, RequestTests
 
 IN_FLIGHT_MAX: Final = 100
 """Mirrored requests in flight; further requests are not mirrored."""
@@ -52,19 +52,19 @@ class Mirrors:
     def __init__(self, target_of: Callable[[str], MirrorTarget | None]) -> None:
         """``target_of`` returns None for a service that is unavailable."""
         self._target_of = target_of
-        self._counts: dict[str, CopyCounts] = {}
+        self._counts: dict[str, MirrorCounts] = {}
         self.in_flight: set[_MirrorClient] = set()
 
     def use(self, entries: Iterable[RequestTests]) -> None:
         """Count for the services that ``entries`` mirror to, and forget the others."""
         services = [mirror.service for entry in entries for mirror in entry.mirrors]
-        self._counts = {service: self._counts.get(service, CopyCounts(service)) for service in services}
+        self._counts = {service: self._counts.get(service, MirrorCounts(service)) for service in services}
 
-    def counts(self) -> tuple[CopyCounts, ...]:
+    def counts(self) -> tuple[MirrorCounts, ...]:
         """Return the outcomes, by service."""
         return tuple(self._counts.values())
 
-    def count(self, more: CopyCounts) -> None:
+    def count(self, more: MirrorCounts) -> None:
         """Add an outcome, unless the service is no longer mirrored to."""
         if (before := self._counts.get(more.service)) is not None:
             self._counts[more.service] = before + more
@@ -75,9 +75,9 @@ class Mirrors:
         """Mirror a request whose original got this status after ``seconds``. ``body`` is None if it was too long."""
         for service in request.services:
             if body is None or len(self.in_flight) >= IN_FLIGHT_MAX:
-                self.count(CopyCounts(service, left_out=1))
+                self.count(MirrorCounts(service, left_out=1))
             elif (target := self._target_of(service)) is None:
-                self.count(CopyCounts(service, lost=1))
+                self.count(MirrorCounts(service, lost=1))
             else:
                 kind = _Http2Client if target.speaks_http2 else _Http1Client
                 client = kind(self, service, _outcome(status, grpc_status), seconds)
@@ -143,12 +143,12 @@ class _MirrorClient:
         self._mirrors.in_flight.discard(self)
         self._timer.cancel()
         if not complete or not self._status:
-            self._mirrors.count(CopyCounts(self._service, lost=1))
+            self._mirrors.count(MirrorCounts(self._service, lost=1))
             return
         outcome = _outcome(self._status, self._grpc_status)
         same = outcome == self._original
         self._mirrors.count(
-            CopyCounts(
+            MirrorCounts(
                 self._service,
                 same=int(same),
                 other=int(not same),

@@ -16,7 +16,7 @@ from proxy.roles.role import Role
 from proxy.roles.sidecar import SidecarRole
 from proxy.roles.terminating_gateway import TerminatingGatewayRole
 from raftstate.model.request_limits import Demand
-from raftstate.model.request_tests import CopyCounts, joined_copies
+from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
 
 
 class Roles:
@@ -55,9 +55,9 @@ class Roles:
         if sweep and self._context.ports.errors:
             self.apply({sections.UPSTREAMS})
 
-    def mirrored(self) -> tuple[CopyCounts, ...]:
+    def mirrored(self) -> tuple[MirrorCounts, ...]:
         """Return the outcomes of mirrored requests, by target service."""
-        return joined_copies(one for role in self._all for one in role.mirrored())
+        return merged_mirror_counts(one for role in self._all for one in role.mirrored())
 
     def admissions(self) -> list[InboundCalls]:
         """Return the admission of each service that receives calls from the mesh."""

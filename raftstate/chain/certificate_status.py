@@ -11,7 +11,7 @@ import msgspec
 from raftstate.chain.gateway_status import Entries
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry
-from raftstate.model.public_certificate import PublicCertificate
+from raftstate.model.acme import AcmeCertificate
 
 REMEDY = "check that its hosts resolve to the gateways; change the entry to retry now: docs/tasks/automatic-https.md"
 
@@ -29,17 +29,17 @@ class CertificateStatus(msgspec.Struct, frozen=True):
 
 
 def certificate_statuses(
-    entries: Entries, rows: Iterable[PublicCertificate], now: float
+    entries: Entries, rows: Iterable[AcmeCertificate], now: float
 ) -> Iterator[CertificateStatus]:
     """Yield the status of each ``acme-certificate``. ``now``: seconds since the epoch."""
     held = {row.name: row for row in rows}
     named = set(named_by_listeners(entries))
     for kind, name in entries:
         if kind == ACME_CERTIFICATE.name:
-            yield _status(held.get(name, PublicCertificate(name)), now, named=name in named)
+            yield _status(held.get(name, AcmeCertificate(name)), now, named=name in named)
 
 
-def _status(row: PublicCertificate, now: float, *, named: bool) -> CertificateStatus:
+def _status(row: AcmeCertificate, now: float, *, named: bool) -> CertificateStatus:
     shown = bool(row.certificate) and datetime.fromisoformat(row.expires_at).timestamp() > now
     if row.problem and named:
         again = f"it is tried again at {_minute(row.retry_at)}" if row.retry_at else "the order waits for that"

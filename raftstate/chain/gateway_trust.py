@@ -25,7 +25,7 @@ from raftstate.chain.kinds.tcp_route import TCP_ROUTE
 from raftstate.chain.listener_name import is_listener, listener_service
 from raftstate.chain.listener_plan import CHAIN_KINDS, ServicePlans, Source, tcp_plan
 from raftstate.model.gateway_trust import TrustRow
-from raftstate.model.jwt import JwtRequirement, TokenForwarding, provider_names
+from raftstate.model.jwt import JwtForwarding, JwtRequirement, provider_names
 from raftstate.model.keyed_changes import changed_items
 from raftstate.model.sidecar import TrustedGateway
 
@@ -157,7 +157,7 @@ def _jwt_of(policy: ListenerPolicy | None) -> JwtRequirement | None:
 
 
 def _claim_headers(provider: Entry) -> set[str]:
-    return msgspec.convert(provider.get("Forwarding") or {}, TokenForwarding).header_names
+    return msgspec.convert(provider.get("Forwarding") or {}, JwtForwarding).header_names
 
 
 def _sorted(names: Iterable[str]) -> tuple[str, ...]:

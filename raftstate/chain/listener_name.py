@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-FOR_AUTHORITIES = "acme"
+ACME_LISTENER = "acme"
 """The name of a listener that a gateway has for the questions of authorities alone: no route leads on from it."""
 
 

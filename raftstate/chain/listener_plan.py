@@ -20,7 +20,7 @@ from raftstate.chain.ingress import INGRESS, exposed, is_plain
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
 from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.chain.kinds.ingress_gateway import IngressListener
-from raftstate.chain.listener_name import FOR_AUTHORITIES, is_listener
+from raftstate.chain.listener_name import ACME_LISTENER, is_listener
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.keyed_changes import changed_items, with_items
 from raftstate.model.plan import GatewayRoute, GatewayRule, Plan
@@ -130,7 +130,7 @@ class ListenerCompiler:
                     return self._of_api_gateway(service, gateway, listener, source, datacenter)
             elif (found := _listener(source.lookup(INGRESS, gateway), "Port", name)) is not None:
                 return self._of_ingress(service, msgspec.convert(found, IngressListener), source, datacenter)
-            made = _NO_ROUTES if name == FOR_AUTHORITIES else {}
+            made = _NO_ROUTES if name == ACME_LISTENER else {}
             return _synthetic(service, made, source, datacenter)
         except BadEntry as error:
             return Plan(service, default=False, error=str(error))

@@ -115,7 +115,7 @@ def with_jwt(row: Intention, jwt: JwtRequirement | None) -> Intention:
     return msgspec.structs.replace(row, action=stored(row.action, jwt), permissions=permissions, jwt=jwt)
 
 
-def without_tokens(row: Intention) -> Intention:
+def without_jwt(row: Intention) -> Intention:
     """Return an intention for sidecars of an older release, which deny whatever requires a JWT."""
     permissions = tuple(msgspec.structs.replace(one, jwt=None) for one in row.permissions)
     return msgspec.structs.replace(row, permissions=permissions, jwt=None)

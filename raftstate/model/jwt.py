@@ -53,7 +53,7 @@ class PlainLocation(Wire, frozen=True):
     forward: bool = False
 
 
-class TokenLocation(Wire, frozen=True):
+class JwtLocation(Wire, frozen=True):
     """Where to look for a JWT. Exactly one field is set."""
 
     header: HeaderLocation | None = None
@@ -62,8 +62,8 @@ class TokenLocation(Wire, frozen=True):
 
 
 DEFAULT_LOCATIONS = (
-    TokenLocation(header=HeaderLocation("Authorization", "Bearer ")),
-    TokenLocation(query_param=PlainLocation("access_token")),
+    JwtLocation(header=HeaderLocation("Authorization", "Bearer ")),
+    JwtLocation(query_param=PlainLocation("access_token")),
 )
 """The locations of a provider that specifies none."""
 
@@ -75,7 +75,7 @@ class ClaimHeader(Wire, frozen=True):
     path: tuple[str, ...] = ()
 
 
-class TokenForwarding(Wire, frozen=True):
+class JwtForwarding(Wire, frozen=True):
     """How the claims of a verified JWT are passed to the application."""
 
     header_name: str = ""
@@ -97,8 +97,8 @@ class SidecarJwtProvider(Wire, frozen=True):
     issuer: str = ""
     audiences: tuple[str, ...] = ()
     clock_skew_s: float = CLOCK_SKEW_S
-    locations: tuple[TokenLocation, ...] = DEFAULT_LOCATIONS
-    forwarding: TokenForwarding = TokenForwarding()
+    locations: tuple[JwtLocation, ...] = DEFAULT_LOCATIONS
+    forwarding: JwtForwarding = JwtForwarding()
     cache_size: int = 0
     """How many verified JWTs are cached; 0 uses the sidecar's default."""
     key_set: str = msgspec.field(default="", name="KeySet")

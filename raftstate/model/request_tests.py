@@ -49,7 +49,7 @@ class Mirror(Wire, frozen=True, omit_defaults=True):
         return f"{self.percent:g} % of the requests{self.match.to_path} are mirrored to {self.service}"
 
 
-class CopyCounts(Wire, frozen=True, omit_defaults=True):
+class MirrorCounts(Wire, frozen=True, omit_defaults=True):
     """The results of the requests mirrored to one service."""
 
     service: str
@@ -68,11 +68,11 @@ class CopyCounts(Wire, frozen=True, omit_defaults=True):
     copy_s: float = 0.0
     """Total duration of those mirrored requests."""
 
-    def __add__(self, more: CopyCounts) -> CopyCounts:
+    def __add__(self, more: MirrorCounts) -> MirrorCounts:
         """Return the sum of both; ``more`` is the newer one."""
         summed = ("same", "other", "lost", "left_out", "request_s", "copy_s")
         changes: dict[str, Any] = {name: getattr(self, name) + getattr(more, name) for name in summed}
-        return CopyCounts(self.service, differed=more.differed or self.differed, **changes)
+        return MirrorCounts(self.service, differed=more.differed or self.differed, **changes)
 
     @property
     def words(self) -> str:
@@ -91,11 +91,11 @@ class CopyCounts(Wire, frozen=True, omit_defaults=True):
         return f"{text}, in an average of {times}" + (f"; {self.lost} got no response" if self.lost else "")
 
 
-def joined_copies(parts: Iterable[CopyCounts]) -> tuple[CopyCounts, ...]:
+def merged_mirror_counts(parts: Iterable[MirrorCounts]) -> tuple[MirrorCounts, ...]:
     """Merge the counts of several workers or instances into one per service."""
-    found: dict[str, CopyCounts] = {}
+    found: dict[str, MirrorCounts] = {}
     for one in parts:
-        found[one.service] = found.get(one.service, CopyCounts(one.service)) + one
+        found[one.service] = found.get(one.service, MirrorCounts(one.service)) + one
     return tuple(found.values())
 
 

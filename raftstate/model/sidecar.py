@@ -13,15 +13,15 @@ from collections.abc import Callable, Iterable, Mapping
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from raftstate.model.acme import AcmeChallenge
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.expose import ExposedPath
+from raftstate.model.external import ExternalService, ExternalState
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import SidecarJwtProvider
-from raftstate.model.outside import OutsideService, OutsideState
 from raftstate.model.plan import GatewayRoute, Node, Plan, Target
-from raftstate.model.public_certificate import AcmeChallenge
 from raftstate.model.request_limits import Demand, LimitShare, RequestLimits
-from raftstate.model.request_tests import CopyCounts, RequestTests
+from raftstate.model.request_tests import MirrorCounts, RequestTests
 from raftstate.model.traffic import SidecarTraffic, Tap, TappedCall
 from raftstate.model.wire import Wire
 
@@ -135,7 +135,7 @@ def by_key(endpoints: Iterable[Endpoint]) -> Instances:
     return dict(zip(map(_key_fields, listed), listed, strict=True))
 
 
-LEFT_MAX = 1000
+FORMER_ENDPOINTS_MAX = 1000
 """The maximum number of former endpoints per upstream that a sidecar may report to its agent."""
 
 
@@ -264,18 +264,18 @@ class UpstreamChange(Wire, frozen=True, omit_defaults=True):
     removed_targets: tuple[str, ...] = ()
 
 
-TRIALS_MAX = 16
+PROBE_TARGETS_MAX = 16
 """The maximum number of instances in one probe."""
 
 
-class Trial(Wire, frozen=True):
+class ProbeRequest(Wire, frozen=True):
     """Asks a sidecar to test whether its application could call certain instances."""
 
     id: str
     callees: tuple[Endpoint, ...]
 
 
-class Tried(Wire, frozen=True):
+class ProbeResult(Wire, frozen=True):
     """The result of probing one instance."""
 
     cause: str = ""
@@ -284,14 +284,14 @@ class Tried(Wire, frozen=True):
     address: str = ""
 
 
-class TrialOutcome(Wire, frozen=True):
+class ProbeReport(Wire, frozen=True):
     """The results of one probe, in the order of its instances."""
 
     id: str
-    tried: tuple[Tried, ...]
+    tried: tuple[ProbeResult, ...]
 
 
-class SidecarAnswer(Wire, frozen=True, omit_defaults=True):
+class SidecarAck(Wire, frozen=True, omit_defaults=True):
     """What a sidecar may report when it acknowledges a line of its stream."""
 
     left: dict[str, tuple[Endpoint, ...]] = {}
@@ -304,7 +304,7 @@ class SidecarAnswer(Wire, frozen=True, omit_defaults=True):
     """Sent only to an agent that requested it with a :class:`Watch`."""
     calls: tuple[TappedCall, ...] = ()
     """Calls that match the taps of that watch."""
-    tried: tuple[TrialOutcome, ...] = ()
+    tried: tuple[ProbeReport, ...] = ()
     version: int = 0
     """The version of the last applied line; 0 if the agent has not requested ``details``."""
     trouble: str = ""
@@ -313,9 +313,9 @@ class SidecarAnswer(Wire, frozen=True, omit_defaults=True):
     """The demand on rate limits that several sidecars share. Sent with ``version``."""
     unknown_keys: tuple[str, ...] = ()
     """JWT providers for which a JWT was signed with an unknown key, which may have been added recently."""
-    copied: tuple[CopyCounts, ...] = ()
+    copied: tuple[MirrorCounts, ...] = ()
     """The results of mirrored requests. Sent with ``version``."""
-    outside: tuple[OutsideState, ...] = ()
+    outside: tuple[ExternalState, ...] = ()
     """From a terminating gateway: the status of its external services. Sent with ``version``."""
 
 
@@ -383,11 +383,11 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     """
     watch: Watch | None = None
     """The sidecar reports no traffic until this is sent."""
-    trials: tuple[Trial, ...] | None = None
+    trials: tuple[ProbeRequest, ...] | None = None
     """Probes for the sidecar to run once."""
-    outside: tuple[OutsideService, ...] | None = None
+    outside: tuple[ExternalService, ...] | None = None
     """For a terminating gateway: the external services that it forwards to."""
-    outside_changes: dict[str, OutsideService | None] | None = None
+    outside_changes: dict[str, ExternalService | None] | None = None
     """In place of ``outside``, for a gateway that accepts this: the services that changed; None removes one."""
     hosts: tuple[str, ...] | None = None
     """For a terminating gateway: the addresses of mesh hosts, which external hostnames must not resolve to."""

@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from raftstate.model.external import ExternalService
 from raftstate.model.keyed_changes import changed_items, with_items
-from raftstate.model.outside import OutsideService
 from raftstate.model.plan import TABLES, without_tables
 from raftstate.model.sidecar import (
     CertificateSplice,
@@ -102,7 +102,7 @@ class Shortener:
 
     def __init__(self) -> None:
         self._upstreams: Upstreams | None = None
-        self._outside: dict[str, OutsideService] | None = None
+        self._outside: dict[str, ExternalService] | None = None
 
     def shorten(self, update: SidecarUpdate, accepts: Accepts = Accepts.ALL) -> SidecarUpdate:
         """Return the line to send for an update."""
@@ -122,7 +122,7 @@ class Expander:
 
     def __init__(self) -> None:
         self._upstreams: Upstreams = ()
-        self._outside: dict[str, OutsideService] = {}
+        self._outside: dict[str, ExternalService] = {}
 
     def expand(self, line: SidecarUpdate) -> SidecarUpdate:
         """Return the update in a line. Raises ValueError for changes that do not fit what was sent before."""
@@ -138,7 +138,7 @@ class Expander:
         return line
 
 
-def _by_name(services: Sequence[OutsideService]) -> dict[str, OutsideService]:
+def _by_name(services: Sequence[ExternalService]) -> dict[str, ExternalService]:
     return dict(zip(map(attrgetter("name"), services), services, strict=True))
 
 

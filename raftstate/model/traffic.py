@@ -43,7 +43,7 @@ class SeenRequest(Wire, frozen=True):
     """Seconds since the epoch."""
 
 
-UNNOTED = ("", "")
+UNRECORDED = ("", "")
 """The method and path of requests that were not recorded."""
 
 
@@ -54,7 +54,7 @@ def joined_requests(parts: Iterable[Iterable[SeenRequest]]) -> tuple[SeenRequest
         for one in part:
             key = (one.method, one.path)
             if key not in found and len(found) >= REQUESTS_MAX:
-                key = UNNOTED
+                key = UNRECORDED
             found[key] = max(found.get(key, 0.0), one.last)
     return tuple(SeenRequest(*key, last) for key, last in found.items())
 
@@ -94,7 +94,7 @@ class CallerCounts(Wire, frozen=True, omit_defaults=True):
     """The most common cause among the failures at that time, such as a 500 from ``api-1``."""
 
 
-class LeftOut(Wire, frozen=True):
+class EjectedInstance(Wire, frozen=True):
     """An instance that a sidecar has temporarily ejected from load balancing because calls to it failed."""
 
     service: str
@@ -117,7 +117,7 @@ class SidecarTraffic(Wire, frozen=True, omit_defaults=True):
     """Outbound calls that the sidecar rejected itself, by destination. Only changed counts are included."""
     whole: bool = True
     """Whether admitted calls are counted too. Envoy reports only the calls that intentions deny."""
-    left_out: tuple[LeftOut, ...] = ()
+    left_out: tuple[EjectedInstance, ...] = ()
     """All currently ejected instances."""
 
 

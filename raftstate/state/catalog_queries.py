@@ -19,7 +19,7 @@ from raftstate.model.catalog import (
 )
 from raftstate.state.answer import Answer
 from raftstate.state.changes import WatchKey
-from raftstate.state.outside import gateways_to
+from raftstate.state.external import gateways_to
 from raftstate.state.recent import InstanceKey, Mark
 from raftstate.state.store import Store
 

@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from raftstate.model.acl import Policy, Role, Token
+from raftstate.model.acme import AcmeAccount, AcmeCertificate
 from raftstate.model.auth_method import AuthMethod, BindingRule
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.catalog import Check, Node, ServiceInstance
@@ -20,7 +21,6 @@ from raftstate.model.intention import Intention
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.kv import Session
 from raftstate.model.prepared_query import PreparedQuery
-from raftstate.model.public_certificate import AcmeAccount, PublicCertificate
 
 CasIndex = int | None
 """Write, or delete, only if the stored row has this ModifyIndex; 0: only if there is none."""
@@ -416,14 +416,14 @@ class DeleteBindingRule(Command, frozen=True):
     id: str
 
 
-class SetPublicCertificate(Command, frozen=True):
+class SetAcmeCertificate(Command, frozen=True, tag="SetPublicCertificate"):
     """Write what has become of an ``acme-certificate``. Value: True."""
 
     since_level: ClassVar[int] = 1
-    certificate: PublicCertificate
+    certificate: AcmeCertificate
 
 
-class DeletePublicCertificate(Command, frozen=True):
+class DeleteAcmeCertificate(Command, frozen=True, tag="DeletePublicCertificate"):
     """Delete a certificate whose entry is gone. Value: whether it existed."""
 
     since_level: ClassVar[int] = 1

@@ -28,7 +28,7 @@ from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.router.routes import Routing
 from raftstate.chain.gateway_status import KINDS_WITH_STATUS, services_behind, status
-from raftstate.chain.ways_in import ways_in
+from raftstate.chain.ingress_paths import ingress_paths
 from raftstate.model.plan import Plan
 from raftstate.model.sidecar import SidecarUpstream
 from raftstate.model.wire import to_json
@@ -62,7 +62,7 @@ async def serve(log: Log) -> None:
     to_json(log.ask("config.list").value)
     to_json([status(kind, name, entries) for kind, name in entries if kind in KINDS_WITH_STATUS])
     to_json([(name, hosts) for name, _, hosts in services_behind("edge", entries)])
-    to_json(list(ways_in(entries, tuple, {"web"})))
+    to_json(list(ingress_paths(entries, tuple, {"web"})))
     gateway = entries.get(("api-gateway", "edge")) or entries.get(("ingress-gateway", "edge")) or {}
     listeners = [f"/edge/{one.get('Name') or one['Port']}" for one in gateway.get("Listeners", ())]
     proxies = [_routing(log.ask("gateway.plan", service=one).value, REQUESTS // len(listeners)) for one in listeners]

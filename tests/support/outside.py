@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from raftstate.model.outside import OutsideService, OutsideTls, Place
+from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls
 from raftstate.model.sidecar import Endpoint, ListenerCertificate
 from tests.support.gateways import certificate_for, stored
 from tests.support.sidecars import Handler, Member, Mesh, allow, echo
@@ -49,13 +49,13 @@ async def serving_tls(context: ssl.SSLContext | None, handler: Handler = echo, p
         server.close()
 
 
-def trusting(folder: Path, *names: str, **age: float) -> tuple[ListenerCertificate, OutsideTls]:
+def trusting(folder: Path, *names: str, **age: float) -> tuple[ListenerCertificate, ExternalTls]:
     """Return a certificate for these names, and the TLS of a gateway that trusts it."""
     folder.mkdir(exist_ok=True)
     certificate = certificate_for(*names, **age)
     authority = folder / "ca.pem"
     authority.write_text(certificate.certificate)
-    return certificate, OutsideTls(ca_file=str(authority))
+    return certificate, ExternalTls(ca_file=str(authority))
 
 
 class Egress:
@@ -64,7 +64,7 @@ class Egress:
     def __init__(self, gateway: Member, caller: Member) -> None:
         self.gateway, self.caller = gateway, caller
 
-    async def lead(self, *services: OutsideService, route: bool = True) -> None:
+    async def lead(self, *services: ExternalService, route: bool = True) -> None:
         """Lead calls to these services; those of ``web`` go to the first."""
         await self.gateway.push(outside=services)
         if route:
@@ -82,6 +82,8 @@ async def egress(mesh: Mesh) -> AsyncIterator[Egress]:
     yield Egress(gateway, await mesh.member("web", "web-1", upstreams=("backend",)))
 
 
-def outside(name: str, port: int, *, host: str = "127.0.0.1", **fields: Any) -> OutsideService:
+def outside(name: str, port: int, *, host: str = "127.0.0.1", **fields: Any) -> ExternalService:
     """Return a service outside that ``web`` may call."""
-    return OutsideService(name, places=(Place(host, port),), **{"intentions": (allow("web", name),), **fields})
+    return ExternalService(
+        name, places=(ExternalEndpoint(host, port),), **{"intentions": (allow("web", name),), **fields}
+    )

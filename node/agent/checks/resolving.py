@@ -8,7 +8,7 @@ import socket
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from raftstate.model.inward import inward
+from raftstate.model.internal_address import internal_address_kind
 
 T = TypeVar("T")
 
@@ -33,11 +33,12 @@ async def addresses_outside(host: str) -> list[str]:
     except ValueError as error:  # empty or overlong labels, for example
         raise OSError(errno.EINVAL, f"{host[:300]!r} is no host name: {error}") from error
     addresses = list(dict.fromkeys(str(address[0]) for *_, address in found))
-    outside = [address for address in addresses if not inward(address)]
+    outside = [address for address in addresses if not internal_address_kind(address)]
     if addresses and not outside:
         leads = "" if host == addresses[0] else f"{host[:300]} leads to "
         raise LeadsInside(
-            f'{leads}{addresses[0]}, {inward(addresses[0])}: agents ask there with external_checks = "local" alone'
+            f"{leads}{addresses[0]}, {internal_address_kind(addresses[0])}: "
+            'agents ask there with external_checks = "local" alone'
         )
     return outside
 

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 
 from node.agent.definitions import ServiceDefinition
 from node.agent.sidecars import SidecarFeed, StreamHolder
+from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
-from raftstate.model.outside import OutsideState
 from raftstate.model.request_limits import Demand
-from raftstate.model.request_tests import CopyCounts
-from raftstate.model.traffic import LeftOut
+from raftstate.model.request_tests import MirrorCounts
+from raftstate.model.traffic import EjectedInstance
 
 
 @dataclass(slots=True)
@@ -36,13 +36,13 @@ class ConnectedSidecar:
     """The intention mode that the sidecar reports; one of an older release always enforces."""
     applied: int = 0
     """Version of the last line that the sidecar has applied; 0: not reported."""
-    left_out: tuple[LeftOut, ...] = ()
+    left_out: tuple[EjectedInstance, ...] = ()
     """Upstream instances that it has ejected."""
     demands: tuple[Demand, ...] = ()
     """Demand on shared rate limits since the last report to the leader."""
-    outside: tuple[OutsideState, ...] = ()
+    outside: tuple[ExternalState, ...] = ()
     """The state of the external services that it routes to."""
-    copied: tuple[CopyCounts, ...] = ()
+    copied: tuple[MirrorCounts, ...] = ()
     """Outcomes of its mirrored requests."""
 
 

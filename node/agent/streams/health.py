@@ -15,7 +15,7 @@ from node.agent.options import AgentOptions
 from node.agent.streams.connected import Connected, ConnectedSidecar
 from raftstate.model.catalog import CRITICAL, PASSING, TOKEN_CHECK_SUFFIX, WARNING
 from raftstate.model.intention import AUDIT
-from raftstate.model.sidecar import SidecarAnswer
+from raftstate.model.sidecar import SidecarAck
 
 log = logging.getLogger("lictor.agent")
 
@@ -62,7 +62,7 @@ class StreamHealth:
         self._set_check(stream_check(sidecar_id), CRITICAL, f"the sidecar gets no configuration: {error}")
         self._publish(sidecar_id)
 
-    def take(self, sidecar: ConnectedSidecar, answer: SidecarAnswer) -> None:
+    def take(self, sidecar: ConnectedSidecar, answer: SidecarAck) -> None:
         """Update the check from an acknowledgement."""
         if sidecar.silent:
             sidecar.silent = False

@@ -13,7 +13,7 @@ from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
 from node.verbs import ProxyDemands, ShareLimits, ask
 from raftstate.model.request_limits import LimitShare, joined_demands, limit_ids
-from raftstate.model.sidecar import SidecarAnswer
+from raftstate.model.sidecar import SidecarAck
 
 Shares = dict[str, tuple[LimitShare, ...]]
 log = logging.getLogger("lictor.agent")
@@ -29,7 +29,7 @@ class LimitShares:
     def __init__(self, connected: Connected) -> None:
         self._connected = connected
 
-    def take(self, sidecar: ConnectedSidecar, answer: SidecarAnswer) -> None:
+    def take(self, sidecar: ConnectedSidecar, answer: SidecarAck) -> None:
         """Add up the demand in an acknowledgement."""
         if answer.demands:
             sidecar.demands = joined_demands(sidecar.demands, answer.demands)

@@ -20,7 +20,7 @@ from node.agent.streams.traffic import TrafficReports
 from node.errors import NodeError
 from node.tasks import Tasks
 from raftstate.model.reason_codes import STREAM_HELD
-from raftstate.model.sidecar import SidecarAnswer
+from raftstate.model.sidecar import SidecarAck
 
 
 class StreamHeld(NodeError):
@@ -137,7 +137,7 @@ class SidecarStreams:
             if service_id in (one.id, one.instance) and one.holder.pid != pid:
                 raise StreamHeld(f"{service_id} stays registered: another sidecar has taken over ({one.holder})")
 
-    def answered(self, sidecar_id: str, pid: str, answer: SidecarAnswer = SidecarAnswer()) -> bool:  # noqa: B008 - frozen
+    def answered(self, sidecar_id: str, pid: str, answer: SidecarAck = SidecarAck()) -> bool:  # noqa: B008 - frozen
         """Take a sidecar's acknowledgement of a line; return whether it comes from the process with the stream."""
         sidecar = self._connected.get(sidecar_id)
         if sidecar is None or sidecar.holder.pid != pid:

@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Sequence
 
 from node.agent.streams.connected import Connected, of_instance
-from raftstate.model.sidecar import Endpoint, SidecarAnswer, Trial, Tried
+from raftstate.model.sidecar import Endpoint, ProbeRequest, ProbeResult, SidecarAck
 
 PROBE_WAIT_S = 5.0
 """How long a sidecar may take to report; its probes time out sooner."""
@@ -18,16 +18,16 @@ class SidecarProbes:
 
     def __init__(self, connected: Connected) -> None:
         self._connected = connected
-        self._pending: dict[str, asyncio.Future[tuple[Tried, ...]]] = {}
+        self._pending: dict[str, asyncio.Future[tuple[ProbeResult, ...]]] = {}
         """By request id."""
 
-    async def run(self, instance: str, callees: Sequence[Endpoint]) -> tuple[Tried, ...] | None:
+    async def run(self, instance: str, callees: Sequence[Endpoint]) -> tuple[ProbeResult, ...] | None:
         """Have an instance's sidecar probe the callees; None if it cannot, or does not report in time."""
         sidecar = of_instance(self._connected, instance)
         if sidecar is None or sidecar.feed.watch is None:
             return None
-        trial = Trial(uuid.uuid4().hex, tuple(callees))
-        result: asyncio.Future[tuple[Tried, ...]] = asyncio.get_running_loop().create_future()
+        trial = ProbeRequest(uuid.uuid4().hex, tuple(callees))
+        result: asyncio.Future[tuple[ProbeResult, ...]] = asyncio.get_running_loop().create_future()
         self._pending[trial.id] = result
         sidecar.feed.ask(trial)
         try:
@@ -38,7 +38,7 @@ class SidecarProbes:
         finally:
             del self._pending[trial.id]
 
-    def take(self, answer: SidecarAnswer) -> None:
+    def take(self, answer: SidecarAck) -> None:
         """Deliver the results in an acknowledgement."""
         for outcome in answer.tried:
             result = self._pending.get(outcome.id)

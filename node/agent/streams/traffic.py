@@ -11,7 +11,7 @@ from node.agent.streams.connected import Connected, ConnectedSidecar
 from node.mesh.ledger import Ledger
 from node.mesh.reports import LEFT_OUT_MAX, OUTSIDE_MAX, TROUBLE_MAX, SidecarState
 from raftstate.model.intention import AUDIT, ENFORCE
-from raftstate.model.sidecar import SidecarAnswer, Watch
+from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import TappedCall
 
 REPORT_EVERY_S = 15.0
@@ -47,7 +47,7 @@ class TrafficReports:
                     self.subscribe(sidecar)
                     sidecar.feed.refresh()
 
-    def take(self, sidecar: ConnectedSidecar, answer: SidecarAnswer) -> None:
+    def take(self, sidecar: ConnectedSidecar, answer: SidecarAck) -> None:
         """Record the report in an acknowledgement."""
         if answer.calls:
             self.on_calls(answer.calls)

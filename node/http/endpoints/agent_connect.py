@@ -25,7 +25,7 @@ from proxy.authz import compile_policy
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 from raftstate.model.intention import Intention
-from raftstate.model.sidecar import SidecarAnswer
+from raftstate.model.sidecar import SidecarAck
 from raftstate.model.sidecar_changes import Accepts
 from raftstate.model.wire import Wire, to_json
 
@@ -149,14 +149,14 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     return response
 
 
-@routes.add("PUT", "/v1/agent/connect/answer/{id:.*}", access=OF_SERVICE, body=SidecarAnswer)
+@routes.add("PUT", "/v1/agent/connect/answer/{id:.*}", access=OF_SERVICE, body=SidecarAck)
 async def answer(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Acknowledge a line of a sidecar's configuration stream (Lictor extension).
 
     This shows that the sidecar is not stalled. The body is optional.
     """
     sidecar_id = request.match_info["id"]
-    said = await body_as(ctx, request, SidecarAnswer, optional=True)
+    said = await body_as(ctx, request, SidecarAck, optional=True)
     if not ctx.agent.streams.answered(sidecar_id, _pid(request), said):
         raise NotFound(f"this process does not hold the configuration stream of sidecar {sidecar_id!r}")
     return empty()

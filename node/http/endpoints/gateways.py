@@ -17,12 +17,12 @@ from node.queries.gateways import certificate_statuses_of, entries_of, gateways_
 from raftstate.chain.certificate_status import status_field
 from raftstate.chain.gateway_status import KINDS_WITH_STATUS, Entries, services_behind, status
 from raftstate.chain.ingress import INGRESS
+from raftstate.chain.ingress_paths import IngressPath, gateways, ingress_paths
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
-from raftstate.chain.ways_in import WayIn, gateways, ways_in
 from raftstate.model.catalog import InstanceHealth
-from raftstate.model.outside import GatewayLink
+from raftstate.model.external import GatewayLink
 from raftstate.model.plan import Plan
 
 routes = Routes("gateways", read=FILTER)
@@ -92,7 +92,7 @@ async def _problems(ctx: Context) -> dict[str, list[str]]:
     return found
 
 
-async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> list[WayIn]:
+async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> list[IngressPath]:
     """Return the ingress routes to a service, including those that reach it through another service's entries."""
     names = sorted((await ctx.whole.query("catalog.services", {}, mode="stale")).value)
     behind = {one for gateway in gateways(entries) for one, _, _ in services_behind(gateway, entries, names)}
@@ -102,7 +102,7 @@ async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> lis
         plan = (await ctx.whole.query("discovery.chain", params)).decode(Plan)
         if any(target.service == service for target in plan.targets.values()):
             leading.add(name)
-    return list(ways_in(entries, lambda: names, leading))
+    return list(ingress_paths(entries, lambda: names, leading))
 
 
 @routes.add(

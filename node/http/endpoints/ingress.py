@@ -20,7 +20,7 @@ from node.queries.gateways import certificate_statuses_of, entries_of
 from raftstate.acl import READ
 from raftstate.chain.certificate_status import REMEDY, CertificateStatus, named_by_listeners
 from raftstate.chain.gateway_status import Entries
-from raftstate.chain.ways_in import WayIn
+from raftstate.chain.ingress_paths import IngressPath
 from raftstate.model.wire import made_from
 
 routes = Routes("outside", read=BODY)
@@ -43,7 +43,7 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(rows)
 
 
-def _certificate(way: WayIn, entries: Entries, lacking: Mapping[str, CertificateStatus]) -> Reason | None:
+def _certificate(way: IngressPath, entries: Entries, lacking: Mapping[str, CertificateStatus]) -> Reason | None:
     """Return the problem with a listener's certificates, if any. ``lacking``: those not issued yet."""
     listener = f"listener {way.listener} of the gateway {way.gateway}"
     if way.missing:
@@ -55,6 +55,6 @@ def _certificate(way: WayIn, entries: Entries, lacking: Mapping[str, Certificate
     return None
 
 
-def _row(way: WayIn, reason: Reason) -> IngressRouteStatus:
+def _row(way: IngressPath, reason: Reason) -> IngressRouteStatus:
     said = {"cause": reason.cause, "text": reason.text, "remedy": reason.remedy}
     return made_from(IngressRouteStatus, way, status=CAUSES[reason.cause], **said)

@@ -18,7 +18,7 @@ from node.http.endpoints.exposition import Sample, as_json, prometheus
 from node.http.respond import json_response
 from node.http.responses.agent import AgentMetrics
 from node.verbs import AskHealth, AskRows, AskStatus, AutopilotHealth
-from raftstate.model.public_certificate import PublicCertificate
+from raftstate.model.acme import AcmeCertificate
 
 routes = Routes("metrics", read=AGENT_READ)
 
@@ -85,7 +85,7 @@ async def gauges(ctx: Context) -> list[Sample]:
         if status and status["state"] == "leader":
             found += _autopilot_gauges(await ask_shortly(ctx, AskHealth()))
             rows_of = await ctx.whole.query("public_certificates.list", {}, mode="stale")
-            found += _acme_gauges(rows_of.decode(list[PublicCertificate]))
+            found += _acme_gauges(rows_of.decode(list[AcmeCertificate]))
     return found
 
 
@@ -150,7 +150,7 @@ def _autopilot_gauges(health: AutopilotHealth | None) -> Iterator[Sample]:
             yield Sample(f"{product}.autopilot.failure_tolerance", health["FailureTolerance"])
 
 
-def _acme_gauges(certificates: Iterable[PublicCertificate]) -> Iterator[Sample]:
+def _acme_gauges(certificates: Iterable[AcmeCertificate]) -> Iterator[Sample]:
     for one in certificates:
         labels = (("certificate", one.name),)
         yield Sample("lictor.acme.failures", one.failures, labels)

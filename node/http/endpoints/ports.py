@@ -13,7 +13,7 @@ from node.http.respond import json_response
 from node.http.responses.mesh import PortProbe
 from node.mesh.reports import TRY, TrialReply, TrialRequest
 from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, Check, Node
-from raftstate.model.sidecar import TRIALS_MAX
+from raftstate.model.sidecar import PROBE_TARGETS_MAX
 from raftstate.model.wire import to_msgpack
 
 routes = Routes("ports", read=AGENT_READ)
@@ -27,7 +27,7 @@ async def ports(ctx: Context, request: web.Request) -> web.StreamResponse:
     own = ctx.agent.options.node
     proxies = [one.row.proxy for one in ctx.agent.local.services.values() if one.row.kind == KIND_CONNECT_PROXY]
     callees = [(one.destination_service_name, own, one.destination_service_id) for one in proxies if one is not None][
-        :TRIALS_MAX
+        :PROBE_TARGETS_MAX
     ]
     nodes = await _others(ctx) if callees else []
     replies = await asyncio.gather(*(_try(ctx, node, callees) for node in nodes))

@@ -45,9 +45,9 @@ from raftstate.model.catalog import (
 from raftstate.model.certificates import Revocation
 from raftstate.model.filter import BadFilter
 from raftstate.model.identity import Identity
-from raftstate.model.intention import ALLOW_JWT, AUDIT, Intention, without_tokens
+from raftstate.model.intention import ALLOW_JWT, AUDIT, Intention, without_jwt
 from raftstate.model.plan import Plan, ResolverNode, RouterNode, SplitterNode, Target
-from raftstate.model.sidecar import TRIALS_MAX, Endpoint, Tried
+from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
 from raftstate.model.wire import made_from, to_msgpack
 from raftstate.state.intentions import described
 
@@ -306,12 +306,12 @@ class _FactCollector:
         able = [one.id for one in callers if not (one.agent or one.sidecar)] or [one.id for one in callers]
         audited = await self._is_audited(service)
         refused: tuple[str, Verdict] | None = None
-        for callee in [one.id for one in callees[:TRIALS_MAX]] or [""]:
+        for callee in [one.id for one in callees[:PROBE_TARGETS_MAX]] or [""]:
             rows = await self._rows(
                 "intentions.match", list[Intention], by="destination", name=service, instance=callee or "*"
             )
-            policy, older = self._policy(rows), self._policy(map(without_tokens, rows))
-            for caller in able[:TRIALS_MAX] or [self._source[1]]:
+            policy, older = self._policy(rows), self._policy(map(without_jwt, rows))
+            for caller in able[:PROBE_TARGETS_MAX] or [self._source[1]]:
                 source = Identity(service=self._source[0], instance=caller)
                 decision = policy.decide(source, service, callee)
                 if decision.permissions and self._asked is not None:
@@ -348,7 +348,7 @@ class _FactCollector:
             endpoints[one.node, one.id]
             for one in facts.callees
             if (one.node, one.id) in endpoints and not (one.agent or one.sidecar)
-        ][:TRIALS_MAX]
+        ][:PROBE_TARGETS_MAX]
         if caller is None or not wanted:
             return facts
         outcomes = await self._try(caller, [(one.service, one.node, one.service_id) for one in wanted])
@@ -356,7 +356,7 @@ class _FactCollector:
         callees = [msgspec.structs.replace(one, tried=tried.get((one.node, one.id))) for one in facts.callees]
         return msgspec.structs.replace(facts, callees=tuple(callees))
 
-    async def _try(self, caller: Party, callees: Sequence[tuple[str, str, str]]) -> Sequence[Tried]:
+    async def _try(self, caller: Party, callees: Sequence[tuple[str, str, str]]) -> Sequence[ProbeResult]:
         """Ask the caller's agent to probe the instances. Return no results if it cannot be asked."""
         agent, backend = self._ctx.agent, self._ctx.backend
         request = TrialRequest(caller.node, self._source[0], caller.id, tuple(callees))

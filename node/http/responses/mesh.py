@@ -6,9 +6,9 @@ from typing import TypedDict
 
 from node.mesh.parties import Reason
 from node.mesh.problems import Problem
-from raftstate.chain.ways_in import WayIn
-from raftstate.model.request_tests import CopyCounts
-from raftstate.model.sidecar import Tried
+from raftstate.chain.ingress_paths import IngressPath
+from raftstate.model.request_tests import MirrorCounts
+from raftstate.model.sidecar import ProbeResult
 from raftstate.model.traffic import Refusal
 
 
@@ -71,7 +71,7 @@ class SidecarState(TypedDict):
     Intentions: str
     Configuration: str
     Tested: str
-    Copied: list[CopyCounts]
+    Copied: list[MirrorCounts]
     Outside: list[OutsideState]
     LeftOut: list[LeftOut]
 
@@ -95,7 +95,7 @@ class MeshStatus(TypedDict):
     Troubles: list[Problem]
 
 
-class InstanceProbe(Tried, frozen=True, kw_only=True):
+class InstanceProbe(ProbeResult, frozen=True, kw_only=True):
     """A probe of one instance. An empty cause means that a call would be accepted."""
 
     instance: str
@@ -110,7 +110,7 @@ class Why(Reason, frozen=True, kw_only=True):
     troubles: list[str]
 
 
-class IngressRouteStatus(WayIn, frozen=True, kw_only=True):
+class IngressRouteStatus(IngressPath, frozen=True, kw_only=True):
     """``/v1/mesh/outside``: an ingress route to a service, and any problem that blocks it."""
 
     cause: str

@@ -14,7 +14,7 @@ from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address, numeric
 from proxy.net.timed_names import NameNotFound, resolve_for
-from raftstate.model.inward import Ip, inward
+from raftstate.model.internal_address import Ip, internal_address_kind
 
 log = logging.getLogger("lictor.proxy.outside")
 
@@ -106,7 +106,7 @@ class HostAddresses:
         if self.host.lower().rstrip(".") in LOCAL_NAMES:
             return found
         mesh = self._mesh_addresses()
-        kinds = [inward(str(address[0]), mesh) for _, address in found]
+        kinds = [internal_address_kind(str(address[0]), mesh) for _, address in found]
         if kinds and all(kinds):
             advice = "if that is intended, register the address instead of the name"
             raise InternalAddress(errno.EACCES, f"{self.host} resolves to {found[0][1][0]}, {kinds[0]}: {advice}")

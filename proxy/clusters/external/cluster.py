@@ -23,7 +23,7 @@ from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address
 from raftstate.model.address import host_port
-from raftstate.model.outside import OutsideService
+from raftstate.model.external import ExternalService
 from raftstate.model.sidecar import Key
 
 log = logging.getLogger("lictor.proxy.outside")
@@ -41,7 +41,7 @@ class ExternalCluster:
     in_mesh = False
 
     def __init__(self, name: str, poller: Poller, tasks: Tasks, mesh_addresses: MeshAddresses) -> None:
-        self.spec = OutsideService(name)
+        self.spec = ExternalService(name)
         self.endpoints = ExternalEndpoints(name, tasks, mesh_addresses)
         self.tls: TlsOrigination | None = None
         self.status = ExternalStatus(name)
@@ -49,7 +49,7 @@ class ExternalCluster:
         self._tasks = tasks
         self._log = LimitedLog(log)
 
-    def update(self, spec: OutsideService) -> None:
+    def update(self, spec: ExternalService) -> None:
         """Apply the service's configuration."""
         before, self.spec = self.spec, spec
         if (spec.tls, spec.protocol) != (before.tls, before.protocol):
@@ -233,7 +233,7 @@ class _Lease:
         """Only a later answer retires the connection: some names resolve differently on every query."""
         self._sessions = cluster.tls.sessions if cluster.tls is not None else None
         """Identifies the TLS context that verified the server."""
-        self._spec: OutsideService | None = None
+        self._spec: ExternalService | None = None
         self._authority = b""
         self.secure = cluster.tls is not None
 

@@ -9,7 +9,7 @@ from proxy.clusters.balancer import ROUND_ROBIN, Balancer, BalancerOptions
 from proxy.clusters.external.addresses import HostAddresses, MeshAddresses
 from proxy.net.tasks import Tasks
 from raftstate.model.address import host_port, is_ip
-from raftstate.model.outside import OutsideService, Place
+from raftstate.model.external import ExternalEndpoint, ExternalService
 from raftstate.model.sidecar import Endpoint, Key, key_of
 
 NO_ENDPOINTS = "the catalog has no instance of it, and its service-defaults no Destination"
@@ -24,11 +24,11 @@ class ExternalEndpoints:
         self.balancer = Balancer(random.random, BalancerOptions(policy=ROUND_ROBIN))
         self.hosts: dict[Key, HostAddresses] = {}
         self._service, self._tasks, self._mesh_addresses = service, tasks, mesh_addresses
-        self._wildcards: list[Place] = []
+        self._wildcards: list[ExternalEndpoint] = []
         self._matched: dict[tuple[str, int], HostAddresses] = {}
         """Hosts that matched a wildcard, least recently used first."""
 
-    def update(self, places: Sequence[Place], now: float) -> None:
+    def update(self, places: Sequence[ExternalEndpoint], now: float) -> None:
         """Apply a new list of endpoints, keeping the addresses and health of those that stay."""
         self._wildcards = [place for place in places if _is_wildcard(place.host)]
         endpoints = [
@@ -75,7 +75,7 @@ class ExternalEndpoints:
         return f"the TLS SNI must match one of {names}; the caller sent {sni or 'none'}"
 
 
-def authority(spec: OutsideService, host: str, port: int) -> bytes:
+def authority(spec: ExternalService, host: str, port: int) -> bytes:
     """Return the ``Host`` of requests to one endpoint; empty: the caller's.
 
     The port is included unless it is the scheme's default (RFC 9110, section 7.2).

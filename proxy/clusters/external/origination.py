@@ -10,7 +10,7 @@ from collections.abc import Callable
 from proxy.clusters.external.resumption import TlsSessions
 from proxy.clusters.external.tls import TlsConfigError, alpn_protocols, client_context, file_stamps
 from proxy.net.tasks import Tasks
-from raftstate.model.outside import OutsideTls
+from raftstate.model.external import ExternalTls
 
 log = logging.getLogger("lictor.proxy.outside")
 
@@ -19,7 +19,7 @@ class TlsOrigination:
     """The TLS context for one set of settings. It is loaded in a thread, and again when its files change."""
 
     def __init__(
-        self, service: str, settings: OutsideTls, protocol: str, tasks: Tasks, on_load: Callable[[], None]
+        self, service: str, settings: ExternalTls, protocol: str, tasks: Tasks, on_load: Callable[[], None]
     ) -> None:
         self.settings = settings
         self.error = ""

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from raftstate.model.address import host_port
-from raftstate.model.outside import OutsideState, Place
+from raftstate.model.external import ExternalEndpoint, ExternalState
 
 PROBE_INTERVAL_S = 600.0
 """How often the certificate of a service with TLS is inspected."""
@@ -19,7 +19,7 @@ class ExternalStatus:
     """Keeps :attr:`state` up to date, so that reporting an unchanged service costs nothing."""
 
     def __init__(self, service: str) -> None:
-        self.state = OutsideState(service)
+        self.state = ExternalState(service)
         self.config_error = ""
         """Why the TLS settings cannot be used; empty if they can."""
         self._connect_error = ""
@@ -27,11 +27,11 @@ class ExternalStatus:
 
     def reset(self, *, tls: bool) -> None:
         """Forget what was learned under the previous TLS settings."""
-        self.state = OutsideState(self.state.service, self.state.places, tls)
+        self.state = ExternalState(self.state.service, self.state.places, tls)
         self.config_error = self._connect_error = ""
         self._probe_at = 0.0
 
-    def set_endpoints(self, places: Sequence[Place]) -> None:
+    def set_endpoints(self, places: Sequence[ExternalEndpoint]) -> None:
         """Record the configured endpoints."""
         self.state = replace(self.state, places=tuple(host_port(place.host, place.port) for place in places))
 

@@ -10,7 +10,7 @@ from typing import Any
 from proxy.identity.certificate_files import file_stamp, no_password
 from proxy.net.hello import bytes_wanted
 from proxy.net.tls_client import tls_client_context, untrusting_context
-from raftstate.model.outside import OutsideTls
+from raftstate.model.external import ExternalTls
 from raftstate.model.plan import HTTP_PROTOCOLS
 
 _EXPIRED, _NOT_YET = 10, 9
@@ -30,12 +30,12 @@ def alpn_protocols(protocol: str) -> tuple[str, ...]:
     return ("http/1.1",) if protocol == "http" else ("h2",)
 
 
-def file_stamps(tls: OutsideTls) -> tuple[object, ...]:
+def file_stamps(tls: ExternalTls) -> tuple[object, ...]:
     """Return a value that changes when one of the files is written or replaced."""
     return tuple(file_stamp(path) for path in (tls.ca_file, tls.cert_file, tls.key_file) if path)
 
 
-def client_context(tls: OutsideTls, protocols: tuple[str, ...]) -> ssl.SSLContext:
+def client_context(tls: ExternalTls, protocols: tuple[str, ...]) -> ssl.SSLContext:
     """Return the context for connections. Blocks while it reads files, perhaps all system CAs. Raises
     :class:`TlsConfigError`."""
     context = untrusting_context() if tls.ca_file else tls_client_context()
@@ -55,7 +55,7 @@ def client_context(tls: OutsideTls, protocols: tuple[str, ...]) -> ssl.SSLContex
     return context
 
 
-def _load_client_certificate(context: ssl.SSLContext, tls: OutsideTls) -> None:
+def _load_client_certificate(context: ssl.SSLContext, tls: ExternalTls) -> None:
     for field, path in (("CertFile", tls.cert_file), ("KeyFile", tls.key_file)):
         try:
             with open(path, "rb"):
@@ -69,7 +69,7 @@ def _load_client_certificate(context: ssl.SSLContext, tls: OutsideTls) -> None:
         raise TlsConfigError(f"cannot load CertFile {tls.cert_file} with KeyFile {tls.key_file}: {why}") from None
 
 
-def explain_failure(error: OSError, name: str, tls: OutsideTls | None) -> str:
+def explain_failure(error: OSError, name: str, tls: ExternalTls | None) -> str:
     """Return why a connection failed, and what to do. ``name``: what the certificate must match."""
     if tls is None or not isinstance(error, ssl.SSLError):
         return error.strerror or str(error) or "timed out"
@@ -89,7 +89,7 @@ def explain_failure(error: OSError, name: str, tls: OutsideTls | None) -> str:
     return f"TLS failed: {reason}"
 
 
-def _explain_verification(error: ssl.SSLCertVerificationError, name: str, tls: OutsideTls) -> str:
+def _explain_verification(error: ssl.SSLCertVerificationError, name: str, tls: ExternalTls) -> str:
     code = error.verify_code
     if code == _EXPIRED:
         return "its certificate has expired: it must be renewed there"

@@ -16,7 +16,7 @@ import msgspec
 from raftstate.chain.form import Duration, Entry, Part, Problems, count
 from raftstate.chain.http_parts import TOKEN
 from raftstate.chain.kinds.record import Kind, Page
-from raftstate.model.jwt import TokenForwarding, TokenLocation
+from raftstate.model.jwt import JwtForwarding, JwtLocation
 from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS
 from raftstate.model.wire import Wire
 
@@ -155,8 +155,8 @@ class ProviderEntry(Entry, frozen=True):
     json_web_key_set: KeySource | None = msgspec.field(default=None, name="JSONWebKeySet")
     issuer: str = ""
     audiences: tuple[str, ...] = ()
-    locations: tuple[TokenLocation, ...] = ()
-    forwarding: TokenForwarding | None = None
+    locations: tuple[JwtLocation, ...] = ()
+    forwarding: JwtForwarding | None = None
     clock_skew_seconds: int = 0
     cache_config: CacheConfig | None = None
     hash: int = 0
@@ -200,7 +200,7 @@ def _header_name(name: str, at: str) -> Problems:
         yield at, f"{name[:80]!r} is no header name"
 
 
-def _forwarding(forwarding: TokenForwarding) -> Problems:
+def _forwarding(forwarding: JwtForwarding) -> Problems:
     if not forwarding.header_name and not forwarding.claim_headers:
         yield "Forwarding", "must have a HeaderName for all claims, or ClaimHeaders for some"
     names = [("Forwarding.HeaderName", forwarding.header_name)] if forwarding.header_name else []

@@ -69,7 +69,7 @@ _MESSAGES: dict[str, Any] = {
     "mesh probe request": reports.TrialRequest,
     "mesh probe reply": reports.TrialReply,
     "sidecar stream update": sidecar.SidecarUpdate,
-    "sidecar stream reply": sidecar.SidecarAnswer,
+    "sidecar stream reply": sidecar.SidecarAck,
     "message to worker": ipc.ToWorker,
     "message from worker": ipc.FromWorker,
 }

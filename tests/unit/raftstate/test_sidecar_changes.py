@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftstate.model.outside import OutsideService, Place
+from raftstate.model.external import ExternalEndpoint, ExternalService
 from raftstate.model.plan import GatewayRoute, Plan, ResolverNode, SplitterNode, Target
 from raftstate.model.sidecar import (
     Endpoint,
@@ -70,7 +70,7 @@ def test_whatever_else_changes_is_sent_whole() -> None:
     ],
 )
 def test_changes_of_other_upstreams_are_refused(change: UpstreamChange) -> None:
-    with pytest.raises(ValueError, match="does not match|unknown (upstream|target)"):
+    with pytest.raises(ValueError, match=r"does not match|unknown (upstream|target)"):
         with_changes((upstream(EVERYONE),), (change,))
 
 
@@ -100,7 +100,7 @@ upstreams = st.builds(
     error=st.sampled_from(["", "wrong"]),
 )
 external = tables([1, 2]).map(
-    lambda ports: tuple(OutsideService(name, places=(Place("h", ports[name]),)) for name in sorted(ports))
+    lambda ports: tuple(ExternalService(name, places=(ExternalEndpoint("h", ports[name]),)) for name in sorted(ports))
 )
 updates = st.builds(
     SidecarUpdate, st.just(1), upstreams=st.none() | st.tuples(upstreams), outside=st.none() | external

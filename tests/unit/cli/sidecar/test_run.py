@@ -31,7 +31,7 @@ from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.sidecar import (
     Endpoint,
     GatewayListener,
-    SidecarAnswer,
+    SidecarAck,
     SidecarSelf,
     SidecarUpdate,
     SidecarUpstream,
@@ -98,7 +98,7 @@ class ScriptedAgent:
     async def answer(self, request: web.Request) -> web.Response:
         """Take what the sidecar reports."""
         body = await request.read()
-        if body and msgspec.json.decode(body, type=SidecarAnswer).draining and not self.drained:
+        if body and msgspec.json.decode(body, type=SidecarAck).draining and not self.drained:
             self.drained.append(self.on_drain())
         return web.Response()
 

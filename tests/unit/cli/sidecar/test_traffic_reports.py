@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from cli.sidecar.traffic_reports import TrafficReports
 from proxy.config.configuration import Configuration
 from proxy.roles.report import ProxyReport
-from raftstate.model.sidecar import SidecarAnswer, Watch
-from raftstate.model.traffic import CallerCounts, LeftOut, SidecarTraffic, Tap, TappedCall
+from raftstate.model.sidecar import SidecarAck, Watch
+from raftstate.model.traffic import CallerCounts, EjectedInstance, SidecarTraffic, Tap, TappedCall
 from raftstate.model.wire import to_json
 
 
@@ -25,7 +25,7 @@ class Counted:
         return [CallerCounts(name, calls=count) for name, count in self.calls.items()]
 
     def report(self) -> ProxyReport:
-        return ProxyReport(traffic=tuple(self.traffic()), ejected=(LeftOut("db", "db-2"),))
+        return ProxyReport(traffic=tuple(self.traffic()), ejected=(EjectedInstance("db", "db-2"),))
 
     def tap(self, taps: Sequence[Tap], take: Callable[[TappedCall], None]) -> None:
         self.taps.append(len(taps))
@@ -39,7 +39,7 @@ def test_nothing_is_reported_to_an_agent_that_has_not_asked() -> None:
     assert reports.due(100.0) is not None
     reports.begin()
     assert reports.due(200.0) is None, "the next agent may be an older one"
-    assert to_json(SidecarAnswer(draining=True)) == b'{"Draining":true}', "which refuses fields that it does not know"
+    assert to_json(SidecarAck(draining=True)) == b'{"Draining":true}', "which refuses fields that it does not know"
 
 
 def test_what_older_agents_refuse_is_told_only_where_it_is_asked_for() -> None:
@@ -54,7 +54,7 @@ def test_what_older_agents_refuse_is_told_only_where_it_is_asked_for() -> None:
     assert not [name for name in (b"LastError", b"FailedBy", b"LeftOut") if name in to_json(plain)]
     reports.watch(Watch(10.0, details=True))
     told = reports.due(20.0) or SidecarTraffic(0.0)
-    assert (told.callers[0].failed_by, told.left_out) == ("api-1 answered 500", (LeftOut("db", "db-2"),))
+    assert (told.callers[0].failed_by, told.left_out) == ("api-1 answered 500", (EjectedInstance("db", "db-2"),))
 
 
 def test_a_report_is_due_at_once_when_calls_begin_to_fail() -> None:

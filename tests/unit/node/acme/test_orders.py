@@ -17,9 +17,9 @@ from node.acme.schedule import seconds_of
 from node.server.gateway_keys import key_problem
 from node.server.token_secrets import TokenSecrets
 from raftstate.errors import RaftError
-from raftstate.model.public_certificate import PublicCertificate, issued_name
-from raftstate.state.commands import DeleteConfigEntry, SetConfigEntry, SetPublicCertificate
-from raftstate.state.public_certificates import AcmeAccounts, PublicCertificates
+from raftstate.model.acme import AcmeCertificate, issued_name
+from raftstate.state.acme_certificates import AcmeAccounts, AcmeCertificates
+from raftstate.state.commands import DeleteConfigEntry, SetAcmeCertificate, SetConfigEntry
 from tests.support.key_pairs import Pair
 from tests.support.pebble import LocalPebble, local_pebble
 from tests.support.rpc import eventually
@@ -57,16 +57,16 @@ class Leader:
         self.log.do(SetConfigEntry("acme-certificate", "shop", entry))
 
     @property
-    def row(self) -> PublicCertificate:
+    def row(self) -> AcmeCertificate:
         """What has become of it."""
-        return self.log.machine.store.of(PublicCertificates).rows.get("shop") or PublicCertificate("")
+        return self.log.machine.store.of(AcmeCertificates).rows.get("shop") or AcmeCertificate("")
 
     @asynccontextmanager
     async def leading(self, secrets: TokenSecrets = SECRETS) -> AsyncIterator[None]:
         """Lead for a while."""
 
         async def write(command: Any) -> None:
-            issued = command.certificate.certificate if isinstance(command, SetPublicCertificate) else ""
+            issued = command.certificate.certificate if isinstance(command, SetAcmeCertificate) else ""
             if self.writes_fail and issued and not self.unwritten:
                 self.unwritten.append(issued)
                 raise RaftError("the journal is busy")
@@ -220,7 +220,7 @@ async def test_a_stored_certificate_for_another_key_is_replaced(leader: Leader) 
     async with leader.leading():
         await eventually(lambda: bool(leader.row.certificate))
         wrong = replace(leader.row, certificate=Pair().certificate)
-        leader.log.do(SetPublicCertificate(wrong))
+        leader.log.do(SetAcmeCertificate(wrong))
         await eventually(lambda: leader.row.certificate != wrong.certificate)
 
 
@@ -230,7 +230,7 @@ async def test_entries_with_the_same_hosts_are_ordered_in_turn(
     """A directory may return the first order, while it is open, for the second request too."""
     steps: list[str] = []
 
-    async def ordered(_: CertificateOrders, name: str, form: Any) -> PublicCertificate:
+    async def ordered(_: CertificateOrders, name: str, form: Any) -> AcmeCertificate:
         steps.append("begin")
         await asyncio.sleep(0)
         steps.append("end")

@@ -10,7 +10,7 @@ import pytest
 
 from node.acme import reach
 from raftstate.chain.kinds.acme_certificate import HTTP_01, TLS_ALPN_01
-from raftstate.model.public_certificate import AcmeChallenge
+from raftstate.model.acme import AcmeChallenge
 from raftstate.model.sidecar import GatewayListener, ListenerTls
 from tests.support.gateways import gateway
 from tests.support.ports import free_ports

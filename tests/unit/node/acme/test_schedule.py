@@ -16,12 +16,12 @@ from node.acme.schedule import (
 )
 from node.errors import NodeError
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
-from raftstate.model.public_certificate import PublicCertificate
+from raftstate.model.acme import AcmeCertificate
 from raftstate.model.times import time_of
 from tests.support.gateways import certificate_for
 
 ENTRY = AcmeEntry(hosts=("shop.example",))
-HELD = PublicCertificate("shop", "PEM", ordered=ordered_as(ENTRY), renew_at=time_of(5000), tried_index=7)
+HELD = AcmeCertificate("shop", "PEM", ordered=ordered_as(ENTRY), renew_at=time_of(5000), tried_index=7)
 DAY_S = 86_400
 REFUSED = OrderError("shop.example: no answer", refused=True)
 
@@ -29,7 +29,7 @@ REFUSED = OrderError("shop.example: no answer", refused=True)
 @pytest.mark.parametrize(
     ("entry", "index", "row", "due"),
     [
-        (ENTRY, 7, PublicCertificate("shop"), 0),
+        (ENTRY, 7, AcmeCertificate("shop"), 0),
         (ENTRY, 7, HELD, 5000),
         (replace(ENTRY, email="other@shop.example"), 8, HELD, 5000),
         (replace(ENTRY, hosts=("SHOP.example",)), 8, HELD, 5000),
@@ -37,10 +37,10 @@ REFUSED = OrderError("shop.example: no answer", refused=True)
         (replace(ENTRY, key_type="rsa2048"), 8, HELD, 0),
         (ENTRY, 7, replace(HELD, retry_at=time_of(9000)), 9000),
         (ENTRY, 8, replace(HELD, retry_at=time_of(9000)), 5000),
-        (ENTRY, 8, PublicCertificate("shop", retry_at=time_of(9000), tried_index=7), 0),
+        (ENTRY, 8, AcmeCertificate("shop", retry_at=time_of(9000), tried_index=7), 0),
     ],
 )
-def test_when_a_certificate_is_due(entry: AcmeEntry, index: int, row: PublicCertificate, due: float) -> None:
+def test_when_a_certificate_is_due(entry: AcmeEntry, index: int, row: AcmeCertificate, due: float) -> None:
     assert due_s(entry, index, row) == due
 
 

@@ -14,9 +14,9 @@ from node.errors import BadRequest
 from proxy.config.configuration import Configuration
 from proxy.config.external import ExternalServiceConfiguration
 from raftstate.chain.gateway_trust import TrustCompiler
+from raftstate.model.external import ExternalService
 from raftstate.model.gateway_trust import TrustRow
-from raftstate.model.jwt import SidecarJwtProvider, TokenForwarding
-from raftstate.model.outside import OutsideService
+from raftstate.model.jwt import JwtForwarding, SidecarJwtProvider
 from raftstate.model.sidecar import CallerTrust, SidecarUpdate, TrustedGateway
 from tests.support.gateways import Entries, EntrySource
 from tests.support.http_api import serving
@@ -111,13 +111,13 @@ def test_the_cost_of_a_route_change_does_not_depend_on_the_other_routes() -> Non
 def test_each_external_service_has_its_own_claim_headers() -> None:
     gateways = (TrustedGateway("front", USER),)
     trust = CallerTrust(gateways, external={"crm": CallerTrust(gateways, USER)})
-    providers = (SidecarJwtProvider("staff", forwarding=TokenForwarding("X-Staff")),)
+    providers = (SidecarJwtProvider("staff", forwarding=JwtForwarding("X-Staff")),)
     gateway = Configuration()
     gateway.apply(SidecarUpdate(1, trust=trust, jwt_providers=providers))
     found = {}
     for name, protocol in (("CRM", "http"), ("db", "tcp")):
         config = ExternalServiceConfiguration()
-        config.follow(gateway, OutsideService(name=name, protocol=protocol))
+        config.follow(gateway, ExternalService(name=name, protocol=protocol))
         assert (config.trust or CallerTrust()).gateways == gateways
         found[name] = config.claim_headers
     assert found == {"CRM": {b"x-user", b"x-staff"}, "db": set()}

@@ -9,23 +9,23 @@ from node.agent.outside_services import service_of, without_gateways
 from node.agent.traffic import endpoints_of
 from node.agent.views import View
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
+from raftstate.model.external import ExternalEndpoint, ExternalTls, GatewayLink
 from raftstate.model.filter import BadFilter
-from raftstate.model.outside import GatewayLink, OutsideTls, Place
 from raftstate.model.plan import Target
 from raftstate.model.sidecar import Endpoint, SidecarUpstream
 
 
 def test_callers_choose_among_the_hosts_of_a_destination_if_they_speak_tls_themselves() -> None:
-    def made(port: int, *addresses: str, protocol: str = "tcp", sni: str = "") -> tuple[bool, OutsideTls | None]:
+    def made(port: int, *addresses: str, protocol: str = "tcp", sni: str = "") -> tuple[bool, ExternalTls | None]:
         entry = {"Protocol": protocol, "Destination": {"Addresses": list(addresses), "Port": port}}
         found = service_of(GatewayLink("sites", sni=sni), (), entry, (), None)
-        assert found.places == tuple(Place(address, port) for address in addresses)
+        assert found.places == tuple(ExternalEndpoint(address, port) for address in addresses)
         return found.by_name, found.tls
 
     assert made(443, "a.example", "b.example") == made(443, "*.example") == (True, None)
     assert made(443, "a.example") == made(443, "10.0.0.1", "10.0.0.2") == (False, None)
-    assert made(443, "a.example", "b.example", protocol="http") == (False, OutsideTls())
-    assert made(5432, "a.example", "b.example", sni="db") == (False, OutsideTls(sni="db"))
+    assert made(443, "a.example", "b.example", protocol="http") == (False, ExternalTls())
+    assert made(5432, "a.example", "b.example", sni="db") == (False, ExternalTls(sni="db"))
 
 
 def test_a_subset_of_a_service_outside_is_refused_as_no_gateway_can_tell_it_apart() -> None:

@@ -20,7 +20,7 @@ from node.agent.traffic import default_protocol, endpoints_of, own_config, upstr
 from raftstate.chain import compile_plan
 from raftstate.model.catalog import CRITICAL, WARNING, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
 from raftstate.model.plan import Target
-from raftstate.model.sidecar import LEFT_MAX, Endpoint, SidecarUpstream, by_key
+from raftstate.model.sidecar import FORMER_ENDPOINTS_MAX, Endpoint, SidecarUpstream, by_key
 from raftstate.state import commands as c
 from tests.support.http_api import eventually, serving
 from tests.unit.node.http.test_walkthrough import CLIENT_SIDECAR, SERVER_SIDECAR, open_stream
@@ -275,7 +275,7 @@ def test_the_former_targets_that_a_sidecar_may_name_are_limited() -> None:
     departures.remember([led_to, *services])
     assert len(departures.services) == LEFT_SERVICES_MAX
     assert "web" not in departures.services, "it is led to"
-    departures.remember(Endpoint("n", "10.0.0.1", n, "s1", "s1") for n in range(2 * LEFT_MAX))
+    departures.remember(Endpoint("n", "10.0.0.1", n, "s1", "s1") for n in range(2 * FORMER_ENDPOINTS_MAX))
     departures.follow(by_key([led_to]), {"s1": by_key([])})
     assert len(departures.deregistered) == DEREGISTERED_MAX
 

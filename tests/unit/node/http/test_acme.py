@@ -10,8 +10,8 @@ import pytest
 
 from cli.main import main
 from node.mesh.why import CAUSES
-from raftstate.model.public_certificate import PublicCertificate
-from raftstate.state.commands import SetPublicCertificate
+from raftstate.model.acme import AcmeCertificate
+from raftstate.state.commands import SetAcmeCertificate
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import serving
 
@@ -24,7 +24,7 @@ ROUTE = {
     "Rules": [{"Services": [{"Name": "shop"}]}],
 }
 ENTRY = {"Kind": "acme-certificate", "Name": "shop", "Hosts": ["shop.example"], "TermsAgreed": True}
-FAILED = PublicCertificate("shop", problem="shop.example has no address in DNS", retry_at="2026-01-01T01:00:00Z")
+FAILED = AcmeCertificate("shop", problem="shop.example has no address in DNS", retry_at="2026-01-01T01:00:00Z")
 
 
 async def test_why_there_is_no_certificate_is_said_where_people_look(
@@ -44,7 +44,7 @@ async def test_why_there_is_no_certificate_is_said_where_people_look(
             CAUSES["certificate"],
             True,
         )
-        (await node.backend.apply(SetPublicCertificate(FAILED))).unwrap()
+        (await node.backend.apply(SetAcmeCertificate(FAILED))).unwrap()
         found = await node.get("/v1/config/acme-certificate/shop")
         (condition,) = found["Status"]["Conditions"]
         assert (condition["Status"], condition["Reason"]) == ("False", "OrderFailed")

@@ -20,7 +20,7 @@ from raftstate.model.catalog import (
     ServiceInstance,
     ServiceProxy,
 )
-from raftstate.model.request_tests import CopyCounts
+from raftstate.model.request_tests import MirrorCounts
 from tests.ui import meshes
 
 
@@ -253,7 +253,7 @@ def test_services_outside_are_named_that_are_not_reached_or_whose_certificate_en
 
 
 def test_what_is_done_on_purpose_is_named_with_how_copies_compare_and_why_they_are_lost() -> None:
-    def tested(*copied: CopyCounts) -> Problem:
+    def tested(*copied: MirrorCounts) -> Problem:
         done = {
             "Tested": "all requests are copied to next, by request-tests 'api'",
             "Copied": [msgspec.to_builtins(one) for one in copied],
@@ -261,7 +261,7 @@ def test_what_is_done_on_purpose_is_named_with_how_copies_compare_and_why_they_a
         (one,) = found(traffic=meshes.traffic([], [meshes.sidecar("api") | done] * 2))
         return one
 
-    one = tested(CopyCounts("next", same=3, other=1, differed="404 in place of 200", request_s=0.04, copy_s=0.08))
+    one = tested(MirrorCounts("next", same=3, other=1, differed="404 in place of 200", request_s=0.04, copy_s=0.08))
     assert (one.cause, one.level, one.service) == ("tested", NOTED, "api")
     assert one.text == (
         "api: all requests are copied to next, by request-tests 'api'; next responded to 8 mirrored requests, "
@@ -269,4 +269,4 @@ def test_what_is_done_on_purpose_is_named_with_how_copies_compare_and_why_they_a
         "(last difference: 404 in place of 200), in an average of 20.0 ms (originals: 10.0 ms)"
     )
     assert one.remedy == "to stop the test early: lictor config delete -kind request-tests -name api"
-    assert tested(CopyCounts("next", lost=4)).remedy == "lictor why api next"
+    assert tested(MirrorCounts("next", lost=4)).remedy == "lictor why api next"

@@ -22,11 +22,11 @@ from node.tls.contexts import load_cluster_key
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
 from raftstate.chain.kinds.api_gateway import CertificateRef, GatewayEntry, Listener, ListenerTls
 from raftstate.chain.kinds.certificates import SEALED
-from raftstate.chain.listener_name import FOR_AUTHORITIES
+from raftstate.chain.listener_name import ACME_LISTENER
+from raftstate.model.acme import AcmeCertificate, AcmeChallenge, issued_name
 from raftstate.model.catalog import Node, ServiceInstance
-from raftstate.model.public_certificate import AcmeChallenge, PublicCertificate, issued_name
 from raftstate.model.sidecar import ClientValidation, ListenerCertificate
-from raftstate.state.commands import CatalogRegister, SetConfigEntry, SetPublicCertificate
+from raftstate.state.commands import CatalogRegister, SetAcmeCertificate, SetConfigEntry
 from tests.support.certs import TestCA
 from tests.support.cluster import cluster
 from tests.support.ports import free_ports
@@ -109,8 +109,8 @@ async def test_gateways_show_what_the_leader_has_ordered(tmp_path: Path) -> None
         for number in range(2):
             leaf, asked = TestCA().leaf("site"), AcmeChallenge("site.example", f"t{number}", "answer")
             sealed = secrets.seal(issued_name("site"), leaf.private_key_pem)
-            row = PublicCertificate("site", leaf.cert_pem, sealed, challenges=(asked,), **held_long)
-            await leader.duties.write(SetPublicCertificate(row))
+            row = AcmeCertificate("site", leaf.cert_pem, sealed, challenges=(asked,), **held_long)
+            await leader.duties.write(SetAcmeCertificate(row))
             await write(one, {"Listeners": [web]}, "api-gateway", "edge")  # nothing is ordered any more
             wanted = ((ListenerCertificate(leaf.cert_pem, leaf.private_key_pem),), (asked,))
             async with asyncio.timeout(PATIENCE_S):
@@ -124,7 +124,7 @@ async def test_gateways_show_what_the_leader_has_ordered(tmp_path: Path) -> None
             while len(challenges.listeners_of(form)) == 1:
                 changed.clear()
                 await changed.wait()
-        assert challenges.listeners_of(form)[1] == Listener(FOR_AUTHORITIES, 80)
+        assert challenges.listeners_of(form)[1] == Listener(ACME_LISTENER, 80)
         plain = GatewayEntry(listeners=(asking, Listener("plain", 8080)))
         assert challenges.listeners_of(plain) == plain.listeners, "it answers there"
         await certificates.close()

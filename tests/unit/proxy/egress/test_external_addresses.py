@@ -16,7 +16,7 @@ from proxy.net.happy_eyeballs import dial, interleave, race
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address, numeric
 from proxy.net.timed_names import NameNotFound
-from raftstate.model.outside import OutsideService, OutsideTls, Place
+from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls
 
 
 class Dns:
@@ -118,7 +118,7 @@ async def test_connections_have_tcp_keepalive() -> None:
 )
 def test_a_wildcard_matches_whole_labels_and_yields_to_an_exact_host(sni: str, port: int | None) -> None:
     endpoints = ExternalEndpoints("sites", Tasks("test"), frozenset)
-    endpoints.update((Place("*.Example.com", 1), Place("exact.example.com", 2)), 0.0)
+    endpoints.update((ExternalEndpoint("*.Example.com", 1), ExternalEndpoint("exact.example.com", 2)), 0.0)
     host = endpoints.match(sni)
     assert (host.port if host else None) == port
 
@@ -129,12 +129,12 @@ def test_a_wildcard_matches_whole_labels_and_yields_to_an_exact_host(sni: str, p
         ("api.example.", 80, None, b"api.example"),
         ("api.example", 8080, None, b"api.example:8080"),
         ("api.example", 443, None, b"api.example:443"),
-        ("api.example", 443, OutsideTls(), b"api.example"),
-        ("192.0.2.1", 8443, OutsideTls(sni="api.example"), b"api.example:8443"),
+        ("api.example", 443, ExternalTls(), b"api.example"),
+        ("192.0.2.1", 8443, ExternalTls(sni="api.example"), b"api.example:8443"),
         ("192.0.2.1", 8080, None, b""),
     ],
 )
 def test_the_host_header_has_the_port_unless_it_is_the_default(
-    host: str, port: int, tls: OutsideTls | None, expected: bytes
+    host: str, port: int, tls: ExternalTls | None, expected: bytes
 ) -> None:
-    assert authority(OutsideService("api", places=(Place(host, port),), tls=tls), host, port) == expected
+    assert authority(ExternalService("api", places=(ExternalEndpoint(host, port),), tls=tls), host, port) == expected

@@ -15,7 +15,7 @@ import pytest
 
 from proxy.clusters.external import addresses
 from proxy.net.tcp import Address
-from raftstate.model.outside import OutsideService, Place
+from raftstate.model.external import ExternalEndpoint, ExternalService
 from raftstate.model.request_tests import Mirror, RequestTests
 from raftstate.model.sidecar import SidecarUpstream
 from tests.support.outside import Egress, egress, serving_tls
@@ -59,8 +59,8 @@ class Stage:
         self._h2 = h2.connection.H2Connection()
         self._h2.initiate_connection()
 
-    async def endpoints(self, *places: Place, tests: tuple[RequestTests, ...] = ()) -> None:
-        service = OutsideService("api", self.protocol, places, intentions=(allow("web", "api"),), tests=tests)
+    async def endpoints(self, *places: ExternalEndpoint, tests: tuple[RequestTests, ...] = ()) -> None:
+        service = ExternalService("api", self.protocol, places, intentions=(allow("web", "api"),), tests=tests)
         await self.gateway.lead(service, route=self._streams is None)
 
     async def request(self) -> None:
@@ -100,7 +100,7 @@ async def stage(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
 
 
 async def test_requests_leave_a_removed_endpoint_and_carry_the_host_of_the_new_one(stage: Stage) -> None:
-    one, two = Place("one.example", stage.one.port), Place("two.example", stage.two.port)
+    one, two = ExternalEndpoint("one.example", stage.one.port), ExternalEndpoint("two.example", stage.two.port)
     await stage.endpoints(one)
     await stage.request()
     await stage.endpoints(one, two)
@@ -118,7 +118,7 @@ async def test_requests_follow_a_dns_change(stage: Stage, monkeypatch: pytest.Mo
         queries.append(name)
         return [(socket.AF_INET, ("127.0.0.1", stage.two.port))], 60.0
 
-    await stage.endpoints(Place("one.example", stage.one.port))
+    await stage.endpoints(ExternalEndpoint("one.example", stage.one.port))
     await stage.request()
     monkeypatch.setattr(addresses, "resolve_for", moved)
     stage.gateway.gateway.sidecar.roles.terminating.tick(asyncio.get_running_loop().time() + 60, sweep=False)
@@ -128,7 +128,7 @@ async def test_requests_follow_a_dns_change(stage: Stage, monkeypatch: pytest.Mo
 
 
 async def test_an_endpoint_that_only_returns_server_errors_is_ejected(stage: Stage) -> None:
-    one, two = Place("one.example", stage.one.port), Place("two.example", stage.two.port)
+    one, two = ExternalEndpoint("one.example", stage.one.port), ExternalEndpoint("two.example", stage.two.port)
     stage.one.status = 500
     await stage.endpoints(one)
     await stage.request()
@@ -145,7 +145,7 @@ async def test_requests_to_an_external_service_are_mirrored(stage: Stage) -> Non
     upstream = SidecarUpstream("copies for next", "next", "", 0, stage.protocol, (target.endpoint,), copies=True)
     await gateway.push(upstreams=(upstream,))
     tests = (RequestTests("request-tests 'api'", time.time() + 60, mirrors=(Mirror("next", 100),)),)
-    await stage.endpoints(Place("one.example", stage.one.port), tests=tests)
+    await stage.endpoints(ExternalEndpoint("one.example", stage.one.port), tests=tests)
     await stage.request()
     await until(lambda: [counts.same for counts in gateway.sidecar.report().mirrored] == [1])
     assert (len(stage.one.hosts), len(stage.two.hosts)) == (1, 1)

@@ -11,7 +11,7 @@ import pytest
 from cryptography import x509
 
 from proxy.identity.challenge_tls import ANSWER_OID, PROTOCOL
-from raftstate.model.public_certificate import AcmeChallenge
+from raftstate.model.acme import AcmeChallenge
 from raftstate.model.sidecar import GatewayListener, ListenerTls
 from tests.support.gateways import Gateway, certificate_for, gateway, https, to_all
 from tests.support.sidecars import Mesh

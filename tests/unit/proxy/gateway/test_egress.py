@@ -14,7 +14,7 @@ import pytest
 
 from proxy.clusters.external import addresses as host_addresses
 from proxy.net.tcp import Address
-from raftstate.model.outside import OutsideTls, Place
+from raftstate.model.external import ExternalEndpoint, ExternalTls
 from raftstate.model.plan import Match
 from raftstate.model.request_limits import RequestLimit, RequestLimits
 from raftstate.model.request_tests import Fault, RequestTests
@@ -47,7 +47,7 @@ async def test_nothing_that_a_caller_sent_is_lost_when_another_address_answers(t
         Mesh() as mesh,
         egress(mesh) as way,
     ):
-        places = (Place("127.0.0.1", wrong), Place("127.0.0.1", port))
+        places = (ExternalEndpoint("127.0.0.1", wrong), ExternalEndpoint("127.0.0.1", port))
         await way.lead(msgspec.structs.replace(outside("db", port, tls=tls), places=places))
         assert await way.caller.ask() == b"hi\n"
 
@@ -71,7 +71,7 @@ async def test_a_database_that_moves_is_followed_without_a_lost_call(monkeypatch
         return [(socket.AF_INET, ("127.0.0.1", now_at))], 60.0
 
     monkeypatch.setattr(host_addresses, "resolve_for", where)
-    monkeypatch.setattr(host_addresses, "inward", lambda *_: "")
+    monkeypatch.setattr(host_addresses, "internal_address_kind", lambda *_: "")
     async with Mesh() as mesh, egress(mesh) as way:
         async with serving_tls(None, naming("old")) as now_at:
             await way.lead(outside("db", 5432, host="db.example"))
@@ -90,7 +90,7 @@ async def test_callers_that_speak_tls_get_the_host_that_they_ask_for(
         return [(socket.AF_INET, ("127.0.0.1", port))], 60.0
 
     monkeypatch.setattr(host_addresses, "resolve_for", here)
-    monkeypatch.setattr(host_addresses, "inward", lambda *_: "")
+    monkeypatch.setattr(host_addresses, "internal_address_kind", lambda *_: "")
     one, trusted = trusting(tmp_path, "localhost")
     two, _ = trusting(tmp_path / "two", "db.localhost")
     tls = ssl.create_default_context(cafile=trusted.ca_file)
@@ -101,7 +101,7 @@ async def test_callers_that_speak_tls_get_the_host_that_they_ask_for(
         Mesh() as mesh,
         egress(mesh) as way,
     ):
-        places = Place("localhost", port), Place("*.localhost", other)
+        places = ExternalEndpoint("localhost", port), ExternalEndpoint("*.localhost", other)
         await way.lead(msgspec.structs.replace(outside("sites", 1), places=places, by_name=True))
         for name in ("localhost", "db.localhost", "localhost", "db.localhost"):
             at = way.caller.ports.upstreams["backend"]
@@ -153,8 +153,8 @@ async def test_a_trial_says_which_of_the_usual_troubles_it_is(tmp_path: Path) ->
         await way.lead(db)
         assert await trouble(way, at) == ""
         for spec, said in (
-            (outside("db", port, tls=OutsideTls(ca_file="/no/ca.pem")), "CAFile /no/ca.pem cannot be read"),
-            (outside("db", port, tls=OutsideTls()), "is not in the trust store"),
+            (outside("db", port, tls=ExternalTls(ca_file="/no/ca.pem")), "CAFile /no/ca.pem cannot be read"),
+            (outside("db", port, tls=ExternalTls()), "is not in the trust store"),
             (outside("db", port, tls=msgspec.structs.replace(tls, sni="x.example")), "is not for x.example"),
             (outside("db", expired, tls=old_tls), "has expired"),
             (outside("db", strict, tls=tls), "wants a client certificate"),
@@ -168,7 +168,7 @@ async def test_a_trial_says_which_of_the_usual_troubles_it_is(tmp_path: Path) ->
         await way.lead(outside("db", port, tls=msgspec.structs.replace(tls, sni="x.example")))
         assert "it is for 127.0.0.1, db.example, until" in await trouble(way, at)
         shown = stored(good, tmp_path)
-        with_one = OutsideTls(tls.ca_file, shown.certificate, shown.private_key)
+        with_one = ExternalTls(tls.ca_file, shown.certificate, shown.private_key)
         await way.lead(outside("db", strict, tls=with_one))
         assert await trouble(way, at) == ""
         assert await way.caller.ask() == b"hi\n"
@@ -222,7 +222,7 @@ async def test_a_request_is_told_why_a_service_outside_is_not_reached() -> None:
         await way.caller.route("backend", way.endpoint("site"), protocol="http")
         for _ in range(2):  # the second finds a connection in the mesh
             reader, writer = await way.caller.dial()
-            await way.lead(msgspec.structs.replace(site, places=(Place("127.0.0.1", 1),)), route=False)
+            await way.lead(msgspec.structs.replace(site, places=(ExternalEndpoint("127.0.0.1", 1),)), route=False)
             writer.write(b"GET / HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n")
             assert b"127.0.0.1:1: Connection refused" in await reader.read()
             writer.close()

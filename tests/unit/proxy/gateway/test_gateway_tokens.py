@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from raftstate.model.jwt import ClaimHeader, TokenForwarding
+from raftstate.model.jwt import ClaimHeader, JwtForwarding
 from tests.support.apps import serving_http
 from tests.support.gateways import PARENTS, Mirror, gateway
 from tests.support.sidecars import Mesh
@@ -27,7 +27,7 @@ async def test_a_route_asks_for_tokens(version: str) -> None:
         async with Mesh() as mesh, gateway(mesh) as edge:
             site = await mesh.member("site", "site-1", port=port)
             await site.allow("edge")
-            forwarding = TokenForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),))
+            forwarding = JwtForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),))
             await edge.serve({("http-route", "site"): ROUTE}, {"site": site})
             await edge.member.push(jwt_providers=(provider(forwarding=forwarding),))
             status, _, body = await edge.curl("/", version, "-H", "X-User: root")

@@ -11,7 +11,7 @@ from proxy.http.exchange import Exchange
 from proxy.message.head import RequestHead
 from proxy.message.headers import headers_of
 from proxy.router.mirror import Mirrors
-from raftstate.model.request_tests import CopyCounts, Mirror, RequestTests, joined_copies
+from raftstate.model.request_tests import Mirror, MirrorCounts, RequestTests, merged_mirror_counts
 from raftstate.model.sidecar import SidecarUpstream
 from tests.support.http_filter import App, Seen, simple
 from tests.support.sidecars import Mesh, until
@@ -105,10 +105,10 @@ async def test_a_request_is_mirrored_once_to_each_service() -> None:
 
 
 def test_the_comparison_in_words() -> None:
-    one = CopyCounts("next", 90, 0, "", 1, 0, 1.0, 2.0)
-    (both,) = joined_copies((one, CopyCounts("next", 0, 10, "404 in place of 200", 0, 0, 0.0, 1.0)))
+    one = MirrorCounts("next", 90, 0, "", 1, 0, 1.0, 2.0)
+    (both,) = merged_mirror_counts((one, MirrorCounts("next", 0, 10, "404 in place of 200", 0, 0, 0.0, 1.0)))
     assert both.words == (
         "next responded to 100 mirrored requests, 90 % with the same status (last difference: 404 in place of 200), "
         "in an average of 30.0 ms (originals: 10.0 ms); 1 got no response"
     )
-    assert CopyCounts("next", lost=2).words == "next has not responded to a mirrored request yet; 2 got no response"
+    assert MirrorCounts("next", lost=2).words == "next has not responded to a mirrored request yet; 2 got no response"

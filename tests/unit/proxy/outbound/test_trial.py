@@ -11,14 +11,14 @@ import pytest
 
 from proxy.clusters.probe import try_call
 from raftstate.model.certificates import Leaf, Revocation
-from raftstate.model.sidecar import Endpoint, Tried
+from raftstate.model.sidecar import Endpoint, ProbeResult
 from tests.e2e.support_traffic import ask
 from tests.support.certs import TestCA
 from tests.support.ports import free_ports
 from tests.support.sidecars import Mesh
 
 
-async def _try(mesh: Mesh, endpoint: Endpoint, leaf: Leaf | None = None) -> Tried:
+async def _try(mesh: Mesh, endpoint: Endpoint, leaf: Leaf | None = None) -> ProbeResult:
     leaf = leaf or mesh.ca.leaf("web", "web-1")
     return await try_call(leaf, [mesh.ca.root_pem], endpoint, time.time())
 
@@ -33,7 +33,7 @@ async def test_the_cause_is_that_of_a_call() -> None:
         assert list(server.sidecar.report().traffic) == []  # the app of web has not called
 
         await server.allow("web")
-        assert await _try(mesh, server.endpoint) == Tried("", "", refused.address)
+        assert await _try(mesh, server.endpoint) == ProbeResult("", "", refused.address)
         assert made.connections == 0
         other = msgspec.structs.replace(server.endpoint, service="other")
         assert (await _try(mesh, other)).cause == "wrong-identity"

@@ -15,8 +15,8 @@ import msgspec
 import pytest
 
 from raftstate.chain import check_entry, compile_plan
+from raftstate.model.external import ExternalService
 from raftstate.model.intention import Intention
-from raftstate.model.outside import OutsideService
 from raftstate.model.sidecar import Endpoint, SidecarUpstream
 from tests.support.gateways import PARENTS, listener_upstream
 from tests.support.http_filter import parse_head
@@ -156,7 +156,7 @@ class Stage:
         self.port = free_ports(1)[0] if self.role == INGRESS else caller.ports.upstreams["api"]
         self.subject = caller if self.role == INGRESS else callee
         """The proxy that has the role, and enforces the policies of :meth:`policy`."""
-        self.external: OutsideService | None = None
+        self.external: ExternalService | None = None
         self._upstreams: tuple[SidecarUpstream, ...] = ()
 
     async def request(self, path: str = "/a", body: bytes = b"", **headers: str) -> Message:

@@ -12,7 +12,7 @@ import pytest
 
 from proxy.listeners import ingress_upstream
 from raftstate.model.intention import ALLOW, HTTPMatch, Intention, Permission
-from raftstate.model.jwt import ClaimHeader, TokenForwarding
+from raftstate.model.jwt import ClaimHeader, JwtForwarding
 from raftstate.model.request_limits import RequestLimit, RequestLimits
 from raftstate.model.request_tests import Fault, Mirror, RequestTests
 from tests.support.otlp import Collector
@@ -65,7 +65,7 @@ async def test_a_revoked_permission_ends_the_request_in_flight(case) -> None:
 
 async def test_a_jwt_is_required_and_its_claims_reach_the_app(case) -> None:
     async with stage(case) as s:
-        forwarding = TokenForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),))
+        forwarding = JwtForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),))
         await s.callee.push(jwt_providers=(provider(forwarding=forwarding),))
         await s.intentions(msgspec.structs.replace(Intention(s.caller.service, "api", action=ALLOW), jwt=ASKED[0]))
         rejected = await s.request(x_user="root")

@@ -11,7 +11,7 @@ import msgspec
 from proxy.authz import Policy, Request, Tokens, compile_policy, refusal_of
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HTTPMatch, Intention, Permission, with_jwt
-from raftstate.model.jwt import ClaimHeader, JwtRequirement, ProviderUse, TokenForwarding, VerifyClaim
+from raftstate.model.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderUse, VerifyClaim
 from raftstate.model.sidecar import SidecarSelf
 from tests.support.http_filter import App, rig
 from tests.support.promises import PATIENCE_S
@@ -100,7 +100,7 @@ async def _app(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 
 
 async def test_sidecars_check_tokens_of_http1_requests() -> None:
-    forwarding = TokenForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),))
+    forwarding = JwtForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),))
     async with Mesh() as mesh:
         client, server, _ = await mesh.pair(_app)
         me = server.sidecar.config.self

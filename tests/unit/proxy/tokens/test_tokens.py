@@ -16,12 +16,12 @@ from proxy.authz.jwt import TokenRefused
 from raftstate.model.jwt import (
     ClaimHeader,
     HeaderLocation,
+    JwtForwarding,
+    JwtLocation,
     JwtRequirement,
     PlainLocation,
     ProviderUse,
     SidecarJwtProvider,
-    TokenForwarding,
-    TokenLocation,
     VerifyClaim,
 )
 from tests.support.provider import Signer
@@ -151,13 +151,13 @@ def test_a_request_without_a_token_may_pass_but_not_one_with_a_wrong_token() -> 
 
 
 def test_the_app_gets_claims_and_no_token_unless_it_is_to_be_forwarded() -> None:
-    forwarding = TokenForwarding(
+    forwarding = JwtForwarding(
         "X-Claims", claim_headers=(ClaimHeader("X-User", ("sub",)), ClaimHeader("X-Bad", ("b",)))
     )
     locations = (
-        TokenLocation(header=HeaderLocation("X-Token")),
-        TokenLocation(query_param=PlainLocation("t")),
-        TokenLocation(cookie=PlainLocation("session")),
+        JwtLocation(header=HeaderLocation("X-Token")),
+        JwtLocation(query_param=PlainLocation("t")),
+        JwtLocation(cookie=PlainLocation("session")),
     )
     made, token = tokens(provider(forwarding=forwarding, locations=locations)), SIGNER.token(iss=ISSUER, b="a\nb")
     for asked, target in (
@@ -169,7 +169,7 @@ def test_the_app_gets_claims_and_no_token_unless_it_is_to_be_forwarded() -> None
         told = dict(edit.headers(asked.headers).fields())
         assert told == {b"cookie": b"a=b", b"x-user": b"jo", b"x-claims": token.split(".")[1].encode()}
         assert edit.target(asked.target.encode()) == target
-    kept = tokens(provider(locations=(TokenLocation(header=HeaderLocation("Authorization", "Bearer ", True)),)))
+    kept = tokens(provider(locations=(JwtLocation(header=HeaderLocation("Authorization", "Bearer ", True)),)))
     edit = kept.judge(asked := request(token), ASKED)
     assert edit.headers(asked.headers).fields() == asked.headers.fields()
 

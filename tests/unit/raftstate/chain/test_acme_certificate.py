@@ -10,10 +10,10 @@ from raftstate.chain import BadEntry, check_new_entry
 from raftstate.chain.certificate_status import certificate_statuses, status_field
 from raftstate.chain.kinds.acme_certificate import HTTP_01, TLS_ALPN_01, AcmeEntry, challenge_for
 from raftstate.chain.kinds.api_gateway import Listener, ListenerTls
-from raftstate.model.public_certificate import AcmeAccount, PublicCertificate
+from raftstate.model.acme import AcmeAccount, AcmeCertificate
 from raftstate.model.sidecar import ClientValidation
 from raftstate.model.wire import to_json
-from raftstate.state.commands import SetAcmeAccount, SetPublicCertificate
+from raftstate.state.commands import SetAcmeAccount, SetAcmeCertificate
 from tests.support.state_log import Log
 
 ENTRY = {"Hosts": ["shop.example"], "TermsAgreed": True}
@@ -54,7 +54,7 @@ def test_what_cannot_be_ordered_is_refused_by_name(change: dict[str, Any], said:
         check_new_entry("acme-certificate", "shop", {**ENTRY, **change})
 
 
-HELD = PublicCertificate("shop", "PEM", expires_at="2026-03-01T00:00:00Z", renew_at="2026-02-01T00:00:00Z")
+HELD = AcmeCertificate("shop", "PEM", expires_at="2026-03-01T00:00:00Z", renew_at="2026-02-01T00:00:00Z")
 NOW = 1_767_225_600.0  # the beginning of 2026
 
 
@@ -65,7 +65,7 @@ NOW = 1_767_225_600.0  # the beginning of 2026
         (None, True, ("False", "Pending"), "it is being ordered"),
         (HELD, True, ("True", "Issued"), "ends on 2026-03-01 00:00 UTC, and is renewed about 2026-02-01 00:00 UTC"),
         (
-            PublicCertificate("shop", problem="no DNS", retry_at="2026-01-01T01:00:00Z"),
+            AcmeCertificate("shop", problem="no DNS", retry_at="2026-01-01T01:00:00Z"),
             True,
             ("False", "OrderFailed"),
             "no DNS; it is tried again at 2026-01-01 01:00 UTC",
@@ -73,7 +73,7 @@ NOW = 1_767_225_600.0  # the beginning of 2026
     ],
 )
 def test_its_status_says_how_it_is(
-    row: PublicCertificate | None, named: bool, status: tuple[str, str], said: str
+    row: AcmeCertificate | None, named: bool, status: tuple[str, str], said: str
 ) -> None:
     entries = {("acme-certificate", "shop"): ENTRY, ("api-gateway", "edge"): NAMED if named else {}}
     (found,) = certificate_statuses(entries, [row] if row is not None else [], NOW)
@@ -83,7 +83,7 @@ def test_its_status_says_how_it_is(
 
 
 def test_a_failed_renewal_tells_until_when_the_old_one_is_shown() -> None:
-    failed = PublicCertificate(
+    failed = AcmeCertificate(
         "shop", "PEM", expires_at=HELD.expires_at, problem="no DNS", retry_at="2026-01-01T01:00:00Z"
     )
     (found,) = certificate_statuses(
@@ -99,7 +99,7 @@ def test_a_failed_renewal_tells_until_when_the_old_one_is_shown() -> None:
 
 def test_no_query_shows_a_key() -> None:
     log = Log()
-    log.do(SetPublicCertificate(PublicCertificate("shop", "PEM", b"sealed-secret")))
+    log.do(SetAcmeCertificate(AcmeCertificate("shop", "PEM", b"sealed-secret")))
     log.do(SetAcmeAccount(AcmeAccount("directory", b"sealed-secret")))
     answers = [log.ask("public_certificates.get", name="shop"), log.ask("public_certificates.list")]
     assert "PEM" in to_json(answers[0].value).decode()

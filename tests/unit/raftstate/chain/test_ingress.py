@@ -9,7 +9,7 @@ import pytest
 from raftstate.chain import BadEntry, check_new_entry
 from raftstate.chain.gateway_status import services_behind
 from raftstate.chain.ingress import certified_hosts, listeners_of
-from raftstate.chain.ways_in import ways_in
+from raftstate.chain.ingress_paths import ingress_paths
 from raftstate.model.plan import Plan
 from tests.support.gateways import listener_plan
 from tests.unit.raftstate.chain.test_gateway_routes import services
@@ -45,7 +45,7 @@ def test_a_wildcard_exposes_only_services_of_the_listeners_protocol(protocol: st
     entries: dict[tuple[str, str], Any] = {("service-defaults", name): {"Protocol": mesh[name]} for name in mesh}
     entries[KIND, "edge"] = {"Listeners": [{"Port": 8080, **listener}]}
     assert {name for name, _, _ in services_behind("edge", entries, mesh)} == {exposed, "api"}
-    assert {way.service for way in ways_in(entries, lambda: mesh)} == {exposed, "api"}
+    assert {way.service for way in ingress_paths(entries, lambda: mesh)} == {exposed, "api"}
 
 
 def test_a_listener_of_tcp_leads_to_its_service() -> None:
@@ -85,7 +85,7 @@ def test_a_listener_with_tls_shows_the_gateways_own_certificate() -> None:
     assert (secure["TLS"]["MinVersion"], secure["TLS"]["MaxVersion"]) == ("TLSv1_2", "TLSv1_3")
     assert secure["TLS"]["Certificates"] == [{"Kind": KIND, "Name": "edge"}]
     assert "TLS" not in other
-    ways = list(ways_in({(KIND, "edge"): entry}, list))
+    ways = list(ingress_paths({(KIND, "edge"): entry}, list))
     assert {(way.port, way.protocol, way.missing) for way in ways} == {(8443, "https", ()), (8080, "http", ())}
     assert certified_hosts(check_new_entry(KIND, "edge", {"Listeners": [plain]})) is None
     everywhere = check_new_entry(KIND, "edge", {"TLS": {"Enabled": "true"}, "Listeners": [web, plain]})

@@ -17,7 +17,7 @@ _METADATA = frozenset(map(ipaddress.ip_address, ("fd00:ec2::254", "100.100.100.2
 """Cloud metadata services that are not on a link-local address."""
 
 
-def inward(address: str, mesh: Container[Ip] = ()) -> str:
+def internal_address_kind(address: str, mesh: Container[Ip] = ()) -> str:
     """Return why an IP address is internal, such as "a loopback address", or an empty string if it is not.
 
     ``mesh`` holds the addresses of mesh hosts, if those count as internal. Raises ValueError for an invalid address.

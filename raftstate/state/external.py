@@ -11,7 +11,7 @@ from raftstate.chain.destination import place_of
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.chain.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY, TerminatingEntry
 from raftstate.model.catalog import KIND_TYPICAL
-from raftstate.model.outside import GatewayLink
+from raftstate.model.external import GatewayLink
 from raftstate.model.wire import made_from
 from raftstate.state.answer import Answer
 from raftstate.state.changes import WatchKey

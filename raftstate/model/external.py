@@ -10,7 +10,7 @@ from raftstate.model.request_tests import RequestTests
 from raftstate.model.wire import Wire
 
 
-class Place(Wire, frozen=True):
+class ExternalEndpoint(Wire, frozen=True):
     """An address on which an external service listens."""
 
     host: str
@@ -18,7 +18,7 @@ class Place(Wire, frozen=True):
     port: int
 
 
-class OutsideTls(Wire, frozen=True):
+class ExternalTls(Wire, frozen=True):
     """TLS origination to an external service. The files are on the gateway's host."""
 
     ca_file: str = ""
@@ -30,15 +30,15 @@ class OutsideTls(Wire, frozen=True):
     """The SNI to send, which the certificate must match; empty uses the endpoint's host."""
 
 
-class OutsideService(Wire, frozen=True):
+class ExternalService(Wire, frozen=True):
     """An external service and the intentions that apply to it."""
 
     name: str
     protocol: str = "tcp"
-    places: tuple[Place, ...] = ()
+    places: tuple[ExternalEndpoint, ...] = ()
     by_name: bool = False
     """Whether TLS callers choose the host by SNI. If so, an endpoint may be a wildcard, ``*.DOMAIN``."""
-    tls: OutsideTls | None = None
+    tls: ExternalTls | None = None
     """None forwards the caller's bytes unchanged."""
     keeps_host: bool = False
     """Whether requests keep the caller's ``Host`` header; otherwise it is rewritten to the endpoint's host."""
@@ -54,7 +54,7 @@ class OutsideService(Wire, frozen=True):
     """Injected faults and mirrors."""
 
 
-class OutsideState(Wire, frozen=True, omit_defaults=True):
+class ExternalState(Wire, frozen=True, omit_defaults=True):
     """The status of an external service, as a gateway reports it."""
 
     service: str

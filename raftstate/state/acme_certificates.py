@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from raftstate.model.public_certificate import AcmeAccount, PublicCertificate
+from raftstate.model.acme import AcmeAccount, AcmeCertificate
 from raftstate.state.answer import Answer
-from raftstate.state.commands import DeletePublicCertificate, SetAcmeAccount, SetPublicCertificate
+from raftstate.state.commands import DeleteAcmeCertificate, SetAcmeAccount, SetAcmeCertificate
 from raftstate.state.names import require_name
 from raftstate.state.step import Step
 from raftstate.state.store import Store
@@ -17,10 +17,10 @@ CERTIFICATES = ("public-certificates",)
 ID_MAX = 4096
 
 
-class PublicCertificates(Table[str, PublicCertificate]):
+class AcmeCertificates(Table[str, AcmeCertificate]):
     """Certificates by the name of their entry."""
 
-    name, form, keyed_by, since_level = "public-certificates", PublicCertificate, "name", 1
+    name, form, keyed_by, since_level = "public-certificates", AcmeCertificate, "name", 1
 
 
 class AcmeAccounts(Table[str, AcmeAccount]):
@@ -29,16 +29,16 @@ class AcmeAccounts(Table[str, AcmeAccount]):
     name, form, since_level = "acme-accounts", AcmeAccount, 1
 
 
-def put(step: Step, command: SetPublicCertificate) -> bool:
+def put(step: Step, command: SetAcmeCertificate) -> bool:
     """Write a certificate."""
     require_name(command.certificate.name, "certificate name")
-    step.put(step.store.of(PublicCertificates), command.certificate, CERTIFICATES)
+    step.put(step.store.of(AcmeCertificates), command.certificate, CERTIFICATES)
     return True
 
 
-def delete(step: Step, command: DeletePublicCertificate) -> bool:
+def delete(step: Step, command: DeleteAcmeCertificate) -> bool:
     """Delete a certificate."""
-    return step.remove(step.store.of(PublicCertificates), command.name, CERTIFICATES)
+    return step.remove(step.store.of(AcmeCertificates), command.name, CERTIFICATES)
 
 
 def put_account(step: Step, command: SetAcmeAccount) -> bool:
@@ -48,23 +48,23 @@ def put_account(step: Step, command: SetAcmeAccount) -> bool:
     return True
 
 
-def _shown(row: PublicCertificate) -> PublicCertificate:
+def _shown(row: AcmeCertificate) -> AcmeCertificate:
     return replace(row, sealed_key=b"")
 
 
 def get(store: Store, name: str) -> Answer:
     """A certificate without its key, or None."""
-    row = store.of(PublicCertificates).rows.get(name)
+    row = store.of(AcmeCertificates).rows.get(name)
     return store.answer(_shown(row) if row is not None else None, CERTIFICATES)
 
 
 def list_all(store: Store) -> Answer:
     """All certificates without their keys, by name."""
-    return store.answer([*map(_shown, in_order(store.of(PublicCertificates).rows))], CERTIFICATES)
+    return store.answer([*map(_shown, in_order(store.of(AcmeCertificates).rows))], CERTIFICATES)
 
 
 def challenges(store: Store) -> Answer:
     """What gateways answer to authorities now, by host."""
-    rows = store.of(PublicCertificates).rows.values()
+    rows = store.of(AcmeCertificates).rows.values()
     found = [challenge for row in rows for challenge in row.challenges]
     return store.answer(sorted(found, key=lambda one: (one.host, one.token)), CERTIFICATES)

@@ -6,7 +6,7 @@ import ipaddress
 
 import pytest
 
-from raftstate.model.inward import inward
+from raftstate.model.internal_address import internal_address_kind
 
 HOSTS = frozenset(map(ipaddress.ip_address, ("10.0.0.7", "fd12::7")))
 
@@ -26,22 +26,26 @@ HOSTS = frozenset(map(ipaddress.ip_address, ("10.0.0.7", "fd12::7")))
     ],
 )
 def test_however_a_loopback_address_is_written_it_is_one(address: str) -> None:
-    assert inward(address) == "a loopback address"
+    assert internal_address_kind(address) == "a loopback address"
 
 
 @pytest.mark.parametrize("address", ["169.254.7.7", "fe80::7", "fe80::7%eth0", "::ffff:169.254.7.7"])
 def test_link_local_addresses_lead_inside(address: str) -> None:
-    assert inward(address) == "a link-local address"
+    assert internal_address_kind(address) == "a link-local address"
 
 
 def test_private_networks_are_outside_but_for_the_hosts_of_the_mesh() -> None:
-    assert not inward("10.0.0.7")
-    assert not inward("10.0.0.8", HOSTS)
-    assert not inward("2001:db8::1%eth0", HOSTS)
-    assert inward("10.0.0.7", HOSTS) == inward("::ffff:10.0.0.7", HOSTS) == "the address of a mesh host"
-    assert inward("fd12:0::0007", HOSTS) == "the address of a mesh host"
+    assert not internal_address_kind("10.0.0.7")
+    assert not internal_address_kind("10.0.0.8", HOSTS)
+    assert not internal_address_kind("2001:db8::1%eth0", HOSTS)
+    assert (
+        internal_address_kind("10.0.0.7", HOSTS)
+        == internal_address_kind("::ffff:10.0.0.7", HOSTS)
+        == "the address of a mesh host"
+    )
+    assert internal_address_kind("fd12:0::0007", HOSTS) == "the address of a mesh host"
 
 
 def test_a_name_is_no_address() -> None:
     with pytest.raises(ValueError, match=r"db\.example\.com"):
-        inward("db.example.com")
+        internal_address_kind("db.example.com")

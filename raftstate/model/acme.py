@@ -15,7 +15,7 @@ class AcmeChallenge(Wire, frozen=True):
     """The key authorization: the token with the thumbprint of the account's key."""
 
 
-class PublicCertificate(Row, frozen=True):
+class AcmeCertificate(Row, frozen=True):
     """The certificate of an ``acme-certificate`` entry, and the state of its order."""
 
     name: str

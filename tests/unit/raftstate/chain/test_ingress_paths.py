@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftstate.chain.ways_in import ways_in
+from raftstate.chain.ingress_paths import ingress_paths
 from tests.support.large_entries import gateway, hosts, route, rules
 
 SITE = {"Kind": "inline-certificate", "Name": "site"}
@@ -40,7 +40,7 @@ def test_each_listener_route_and_match_is_a_way() -> None:
     }
     found = [
         (one.gateway, one.listener, one.port, one.protocol, one.host, one.path, one.only, one.route, one.service)
-        for one in ways_in(entries, list)
+        for one in ingress_paths(entries, list)
     ]
     assert found == [
         ("edge", "web", 443, "https", "shop.example", "/api*", "POST", "http-route shop", "api"),
@@ -48,16 +48,16 @@ def test_each_listener_route_and_match_is_a_way() -> None:
         ("edge", "db", 5432, "tcp", "", "", "", "tcp-route pg", "pg"),
         ("old", "8080", 8080, "http", "a.b", "/*", "", "ingress-gateway old", "shop"),
     ]
-    assert next(one.missing for one in ways_in(entries, list)) == ("inline-certificate site",)
+    assert next(one.missing for one in ingress_paths(entries, list)) == ("inline-certificate site",)
     with_certificate = {**entries, ("inline-certificate", "site"): {}}
-    assert not any(one.missing for one in ways_in(with_certificate, list))
+    assert not any(one.missing for one in ingress_paths(with_certificate, list))
 
 
 def test_the_first_host_stands_for_the_others_where_the_combinations_are_too_many() -> None:
     def listed(host_count: int) -> list[tuple[str, str]]:
         large = route(Hostnames=hosts(host_count), Rules=rules(100))
         entries = {("api-gateway", "edge"): gateway(), ("http-route", "web"): large}
-        return [(way.host, way.only) for way in ways_in(entries, list)]
+        return [(way.host, way.only) for way in ingress_paths(entries, list)]
 
     assert len(listed(10)) == 1000
     assert listed(300) == [("shop0.example", "also for 299 more hosts")] * 100

@@ -20,7 +20,7 @@ WAYS_MAX = 1000
 """Combinations that are listed for one route or rule."""
 
 
-class WayIn(Wire, frozen=True):
+class IngressPath(Wire, frozen=True):
     """One way in: requests that a listener takes, and the service to which a route leads them."""
 
     gateway: str
@@ -47,9 +47,9 @@ def gateways(entries: Entries) -> list[str]:
     return sorted({name for kind, name in entries if kind in (API_GATEWAY.name, INGRESS)})
 
 
-def ways_in(
+def ingress_paths(
     entries: Entries, services: Callable[[], Iterable[str]], to: Container[str] | None = None
-) -> Iterator[WayIn]:
+) -> Iterator[IngressPath]:
     """Yield the ways in by all gateways. ``services``: those of the mesh, for gateways that lead to all of them.
     ``to``: only the ways to these services."""
     for gateway in gateways(entries):
@@ -67,14 +67,14 @@ def ways_in(
 
 def _of_listener(
     gateway: str, listener: Listener, entries: Entries, attached: AttachedRoutes, to: Container[str] | None
-) -> Iterator[WayIn]:
+) -> Iterator[IngressPath]:
     named = listener.tls.certificates if listener.tls is not None else ()
     missing = tuple(f"{one.kind} {one.name}" for one in named if (one.kind, one.name) not in entries)[:MISSING_MAX]
     plain = listener.protocol
     protocol = plain if not named else "https" if plain == "http" else "tls"
     for name, route in attached.at(listener):
         called = f"{ROUTES[plain].name} {name}"
-        way = WayIn(gateway, listener.name, listener.port, protocol, "", called, missing=missing)
+        way = IngressPath(gateway, listener.name, listener.port, protocol, "", called, missing=missing)
         if isinstance(route, TcpRouteEntry):
             yield from (
                 msgspec.structs.replace(way, service=one.name)
@@ -85,7 +85,9 @@ def _of_listener(
             yield from _of_http(way, route, hosts_of(listener.hostname, route.hostnames), to)
 
 
-def _of_http(way: WayIn, route: HttpRouteEntry, hosts: Sequence[str], to: Container[str] | None) -> Iterator[WayIn]:
+def _of_http(
+    way: IngressPath, route: HttpRouteEntry, hosts: Sequence[str], to: Container[str] | None
+) -> Iterator[IngressPath]:
     """Yield a way for each host, match and service. Where these are too many, the first host or match stands for the
     others."""
     ways = [one for rule in route.rules for one in _of_rule(way, rule, to)]
@@ -96,7 +98,7 @@ def _of_http(way: WayIn, route: HttpRouteEntry, hosts: Sequence[str], to: Contai
             yield msgspec.structs.replace(one, host="" if host == "*" else host, only=_joined(one.only, others))
 
 
-def _of_rule(way: WayIn, rule: Rule, to: Container[str] | None) -> Iterator[WayIn]:
+def _of_rule(way: IngressPath, rule: Rule, to: Container[str] | None) -> Iterator[IngressPath]:
     weighted = any(one.weight for one in rule.services)
     named = dict.fromkeys(one.name for one in rule.services if one.weight or not weighted)
     services = [name for name in named if to is None or name in to]
