@@ -23,7 +23,7 @@ def test_a_folder_is_one_configuration_as_for_the_agent(tmp_path: Path, capsys: 
     (tmp_path / "web.hcl").write_text('service { name = "web" port = 80 }')
     assert main(["validate", str(tmp_path)]) == 0
     printed = capsys.readouterr().out
-    assert "Not needed here: performance.raft_multiplier: raft's timings" in printed
+    assert "Not needed here: performance.raft_multiplier: raft timings" in printed
     assert printed.endswith("Configuration is valid!\n")
 
 
