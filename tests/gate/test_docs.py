@@ -18,9 +18,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 DOCS = ROOT / "docs"
 GENERATED = (DOCS / "reference/commands.md", DOCS / "reference/metrics.md")
-NOT_YET_REWRITTEN = tuple(
-    DOCS / name for name in ("architecture.md", "performance.md", "design/data-plane.md", "design/http.md")
-)
+NOT_YET_REWRITTEN = (DOCS / "performance.md",)
 FENCE = re.compile(r"^(```|~~~).*?^\1$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"!?\[[^\]]*\]\(([^)\s]+)\)")
 CODE_SPAN = re.compile(r"`([^`\n]+)`")
