@@ -137,7 +137,7 @@ class LeaderRoute:
         return self._peers.held(leader, address)
 
     async def connection(self, timeout_s: float) -> ClientConnection:
-        """Return a connection to the leader, another server. Raises NoLeader, Unreachable."""
+        """Return a connection to the leader, which must be another server. Raises NoLeader, Unreachable."""
         try:
             leader = await self._replica.membership.wait_leader(timeout_s)
         except RaftError as error:

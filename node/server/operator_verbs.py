@@ -292,7 +292,7 @@ class OperatorVerbs:
             raise Refused(
                 f"this is a snapshot of another cluster: its trust domain is {theirs}, this cluster's is {ours}. To "
                 "restore its identities, root certificates and intentions anyway, run lictor snapshot restore "
-                "-foreign FILE, or ?foreign=true",
+                "-foreign FILE, or add ?foreign=true to the request",
                 reason="foreign-snapshot",
                 http_status=409,
             )
