@@ -6,6 +6,7 @@ line than one call of ``bytes.find`` or of a regular expression.
 
 from __future__ import annotations
 
+from types import FunctionType
 from typing import Final
 
 from librt.strings import read_i64_le
@@ -29,6 +30,10 @@ _EACH_20: Final = 0x2020202020202020
 def octet_set(members: bytes) -> bytes:
     """Return a table for :func:`span_end`: 1 at each member's index, 0 elsewhere."""
     return bytes([octet in members for octet in range(256)])
+
+
+INTERPRETED: Final = isinstance(octet_set, FunctionType)
+"""Whether this module runs as plain Python, where loops over bytes are far slower than any library."""
 
 
 def span_end(data: bytes, at: i64, members: bytes) -> i64:
@@ -65,6 +70,9 @@ def printable_end(data: bytes, at: i64) -> i64:
 def line_end(data: bytes, at: i64) -> i64:
     """Return the offset of the first CR from ``at`` on, or the length."""
     size: i64 = len(data)
+    if INTERPRETED:
+        at = data.find(CR, at)
+        return at if at >= 0 else size
     at = printable_end(data, at)
     while at < size and data[at] != CR:
         at = printable_end(data, at + 1)

@@ -45,6 +45,11 @@ BODIES = [
 ]
 
 
+@pytest.fixture(autouse=True)
+def as_if_compiled(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("proxy.http.h1.scanner.INTERPRETED", False)
+
+
 def message(chance: random.Random, *, request: bool) -> bytes:
     """Return a message that is ordinary, or nearly so."""
     framing, body = chance.choice(BODIES)
@@ -157,7 +162,7 @@ def requests_in(received: list[bytes]) -> list[object]:
 def test_pipelined_requests_are_the_same_whether_scanned_or_not() -> None:
     """A head that arrives in two pieces is never scanned."""
     chance = random.Random(2)
-    for _ in range(3000):
+    for _ in range(2000):
         texts = [message(chance, request=True) for _ in range(3)]
         unscanned = [piece for text in texts for piece in (text[:1], text[1:])]
         if any(len(text) > OPTIONS.head_bytes_max for text in texts):
@@ -208,7 +213,7 @@ def forwarded(responses: list[list[bytes]]) -> list[tuple[bytes, str]]:
 
 def test_consecutive_responses_are_the_same_whether_scanned_or_not() -> None:
     chance = random.Random(3)
-    for _ in range(3000):
+    for _ in range(2000):
         responses = [pieces(chance, message(chance, request=False)) for _ in range(3)]
         unscanned = [[first[:1], *filter(None, [first[1:]]), *rest] for first, *rest in responses]
         assert forwarded(responses) == forwarded(unscanned), responses

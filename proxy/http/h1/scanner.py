@@ -4,7 +4,8 @@ A head is ordinary if it has arrived whole, is printable ASCII, has each header 
 it would be forwarded, and uses no feature beyond keep-alive and the two kinds of body framing. Nearly all heads are.
 
 The scanner rejects nothing. For any other head it returns None, and llhttp decides. For an ordinary head both give
-the same result, which ``tests/property/test_http_scanner.py`` checks.
+the same result, which ``tests/property/test_http_scanner.py`` checks. As plain Python the scanner is slower than
+llhttp, so it then returns None for every head.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from proxy.message.octets import (
     COLON,
     CR,
     FOLD,
+    INTERPRETED,
     LF,
     LOWER,
     SPACE,
@@ -69,7 +71,7 @@ class HeadScanner:
 
     def request(self, data: bytes, start: i64) -> Http1Request | None:
         """Return the request head at ``start``, if it is ordinary."""
-        method = _method_at(data, start)
+        method = None if INTERPRETED else _method_at(data, start)
         if method is None:
             return None
         target: i64 = start + len(method) + 1
@@ -91,7 +93,7 @@ class HeadScanner:
 
     def response(self, data: bytes) -> Http1Response | None:
         """Return the head at the start of ``data``, if it is that of an ordinary final response."""
-        if not has_at(data, 0, _RESPONSE_VERSION) or len(data) < 13 or data[12] != SPACE:
+        if INTERPRETED or not has_at(data, 0, _RESPONSE_VERSION) or len(data) < 13 or data[12] != SPACE:
             return None
         status = _number(data, 9, 12)
         reason_end = printable_end(data, 13)
