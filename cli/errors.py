@@ -4,7 +4,7 @@ from __future__ import annotations
 
 EXIT_FAILED, EXIT_USAGE, EXIT_NO_AGENT, EXIT_NO_LEADER, EXIT_UNKNOWN = 1, 2, 3, 4, 5
 EXIT_CODES = {
-    0: "done",
+    0: "success",
     EXIT_FAILED: "rejected or failed",
     EXIT_USAGE: "usage error",
     EXIT_NO_AGENT: "no agent reachable",

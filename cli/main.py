@@ -95,7 +95,7 @@ FAMILIES = {
     "version": ("cli.commands.version", "Print the version"),
 }
 GROUPS = {
-    "LOOK": ("demo", "ui", "status", "sidecars", "members", "health", "top", "tap", "why", "logs", "check"),
+    "OBSERVE": ("demo", "ui", "status", "sidecars", "members", "health", "top", "tap", "why", "logs", "check"),
     "SERVICE MESH": ("services", "catalog", "connect", "gateway", "intentions", "identity", "config"),
     "FILES": ("apply", "export", "import", "validate"),
     "KEYS, LOCKS, EVENTS": ("kv", "session", "lock", "watch", "event"),
@@ -104,7 +104,7 @@ GROUPS = {
         *("agent", "info", "reload", "maint", "monitor", "debug", "join", "leave", "force-leave", "rtt"),
         *("operator", "upgrade", "snapshot"),
     ),
-    "TRY AND TEST": ("cluster", "chaos"),
+    "LOCAL TESTING": ("cluster", "chaos"),
     "OTHER": ("completion", "version"),
 }
 """The commands by help section. Each appears once."""

@@ -104,7 +104,7 @@ class Supervisor:
         known = ", ".join(fitting or self.names)
         raise UsageError(f"{typed!r} {'could be' if fitting else 'is not a node of this cluster, which has'} {known}")
 
-    # -- starting and ending ----------------------------------------------------------------------------------------
+    # -- starting and stopping --------------------------------------------------------------------------------------
 
     def start(self, names: Iterable[str], prefix: Sequence[str] = ()) -> list[str]:
         """Start the given nodes that are not running, and return their names. Raises if a port is in use.
@@ -239,7 +239,7 @@ class Supervisor:
                     raise
                 time.sleep(_POLL_S)
 
-    # -- asking -----------------------------------------------------------------------------------------------------
+    # -- status -----------------------------------------------------------------------------------------------------
 
     def leader(self) -> str:
         """Return the leader's name, or "". If several nodes claim to lead, the latest term wins."""

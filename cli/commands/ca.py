@@ -26,7 +26,7 @@ def roots(args: Args) -> None:
     rows = [
         (r["ID"], r["Name"], "yes" if r["Active"] else "no", (r.get("NotAfter") or "-")[:10]) for r in found["Roots"]
     ]
-    print_table(("ID", "Name", "Active", "Ends"), rows)
+    print_table(("ID", "Name", "Active", "Expires"), rows)
 
 
 @commands.add("ca rotate", *API_FLAGS)

@@ -22,7 +22,7 @@ def lines_of(chain: Mapping[str, Any]) -> list[str]:
     text = _ChainText(chain)
     lines = [f"{chain['ServiceName']} ({chain['Protocol']})"]
     if chain.get("Error"):
-        return [*lines, f"  no call can be made: {chain['Error']}"]
+        return [*lines, f"  calls cannot be routed: {chain['Error']}"]
     start = chain["Nodes"][chain["StartNode"]]
     lines += text.routes(start) if start["Type"] == "router" else [_row("all", text.place(chain["StartNode"]))]
     for name, node in sorted(chain["Nodes"].items()):

@@ -210,4 +210,4 @@ def _collect(capture: _Capture, length_s: float, interval_s: float, *, metrics: 
                 return
             time.sleep(min(left_s, interval_s))
     except KeyboardInterrupt:
-        note("Ended early.")
+        note("Stopped early.")

@@ -154,7 +154,7 @@ def list_services(args: Args) -> None:
     print_table(("Service", "ID", "Port", "Kind", "Health", "Tags"), rows, empty=_NONE_HERE)
 
 
-_CALLS = ("Service", "Calls/s", "Errors", "Refused/s", "p99 ms")
+_CALLS = ("Service", "Calls/s", "Errors", "Rejected/s", "p99 ms")
 
 
 @commands.add("services show", *READ_FLAGS, words="NAME", example="web")

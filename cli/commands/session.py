@@ -34,7 +34,9 @@ def list_all(args: Args) -> None:
 def _known(api: Api, session_id: str) -> dict[str, Any]:
     rows: list[dict[str, Any]] = api.get(f"/v1/session/info/{quote(session_id)}").json()
     if not rows:
-        raise CliError(f"no session {session_id!r}: it has ended or never existed. See: lictor session list")
+        raise CliError(
+            f"no session {session_id!r}: it has expired, was destroyed or never existed. See: lictor session list"
+        )
     return rows[0]
 
 
@@ -57,7 +59,7 @@ def info(args: Args) -> None:
 @commands.add(
     "session create",
     Flag("name", "session name"),
-    Flag("ttl", "end the session unless it is renewed in this time, 10s to 24h", "TIME"),
+    Flag("ttl", "invalidate the session unless it is renewed within this time, 10s to 24h", "TIME"),
     Flag("behavior", "what happens to its keys when it ends: release (default) or delete"),
     Flag("lock-delay", "how long its locks cannot be acquired after it is invalidated (default 15s)", "TIME"),
     Flag("node", "node whose failure invalidates the session (default: the agent's)", "NODE"),
@@ -88,7 +90,9 @@ def renew(args: Args) -> None:
     """Renew a session's TTL."""
     response = Api.of(args).write("PUT", f"/v1/session/renew/{quote(args.words[0])}", allow_404=True)
     if response.status == 404:
-        raise CliError(f"no session {args.words[0]!r}: it has ended; its locks are free. See: lictor session create")
+        raise CliError(
+            f"no session {args.words[0]!r}: it has ended, and its locks are free. See: lictor session create"
+        )
     say(f"Session renewed: {args.words[0]}")
 
 

@@ -110,8 +110,8 @@ _SIDECAR: Columns = {
     "State": lambda one: Styled("ready", "green") if one["Ready"] else Styled("down", "red"),
     "Configuration": lambda one: _CONFIGURATIONS.get(one["Configuration"], "-"),
     "Intentions": "Intentions",
-    "Certificate until": lambda one: one["CertificateExpires"][:16].replace("T", " ") or "-",
-    "Trouble": "Trouble",
+    "Certificate expires": lambda one: one["CertificateExpires"][:16].replace("T", " ") or "-",
+    "Problem": "Trouble",
 }
 
 

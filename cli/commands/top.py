@@ -21,7 +21,7 @@ FRESH_S = 3.0
 """How long to wait for fresh reports. Sidecars report every 2 s while traffic is being watched."""
 HELD_S = 5.0
 RETRY_S = 1.0
-HEAD = ("Service", "Sidecars", "Callers", "Calls/s", "Errors/s", "Refused/s", "p50 ms", "p99 ms", "Open")
+HEAD = ("Service", "Sidecars", "Callers", "Calls/s", "Errors/s", "Rejected/s", "p50 ms", "p99 ms", "Open")
 
 commands = Commands()
 
@@ -97,7 +97,7 @@ def denial_line(pair: dict[str, Any]) -> str:
     """Return the line for a denied pair."""
     audited = pair["LastAudited"] > pair["LastRefusal"]
     count, by = (pair["Audited"], pair["AuditedBy"]) if audited else (pair["Refusals"], pair["RefusedBy"])
-    outcome = "Allowed only by audit mode" if audited else "Refused"
+    outcome = "Allowed only by audit mode" if audited else "Denied"
     times = f"{count} time{'' if count == 1 else 's'}"
     return one_line(f"{last_denial(pair)[11:19]}  {by['Text']} {outcome} {times}.")
 
@@ -161,7 +161,7 @@ def _print(view: View) -> None:
     else:
         say("No service has a sidecar yet. See: lictor connect -help")
     if view.refused:
-        say("\nRefused:")
+        say("\nDenied:")
         for pair in view.refused:
             say(f"  {denial_line(pair)}")
     if view.silent:
@@ -215,7 +215,7 @@ def picture(view: View, height: int) -> RenderableType:
             Text(f"… and {len(hidden)} more" + (f", {unhealthy} of them with problems" if unhealthy else ""))
         )
     if refused:
-        lines += [Text(), Text("Refused", style="bold"), *_lines(text(denial_line(pair)) for pair in refused)]
+        lines += [Text(), Text("Denied", style="bold"), *_lines(text(denial_line(pair)) for pair in refused)]
     if view.silent:
         lines += [Text(), text(Styled(f"No report from the agents of: {', '.join(view.silent)}", "yellow"))]
     return Group(*lines)

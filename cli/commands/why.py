@@ -80,7 +80,7 @@ def _explain_ingress(args: Args, service: str) -> int:
         )
         for way in ways
     ]
-    print_table(("URL", "Conditions", "Gateway", "Listener", "By", "Reaches it"), rows)
+    print_table(("URL", "Conditions", "Gateway", "Listener", "Route", "Reaches it"), rows)
     for text, remedy in dict.fromkeys((way["Text"], way["Remedy"]) for way in ways if way["Cause"] != NOTHING):
         say(Styled(one_line(text), "red"))
         if remedy:
@@ -91,7 +91,7 @@ def _explain_ingress(args: Args, service: str) -> int:
 def _reaches(cause: str) -> Styled:
     if cause == NOTHING:
         return Styled("yes", "green")
-    return Styled(f"{'in part' if cause == 'limited' else 'no'}: {cause}", "red")
+    return Styled(f"{'partly' if cause == 'limited' else 'no'}: {cause}", "red")
 
 
 def url_of(way: dict[str, Any]) -> str:

@@ -22,7 +22,7 @@ from cli.flags import Args, Commands, Flag
 from cli.output import Styled, say
 
 SETTLE_S = 5.0
-"""How long a change may take to take effect before the step counts as failed."""
+"""How long a change may need to take effect before the step counts as failed."""
 BALANCE_CALLS = 40
 BALANCE_LEAST = 10
 WALKTHROUGH_PORT = 8080
@@ -52,7 +52,7 @@ def run(args: Args) -> int:
         story = Demo(stage)
         story.play()
         say()
-        say(Styled("Every step held", "green"), f"after {time.monotonic() - began:.0f} s. Measured:")
+        say(Styled("All steps passed", "green"), f"after {time.monotonic() - began:.0f} s. Measured:")
         for what, value in story.measured:
             say(f"   {what:<58} {value}")
         if args.on("keep"):
@@ -157,7 +157,7 @@ class Demo:
         settled = wait_until(lambda: _outcomes(load.lines[-5:]) == [allowed] * 5, SETTLE_S)
         found = calls(load.finish())
         stage.require(settled, f"{what}, but the client still gets {found[-1].answer!r}")
-        stage.require(_outcomes(load.lines[:3]) == [not allowed] * 3, f"{what} before the command was typed")
+        stage.require(_outcomes(load.lines[:3]) == [not allowed] * 3, f"{what} before the command was run")
         first = next(n for n, call in enumerate(found) if call.failed != allowed)
         back = [call.answer for call in found[first:] if call.failed == allowed]
         stage.require(not back, f"{what}, but a later call got {back[:1]}")

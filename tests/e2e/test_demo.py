@@ -106,7 +106,7 @@ def test_readmes_first_command_from_a_fresh_clone_as_a_plain_user(plain_users_ho
         check=False,
     )
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-4000:]
-    assert "Every step held" in done.stdout
+    assert "All steps passed" in done.stdout
     for measured in ("calls denied after", "next write acknowledged after", "calls succeed after"):
         assert re.search(rf"{measured} +\d", done.stdout), done.stdout
     assert _left_behind(str(plain_users_home)) == []

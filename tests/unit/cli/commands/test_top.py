@@ -40,7 +40,7 @@ def test_services_add_up_their_callers_and_the_busiest_stands_first() -> None:
     assert [service["Service"] for service in view.services] == ["db", "api", "[red]web"]
     assert cells(view.services[1]) == ("api", "1/2", 2, "3.0", "0.5", "0.0", "2.0", "9.0", 2)
     assert (cells(view.services[0])[4], *cells(view.services[0])[6:8]) == ("-", "-", "-"), "of TCP none is measured"
-    assert [denial_line(each) for each in view.refused] == ["10:20:30  No intention covers it. Refused 7 times."]
+    assert [denial_line(each) for each in view.refused] == ["10:20:30  No intention covers it. Denied 7 times."]
 
 
 def test_what_audit_mode_lets_through_is_told_apart() -> None:
