@@ -36,5 +36,5 @@ def test_another_encoding_is_refused_with_its_line(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes('{"name":\n"café"}'.encode("latin-1"))
     for read in (load_config, read_definitions, entry, read_proxy_file):
-        with pytest.raises((UsageError, ConfigErrors), match="line 2: byte 0xE9 is not UTF-8"):
+        with pytest.raises((UsageError, ConfigErrors), match="line 2: byte 0xE9 is not valid UTF-8"):
             read(str(path))
