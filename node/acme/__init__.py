@@ -1,1 +1,1 @@
-"""Certificates for gateways from authorities that speak ACME (RFC 8555): ordered and renewed by the leader."""
+"""Gateway certificates from ACME CAs (RFC 8555). The leader orders and renews them."""

@@ -1,4 +1,4 @@
-"""Client of an ACME directory, on PyPI's ``acme``. The library's calls block, so each runs in a thread."""
+"""ACME client, built on PyPI's ``acme``. The library blocks, so each call runs in a thread."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ from raftstate.model.acme import AcmeChallenge
 
 T = TypeVar("T")
 REQUEST_TIMEOUT_S = 30
-ANSWERED_WITHIN = datetime.timedelta(seconds=90)
-"""How long an authority may take to validate the hosts, and as long again to issue."""
+VALIDATION_TIMEOUT = datetime.timedelta(seconds=90)
+"""How long the CA may take to validate the hosts. It gets the same time again to issue the certificate."""
 _NO_ACCOUNT = "accountDoesNotExist"
 
 
 @dataclass(frozen=True)
 class OpenChallenge:
-    """A challenge of an order, with the library's form of it."""
+    """One challenge of an order, with the library's representation of it."""
 
     challenge: AcmeChallenge
     body: messages.ChallengeBody
@@ -44,19 +44,19 @@ class OpenChallenge:
 
 @dataclass(frozen=True)
 class Order:
-    """An order under way. Hosts that the directory has validated lately have no challenge."""
+    """A pending order. Hosts that the CA validated recently have no challenge."""
 
     resource: messages.OrderResource
     challenges: tuple[OpenChallenge, ...]
 
 
 def new_account_key() -> str:
-    """Return a key for an account, PEM."""
+    """Generate an account key, in PEM."""
     return _pem(ec.generate_private_key(ec.SECP256R1()))
 
 
 def new_key(kind: str) -> ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey:
-    """Return a key of one of `raftstate.chain.kinds.acme_certificate.KEY_TYPES`; empty: the first."""
+    """Generate a key of a type in `raftstate.chain.kinds.acme_certificate.KEY_TYPES` (default: the first)."""
     if kind.startswith("rsa"):
         return rsa.generate_private_key(65537, int(kind.removeprefix("rsa")))
     return ec.generate_private_key(ec.SECP384R1() if kind == "ec384" else ec.SECP256R1())
@@ -67,7 +67,7 @@ def _pem(key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey) -> str:
 
 
 def signing_request(form: AcmeEntry) -> tuple[str, bytes]:
-    """Return a new key for a certificate, and the request for it, both PEM."""
+    """Return a new private key and its CSR, both in PEM."""
     key = new_key(form.key_type)
     names = x509.SubjectAlternativeName([x509.DNSName(name) for name in form.names])
     request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).add_extension(names, critical=False)
@@ -80,7 +80,7 @@ class _TlsAlpnResponse(challenges.KeyAuthorizationChallengeResponse):
 
 @challenges.Challenge.register
 class _TlsAlpn(challenges.KeyAuthorizationChallenge):
-    """The challenge of RFC 8737, which the library leaves to others."""
+    """The TLS-ALPN-01 challenge (RFC 8737), which the library does not implement."""
 
     typ, response_cls = TLS_ALPN_01, _TlsAlpnResponse
 
@@ -89,17 +89,16 @@ class _TlsAlpn(challenges.KeyAuthorizationChallenge):
 
 
 class Directory:
-    """A directory, used with one account."""
+    """An ACME directory, accessed with one account."""
 
     def __init__(self, form: AcmeEntry, account_key: str, external_key: str, proxy: str) -> None:
-        """``external_key``: that of the external account, if the entry names one. ``proxy``: an HTTP proxy's URL;
-        empty: none."""
+        """``external_key`` is the external account binding key and ``proxy`` an HTTP proxy URL. Both may be empty."""
         self._form, self._external_key = form, external_key
         self._key = josepy.jwk.JWK.load(account_key.encode())
         self._net = client.ClientNetwork(
             self._key, alg=josepy.jwa.ES256, user_agent=f"lictor/{LICTOR_VERSION}", timeout=REQUEST_TIMEOUT_S
         )
-        self._net.session.trust_env = False  # what counts is in the cluster's configuration
+        self._net.session.trust_env = False  # only the cluster's configuration applies
         if proxy:
             self._net.session.proxies = {"http": proxy, "https": proxy}
         self._net.session.hooks["response"].append(self._note_retry_after)
@@ -107,30 +106,34 @@ class Directory:
         self._client: client.ClientV2 | None = None
 
     def _note_retry_after(self, response: requests.Response, *_: Any, **__: Any) -> None:
-        """Keep the answer's ``Retry-After``, which the library's errors do not have."""
+        """Record the ``Retry-After`` header, which the library's exceptions omit."""
         if response.status_code >= 400 and "Retry-After" in response.headers:
             until = client.ClientV2.retry_after(response, 0)
             self._retry_after_s = max(0.0, (until - _now()).total_seconds())
 
     async def order(self, request: bytes) -> Order:
-        """Order a certificate by its signing request, with an account that is made if there is none. ``challenge`` of
-        the entry must be set. Raises OrderError, as all methods do."""
+        """Place an order for a CSR, creating the account if necessary.
+
+        The entry's ``challenge`` must be set. Raises OrderError, like all methods of this class.
+        """
         return await self._run(lambda acme: self._order(acme, request))
 
     async def finish(self, order: Order) -> str:
-        """Have the directory validate the hosts; return the chain that it issues, PEM."""
+        """Ask the CA to validate the hosts, and return the issued chain in PEM."""
         return await self._run(lambda acme: self._finish(acme, order))
 
     async def renewal_s(self, chain: str) -> float | None:
-        """Return when the directory wants a certificate renewed (RFC 9773), in seconds since the epoch; None if it
-        does not say. Where it has to revoke many, that is at once."""
+        """Return the CA's suggested renewal time (RFC 9773) in seconds since the epoch, or None if it has none.
+
+        Before a mass revocation, the CA suggests renewing immediately.
+        """
         at, _ = await self._run(lambda acme: acme.renewal_time(chain.encode()))
         return at.timestamp() if at is not None else None
 
     # -- in a thread -----------------------------------------------------------------------------------------------
 
     def _use_account(self, acme: client.ClientV2) -> None:
-        """Find the account by its key, or make it."""
+        """Look up the account by its key, or create it."""
         form = self._form
         try:
             acme.query_registration(messages.RegistrationResource(body=messages.Registration(), uri=""))
@@ -167,11 +170,11 @@ class Directory:
             yield OpenChallenge(AcmeChallenge(host, body.chall.encode("token"), answer), body)
 
     def _finish(self, acme: client.ClientV2, order: Order) -> str:
-        until = _now() + ANSWERED_WITHIN
+        until = _now() + VALIDATION_TIMEOUT
         for one in order.challenges:
             acme.answer_challenge(one.body, one.body.chall.response(self._key))
         resource = acme.poll_authorizations(order.resource, until)
-        chain = str(acme.finalize_order(resource, until + ANSWERED_WITHIN).fullchain_pem)
+        chain = str(acme.finalize_order(resource, until + VALIDATION_TIMEOUT).fullchain_pem)
         x509.load_pem_x509_certificates(chain.encode())  # raises ValueError
         return chain
 
@@ -182,7 +185,7 @@ class Directory:
 
     @contextmanager
     def _trusting(self) -> Iterator[None]:
-        """Trust the directory's own authority, if the entry has one."""
+        """Trust the entry's custom CA certificate for the directory, if it has one."""
         if not self._form.directory_ca_cert:
             yield
             return
@@ -199,20 +202,20 @@ class Directory:
         try:
             return await in_thread(blocking)
         except errors.ValidationError as error:
-            why = "; ".join(_failed(error)) or "it could not validate the hosts"
+            why = "; ".join(_failed(error)) or "the CA could not validate the hosts"
             raise OrderError(why, refused=True, retry_after_s=self._retry_after_s) from None
         except errors.IssuanceError as error:
-            raise self._refused(error.error) from None
+            raise self._rejection(error.error) from None
         except messages.Error as error:
-            raise self._refused(error) from None
+            raise self._rejection(error) from None
         except errors.TimeoutError:
-            raise OrderError(f"{self._form.url} has not finished the order in time", refused=True) from None
+            raise OrderError(f"timed out waiting for {self._form.url} to complete the order", refused=True) from None
         except OrderError:
             raise
-        except Exception as error:  # noqa: BLE001 - the library raises whatever a strange answer leads to
-            raise OrderError(f"{self._form.url} can't be reached: {_plain(error)}", refused=False) from None
+        except Exception as error:  # noqa: BLE001 - the library may raise anything on a malformed response
+            raise OrderError(f"cannot reach {self._form.url}: {_plain(error)}", refused=False) from None
 
-    def _refused(self, error: messages.Error) -> OrderError:
+    def _rejection(self, error: messages.Error) -> OrderError:
         parts = [part for part in (error, *(error.subproblems or ())) if part.detail]
         text = "; ".join(_of_host(part) for part in parts) or str(error.code or error.typ)
         return OrderError(text, refused=True, retry_after_s=self._retry_after_s)
@@ -236,12 +239,12 @@ def _failed(error: errors.ValidationError) -> Iterator[str]:
 
 
 def _plain(error: Exception) -> str:
-    """Return the text of an error of ``requests`` without the names of its parts."""
+    """Return the message of a ``requests`` error without object reprs and connection pool names."""
     return re.sub(r"<[^>]*>[,:]?\s*|HTTPS?ConnectionPool\([^)]*\): ", "", str(error))[:500] or type(error).__name__
 
 
 async def in_thread(call: Callable[[], T]) -> T:
-    """Run a blocking call in a thread that does not keep the process from ending."""
+    """Run a blocking call in a daemon thread, so that it cannot delay process exit."""
     done: Future[T] = Future()
     done.set_running_or_notify_cancel()
 

@@ -1,7 +1,7 @@
-"""Keeps the certificates of all ``acme-certificate`` entries: the leader orders and renews them.
+"""Orders and renews the certificates of all ``acme-certificate`` entries, on the leader.
 
-What a leader leaves unfinished the next one begins anew, with the same account. The certificate that listeners show
-changes only when another one is there.
+A new leader restarts unfinished orders with the same account. Listeners keep serving the current certificate until
+its replacement has been issued.
 """
 
 from __future__ import annotations
@@ -33,16 +33,19 @@ from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.acme")
 
-LOOK_S = 1.0
-AT_ONCE_MAX = 4
-"""Requests to directories, each of which takes a thread."""
-SPREAD_S, PATIENCE_S = 10.0, 120.0
-"""How long gateways may take to know the answers, before somebody is told that they do not give them; and how long
-they are awaited. Then the directory is asked all the same: it may see what a server cannot."""
+POLL_S = 1.0
+CONCURRENCY_MAX = 4
+"""Maximum concurrent ACME requests. Each one uses a thread."""
+PROPAGATION_S, SELF_CHECK_TIMEOUT_S = 10.0, 120.0
+"""How long gateways may take to serve the challenge responses before a problem is reported, and how long to wait for
+them in total.
+
+After that the CA is asked to validate anyway, because it may reach gateways that a server cannot.
+"""
 ASK_RENEWAL_EVERY_S = 6 * 3600.0
-"""How often directories are asked when certificates should be renewed."""
-BROKEN_S = 5.0
-"""Pause after a write that failed."""
+"""How often to poll the CA for its suggested renewal time."""
+WRITE_RETRY_S = 5.0
+"""Delay after a failed write."""
 
 
 class Secrets(Protocol):
@@ -54,59 +57,63 @@ class Secrets(Protocol):
 
 
 class CertificateOrders:
-    """Runs on every server, and acts on the leader."""
+    """The renewal loop. It runs on every server, but only acts on the leader."""
 
     def __init__(
         self,
         store: Callable[[], Store],
-        leads: Callable[[], bool],
+        is_leader: Callable[[], bool],
         write: Callable[[Command], Awaitable[Any]],
         secrets: Secrets,
         external_key: Callable[[str, str], str],
         proxy: str,
     ) -> None:
-        """``write``: on this server alone, as a decision is void once another one leads. ``external_key`` opens the
-        key of an entry's external account, by the entry's name."""
-        self._store, self._leads, self._write, self._secrets = store, leads, write, secrets
+        """``write`` must not forward to another server: a decision is invalid once the leader changes.
+
+        ``external_key`` decrypts an entry's external account key, given the entry's name.
+        """
+        self._store, self._is_leader, self._write, self._secrets = store, is_leader, write, secrets
         self._external_key, self._proxy = external_key, proxy
         self._tasks = Tasks("acme")
-        self._under_way: dict[str, tuple[int, asyncio.Task[None]]] = {}
-        """The task of each entry, with the ModifyIndex that it works for."""
-        self._slots, self._accounts = asyncio.Semaphore(AT_ONCE_MAX), asyncio.Lock()
+        self._in_flight: dict[str, tuple[int, asyncio.Task[None]]] = {}
+        """Each entry's running task, with the ModifyIndex that it was started for."""
+        self._slots, self._accounts = asyncio.Semaphore(CONCURRENCY_MAX), asyncio.Lock()
         self._asked_at: dict[str, float] = {}
-        """When the directory was asked last about a certificate's renewal."""
+        """When each certificate's suggested renewal time was last polled."""
         self._same_hosts: WeakValueDictionary[tuple[str, frozenset[str]], asyncio.Lock] = WeakValueDictionary()
         """Locks by directory and hosts."""
         self._usable: dict[str, tuple[int, bool]] = {}
         """Whether each stored certificate can be served, with the ModifyIndex at which that was checked."""
 
     async def run(self) -> None:
-        """Order what is due, for ever."""
+        """Order certificates as they become due, until cancelled."""
         try:
             while True:
-                await asyncio.sleep(LOOK_S)
-                entries = self._store().config_entries.by_kind.get(ACME_CERTIFICATE.name, {}) if self._leads() else {}
+                await asyncio.sleep(POLL_S)
+                entries = (
+                    self._store().config_entries.by_kind.get(ACME_CERTIFICATE.name, {}) if self._is_leader() else {}
+                )
                 self._cancel_outdated(entries)
-                if self._leads():
-                    await self._look(entries, time.time())
+                if self._is_leader():
+                    await self._reconcile(entries, time.time())
         finally:
             await self._tasks.close()
 
     def _cancel_outdated(self, entries: Mapping[tuple[str, str], ConfigEntry]) -> None:
         """Cancel the work for entries that have changed, and forget tasks that have ended."""
-        self._under_way = {name: one for name, one in self._under_way.items() if not one[1].done()}
-        for name, (index, task) in self._under_way.items():
+        self._in_flight = {name: one for name, one in self._in_flight.items() if not one[1].done()}
+        for name, (index, task) in self._in_flight.items():
             entry = entries.get((ACME_CERTIFICATE.name, name))
             if entry is None or entry.modify_index != index:
                 task.cancel()
 
-    async def _look(self, entries: Mapping[tuple[str, str], ConfigEntry], now: float) -> None:
+    async def _reconcile(self, entries: Mapping[tuple[str, str], ConfigEntry], now: float) -> None:
         for name in self._store().of(AcmeCertificates).rows.keys() - {name for _, name in entries}:
             self._usable.pop(name, None)
             await self._try(DeleteAcmeCertificate(name))
         for (_, name), entry in list(entries.items()):
-            if name not in self._under_way and (work := await self._due(name, entry, now)) is not None:
-                self._under_way[name] = entry.modify_index, self._tasks.spawn(work)
+            if name not in self._in_flight and (work := await self._due(name, entry, now)) is not None:
+                self._in_flight[name] = entry.modify_index, self._tasks.spawn(work)
 
     async def _due(self, name: str, entry: ConfigEntry, now: float) -> Coroutine[Any, Any, None] | None:
         """Return the work that a certificate needs now, if any."""
@@ -123,7 +130,7 @@ class CertificateOrders:
         return None
 
     def _listeners(self, name: str) -> list[Listener]:
-        """Return all listeners of the gateways that show a certificate."""
+        """Return all listeners of the gateways that serve a certificate."""
         found: list[Listener] = []
         for row in self._store().config_entries.by_kind.get(API_GATEWAY.name, {}).values():
             listeners = msgspec.convert(row.entry, GatewayEntry).listeners
@@ -146,7 +153,7 @@ class CertificateOrders:
         return usable
 
     def _can_open(self, name: str, sealed: bytes) -> bool:
-        """Whether this cluster has encrypted a secret."""
+        """Whether a secret was encrypted with this cluster's key."""
         try:
             self._secrets.opened(name, sealed)
         except ValueError:
@@ -157,34 +164,34 @@ class CertificateOrders:
         return self._store().of(AcmeCertificates).rows.get(name) or AcmeCertificate(name)
 
     async def _try(self, command: Command) -> bool:
-        """Write; return whether that succeeded."""
+        """Write a command, and return whether that succeeded."""
         try:
             await self._write(command)
             return True
         except (NodeError, RaftError) as error:
-            log.warning("acme: %s was not written: %s", type(command).__name__, error)
-            await asyncio.sleep(BROKEN_S)
+            log.warning("acme: cannot write %s: %s", type(command).__name__, error)
+            await asyncio.sleep(WRITE_RETRY_S)
             return False
 
     async def _order(self, name: str, form: AcmeEntry, index: int) -> None:
-        """Order a certificate, and write what becomes of it."""
+        """Order a certificate and store the result."""
         try:
             # Let's Encrypt returns an open order again for the same hosts, and only one key can finalize it.
             async with self._same_hosts.setdefault((form.url, frozenset(form.names)), asyncio.Lock()):
                 row = await self._ordered(name, form)
-            log.info("acme: %s has a new certificate, which is renewed about %s", name, row.renew_at)
+            log.info("acme: %s has a new certificate; next renewal at about %s", name, row.renew_at)
         except (NodeError, RaftError) as error:
             log.warning("acme: no certificate for %s: %s", name, error)
             failures = self._row(name).failures + 1
             retry_at = time_of(time.time() + schedule.pause_s(error, failures, random.random()))
             row = replace(self._row(name), challenges=(), problem=str(error), failures=failures, retry_at=retry_at)
         command = SetAcmeCertificate(replace(row, tried_index=index))
-        while not await self._try(command) and self._leads():
-            pass  # another order would count at the authority, which issues few certificates for the same hosts
+        while not await self._try(command) and self._is_leader():
+            pass  # retry the write: another order would count against the CA's duplicate certificate limit
 
     async def _ordered(self, name: str, form: AcmeEntry) -> AcmeCertificate:
         """Return the row with a new certificate. Raises NodeError, RaftError."""
-        from node.acme.directory import Directory, in_thread, signing_request  # costs ten megabytes, which few need
+        from node.acme.directory import Directory, in_thread, signing_request  # imported lazily: it costs 10 MB
 
         external = self._external_key(name, form.external_account.hmac_key) if form.external_account else ""
         directory = Directory(form, await self._account_key(form), external, self._proxy)
@@ -193,7 +200,7 @@ class CertificateOrders:
             order = await directory.order(request)
         if challenges := tuple(one.challenge for one in order.challenges):
             await self._write(SetAcmeCertificate(replace(self._row(name), challenges=challenges, retry_at="")))
-            await self._await_answers(name, challenges, form.challenge)
+            await self._wait_for_gateways(name, challenges, form.challenge)
         async with self._slots:
             chain = await directory.finish(order)
         if problem := await asyncio.to_thread(key_problem, chain, key):
@@ -208,19 +215,19 @@ class CertificateOrders:
             renew_at=time_of(renew_s),
         )
 
-    async def _await_answers(self, name: str, challenges: Iterable[AcmeChallenge], kind: str) -> None:
-        """Wait until gateways answer where the hosts lead to, and say meanwhile what keeps them from it."""
+    async def _wait_for_gateways(self, name: str, challenges: Iterable[AcmeChallenge], kind: str) -> None:
+        """Wait until the hosts resolve to gateways that serve the challenges, and report any problem meanwhile."""
         begun = time.time()
         while why := await reach.why_unanswered(challenges, kind):
             waited_s = time.time() - begun
-            if waited_s > PATIENCE_S:
+            if waited_s > SELF_CHECK_TIMEOUT_S:
                 return
-            if waited_s > SPREAD_S and why != self._row(name).problem:
+            if waited_s > PROPAGATION_S and why != self._row(name).problem:
                 await self._write(SetAcmeCertificate(replace(self._row(name), problem=why)))
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _ask_renewal_time(self, name: str, form: AcmeEntry) -> None:
-        """Renew a certificate earlier if the directory wants that."""
+        """Bring a renewal forward if the CA suggests an earlier time."""
         from node.acme.directory import Directory
 
         row = self._row(name)
@@ -229,14 +236,14 @@ class CertificateOrders:
             async with self._slots:
                 wanted_s = await directory.renewal_s(row.certificate)
         except (NodeError, RaftError) as error:
-            log.info("acme: when to renew %s is not known of the directory: %s", name, error)
+            log.info("acme: cannot get the suggested renewal time of %s from the CA: %s", name, error)
             return
         if wanted_s is not None and wanted_s < schedule.seconds_of(row.renew_at) and self._row(name) == row:
-            log.info("acme: the directory wants %s renewed at %s", name, time_of(wanted_s))
+            log.info("acme: the CA suggests renewing %s at %s", name, time_of(wanted_s))
             await self._try(SetAcmeCertificate(replace(row, renew_at=time_of(wanted_s))))
 
     async def _account_key(self, form: AcmeEntry) -> str:
-        """Return the key of the account, which is stored before it is used."""
+        """Return the account key. A new key is stored before its first use."""
         from node.acme.directory import new_account_key
 
         external = form.external_account.key_id if form.external_account is not None else ""

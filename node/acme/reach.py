@@ -1,4 +1,4 @@
-"""Looks whether gateways answer where hosts lead to, before an authority does: it counts what fails."""
+"""Self-check: verifies that gateways serve the challenges before the CA tries, because CAs rate-limit failures."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ ANSWER_BYTES_MAX = 8192
 
 
 async def addresses_of(host: str) -> list[str] | None:
-    """Return where this server finds a host; None if DNS has no address.
+    """Resolve a host on this server. Return None if DNS has no address for it.
 
-    Those that lead inside are left out: a server may know its own name by one, and no authority asks there.
+    Internal addresses are omitted: a server's own name may resolve to one, but no CA connects there.
     """
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
@@ -32,8 +32,7 @@ async def addresses_of(host: str) -> list[str] | None:
 
 
 async def why_unanswered(challenges: Iterable[AcmeChallenge], kind: str) -> str:
-    """Return what keeps an authority from the answers to its challenges, as far as this server can see; empty:
-    nothing."""
+    """Return why the CA would fail to validate the challenges, as seen from this server; empty if it would not."""
     found = await asyncio.gather(*(_why_unanswered(one, kind) for one in challenges))
     return "; ".join(filter(None, found))
 
@@ -43,7 +42,7 @@ async def _why_unanswered(challenge: AcmeChallenge, kind: str) -> str:
     if addresses is None:
         return f"{challenge.host} has no address in DNS"
     ask, port = (_by_http, HTTP_PORT) if kind == HTTP_01 else (_by_tls, HTTPS_PORT)
-    silent = []
+    unreachable = []
     for address in addresses:
         try:
             async with asyncio.timeout(CONNECT_S):
@@ -51,12 +50,12 @@ async def _why_unanswered(challenge: AcmeChallenge, kind: str) -> str:
         except ssl.SSLError:
             answered = False
         except (OSError, TimeoutError, EOFError):
-            silent.append(host_port(address, port))
+            unreachable.append(host_port(address, port))
             continue
         if not answered:
-            return f"{challenge.host} leads to {host_port(address, port)}, where no gateway of this cluster answers"
-    if silent and len(silent) == len(addresses):
-        return f"nobody answers for {challenge.host} at {' or '.join(silent)}"
+            return f"{challenge.host} resolves to {host_port(address, port)}, which is not a gateway of this cluster"
+    if unreachable and len(unreachable) == len(addresses):
+        return f"no response from {challenge.host} at {' or '.join(unreachable)}"
     return ""
 
 
@@ -75,12 +74,12 @@ async def _by_http(address: str, challenge: AcmeChallenge) -> bool:
 
 async def _by_tls(address: str, challenge: AcmeChallenge) -> bool:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # what is looked at is the answer in it
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # only the challenge extension matters
     context.set_alpn_protocols([PROTOCOL])
     _, writer = await asyncio.open_connection(address, HTTPS_PORT, ssl=context, server_hostname=challenge.host)
     try:
-        shown = x509.load_der_x509_certificate(writer.get_extra_info("ssl_object").getpeercert(binary_form=True))
-        value = shown.extensions.get_extension_for_oid(ANSWER_OID).value
+        presented = x509.load_der_x509_certificate(writer.get_extra_info("ssl_object").getpeercert(binary_form=True))
+        value = presented.extensions.get_extension_for_oid(ANSWER_OID).value
         return isinstance(value, x509.UnrecognizedExtension) and value.value == answer_extension(challenge.answer)
     except x509.ExtensionNotFound:
         return False

@@ -1,4 +1,4 @@
-"""When certificates are ordered, renewed and tried again. Pure. Times are in seconds since the epoch."""
+"""When certificates are ordered, renewed and retried. Pure. Times are in seconds since the epoch."""
 
 from __future__ import annotations
 
@@ -12,35 +12,40 @@ from raftstate.model.acme import AcmeCertificate
 from raftstate.model.wire import to_json
 
 RENEWED_AT, RENEWED_EARLIER = 2 / 3, 0.05
-"""Parts of a certificate's life: after which it is renewed, and by how much earlier at most. That is drawn at random:
-not all are to be renewed at once."""
+"""Fractions of a certificate's lifetime: when it is renewed, and the maximum jitter that is subtracted to spread
+renewals out.
+"""
 REFUSED_S, SILENT_S, PAUSE_MAX_S = 300.0, 60.0, 3600.0
-"""Pauses after a first order that was refused, or when the directory could not be reached. They double each time.
-Let's Encrypt takes five failures of a host in an hour."""
+"""Initial backoff after a rejected order and after a connection failure, and the maximum.
+
+It doubles with each failure: Let's Encrypt allows five failures per host per hour.
+"""
 
 
 class OrderError(NodeError):
     """An order has failed."""
 
     def __init__(self, text: str, *, refused: bool, retry_after_s: float = 0.0) -> None:
-        """``refused``: by the directory; else it could not be reached. ``retry_after_s``: what its ``Retry-After``
-        says."""
+        """``refused`` is true if the CA rejected the order, and false if it was unreachable.
+
+        ``retry_after_s`` is the value of its ``Retry-After`` header.
+        """
         super().__init__(text)
         self.refused, self.retry_after_s = refused, retry_after_s
 
 
 def seconds_of(text: str) -> float:
-    """Return a row's time; 0 where there is none."""
+    """Parse a stored timestamp; 0 if it is empty."""
     return datetime.fromisoformat(text).timestamp() if text else 0.0
 
 
 def ordered_as(form: AcmeEntry) -> str:
-    """Return what a certificate is ordered for: one that was ordered for something else is replaced."""
+    """Return the order's parameters as a string. A certificate is replaced when they change."""
     return to_json([form.names, form.url, form.key_type]).decode()
 
 
 def due_s(form: AcmeEntry, index: int, row: AcmeCertificate) -> float:
-    """Return when a certificate is to be ordered. ``index``: the entry's ModifyIndex."""
+    """Return when a certificate is due to be ordered. ``index`` is the entry's ModifyIndex."""
     if row.retry_at and row.tried_index == index:
         return seconds_of(row.retry_at)
     if not row.certificate or row.ordered != ordered_as(form):
@@ -49,15 +54,14 @@ def due_s(form: AcmeEntry, index: int, row: AcmeCertificate) -> float:
 
 
 def life_of(chain: str, chance: float) -> tuple[float, float]:
-    """Return when a certificate that was just issued is to be renewed, and when it ends. ``chance``: a random number
-    from 0 to 1."""
+    """Return the renewal and expiry times of a new certificate. ``chance`` is a random number from 0 to 1."""
     leaf = x509.load_pem_x509_certificates(chain.encode())[0]
     begins, ends = leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp()
     return begins + (ends - begins) * (RENEWED_AT - RENEWED_EARLIER * chance), ends
 
 
 def pause_s(error: Exception, failures: int, chance: float) -> float:
-    """Return how long to wait after so many failures, the last of which was ``error``."""
+    """Return the backoff after ``failures`` failures, the last of which was ``error``."""
     refused, wanted_s = (error.refused, error.retry_after_s) if isinstance(error, OrderError) else (False, 0.0)
     doubled_s = (REFUSED_S if refused else SILENT_S) * 2.0 ** min(failures - 1, 10)
     return max(min(doubled_s, PAUSE_MAX_S) * (1 + chance / 10), wanted_s)

@@ -1,4 +1,4 @@
-"""The local agent: registers services and checks of this host, and runs everything that serves them."""
+"""The local agent: registers this host's services and checks, and runs the components that serve them."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from raftstate.model.catalog import ALL_GATEWAYS, NODE_WARNING, WARNING, Node
 log = logging.getLogger("lictor.agent")
 
 LEAVE_RAFT_S = 5.0
-"""After this time a server ends even as a member of raft. `lictor leave` waits longer than that for the answer."""
+"""After this timeout a server exits even if it is still a Raft peer. `lictor leave` has a longer timeout."""
 
 
 class LocalAgent:
@@ -98,11 +98,12 @@ class LocalAgent:
         self._tasks.spawn(self.streams.limit_shares.run(self.backend, self.options.node))
 
     async def leave(self) -> str:
-        """Remove this node with its services from the catalog, and a server from raft as well; nothing is registered
-        after that. The registrations stay on disk: the next start brings the node back.
+        """Remove this node and its services from the catalog and, if it is a server, from Raft.
 
-        Return why a server stays a member of raft; empty if it does not, or is none. Raises NodeError if a client's
-        services stay in the catalog.
+        Nothing is registered afterwards. The registrations stay on disk, so the next start brings the node back.
+
+        Return why a server is still a Raft peer, or an empty string. Raises NodeError if a client agent's services
+        remain in the catalog.
         """
         self.streams.end_all()
         if not self.options.is_server:
@@ -112,17 +113,17 @@ class LocalAgent:
             async with asyncio.timeout(LEAVE_RAFT_S):
                 reason = await leave_raft(self.options.node, self.backend, self.sync.leave)
         except TimeoutError:
-            reason = f"no quorum has confirmed its removal within {LEAVE_RAFT_S:g} s"
+            reason = f"its removal was not confirmed by a quorum within {LEAVE_RAFT_S:g} s"
         except NodeError as error:
             reason = str(error)
         if reason:
-            log.warning("this server ends as a member of raft: %s", reason)
+            log.warning("this server is stopping but is still a Raft peer: %s", reason)
         return reason
 
     async def stop(self) -> None:
-        """End streams and checks. Registrations stay, here and in the catalog.
+        """Stop streams and checks. Registrations remain, both here and in the catalog.
 
-        Sidecars go on, and connect to the next agent process of this node: their checks keep their status.
+        Sidecars keep running and reconnect to the next agent process, so their checks keep their status.
         """
         self.streams.end_all()
         await self.sidecar_tokens.stop()
@@ -171,7 +172,7 @@ class LocalAgent:
         )
 
     def set_node_warning(self, name: str, text: str) -> None:
-        """Warn the operators of something on this node by a check; an empty text ends the warning."""
+        """Report a problem on this node as a warning check. An empty text removes the check."""
         check_id, now = NODE_WARNING + name, asyncio.get_running_loop().time()
         if text:
             if check_id not in self.local.checks:
@@ -200,23 +201,24 @@ class LocalAgent:
             await self.registrations.deregister_service(service_id)
 
 
-async def leave_raft(server: str, backend: Backend, withdraw: Callable[[], Awaitable[None]]) -> str:
-    """Have the others go on without this ``server``; ``withdraw`` takes its services out of the catalog first.
+async def leave_raft(server: str, backend: Backend, deregister: Callable[[], Awaitable[None]]) -> str:
+    """Remove ``server`` from Raft, after calling ``deregister`` to remove its services from the catalog.
 
-    Consul's servers leave so when they are told to: the others then need fewer for a quorum. When the server is
-    started again, it asks to be added (:mod:`node.server.joining`).
-    Return why it stays a member; empty if it does not, or if there are no others. Raises NodeError.
+    As with Consul's graceful leave, this reduces the quorum size. A restarted server asks to be added again
+    (:mod:`node.server.joining`).
+
+    Return why it is still a peer; empty if it was removed or is the only voter. Raises NodeError.
     """
     health = await ask(backend, AskHealth())
     own = next((row["ID"] for row in health["Servers"] if row["Name"] == server), server)
     others = [row for row in health["Servers"] if row["Voter"] and row["ID"] != own]
     if not others:
         return ""
-    well = sum(row["Healthy"] for row in others)
-    if 2 * well <= len(others):
-        return f"only {well} of the other {len(others)} servers are healthy, too few for a quorum"
-    await withdraw()
+    healthy = sum(row["Healthy"] for row in others)
+    if 2 * healthy <= len(others):
+        return f"only {healthy} of the other {len(others)} servers are healthy, too few for a quorum"
+    await deregister()
     if any(row["ID"] == own and row["Leader"] for row in health["Servers"]):
-        await ask(backend, TransferLeader())  # else the others would wait for an election timeout
+        await ask(backend, TransferLeader())  # otherwise the others would wait for an election timeout
     await ask(backend, RemovePeer(own))
     return ""

@@ -17,7 +17,7 @@ from raftstate.model.sidecar import CallerTrust
 
 
 class CallerTrustFeed:
-    """Follows the trust of one sidecar or gateway."""
+    """Tracks the trusted callers of one sidecar or gateway."""
 
     def __init__(self, service: str, datacenter: str, held: HeldViews) -> None:
         self._service = service.lower()
@@ -28,7 +28,7 @@ class CallerTrustFeed:
 
     @property
     def known(self) -> bool:
-        """Whether a server has responded, if only that it does not know the query."""
+        """Whether a server has responded, even if only to report that it does not support the query."""
         return self._view.known
 
     def current(self, external: Sequence[ExternalService]) -> CallerTrust | None:

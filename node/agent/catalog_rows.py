@@ -1,4 +1,4 @@
-"""A node's rows in the catalog, as its agent compares them with its own."""
+"""A node's catalog rows, in the form that its agent compares with the local state."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def _node_row(key: str, row: Any) -> Node | ServiceInstance:
 
 
 def same_node(one: Node, other: Node) -> bool:
-    """Whether two node rows are equal but for their indexes."""
+    """Whether two node rows are equal, ignoring their indexes."""
     return bool(plain(one) == plain(other))
 
 
@@ -48,7 +48,7 @@ def without_output(row: Check) -> Check:
 
 
 def under_name(command: CatalogRegister, node: str) -> CatalogRegister:
-    """Return a registration for the node that the catalog has under another name; its liveness is known there."""
+    """Rewrite a registration for the node's name in the catalog, omitting the liveness check that it has there."""
     service = command.service
     return replace(
         command,

@@ -1,4 +1,4 @@
-"""What checks probe, as users write it: URLs and addresses with a port. Pure."""
+"""Parses health check targets: URLs and ``host:port`` addresses. Pure."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ class Target(NamedTuple):
 def parse_url(url: str) -> Target:
     """Parse an http or https URL. Raises ValueError.
 
-    An IPv4 address may be in brackets, a port may have a name. Without a scheme it is http, if there is a port;
-    without a host it is this one.
+    An IPv4 address may be in brackets, and a port may be a service name. The scheme defaults to http if there is a
+    port. The host defaults to 127.0.0.1.
     """
     found = _URL.fullmatch(url.strip())
     bad = ValueError(f"{without_password(url)[:200]!r} is not a URL like http://127.0.0.1:8080/health")
@@ -40,7 +40,7 @@ def parse_url(url: str) -> Target:
     try:
         port = port_number(found["port"]) if found["port"] else 443 if tls else 80
     except ValueError:
-        raise bad from None  # what looks like the port may be a password's beginning
+        raise bad from None  # the apparent port may be the start of a password
     path = found["path"] if found["path"].startswith("/") else "/" + found["path"]
     return Target(
         tls,

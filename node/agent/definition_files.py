@@ -1,4 +1,4 @@
-"""Definitions of services and checks that stand in files. Pure."""
+"""Service and check definitions in configuration files. Pure."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from node.input.consul_json import without_blocks
 
 
 def from_file(row: Mapping[str, Any], kind: type[ServiceDefinition | CheckDefinition]) -> tuple[dict[str, Any], str]:
-    """Return a definition in a file as a request's body has it, and the token with which it is to be registered.
+    """Convert a definition from a file to a request body, and return it with the ACL token to register it with.
 
-    Several ``check`` blocks are the list ``Checks``.
+    Multiple ``check`` blocks become the list ``Checks``.
     """
     fields, token = {}, ""
     for key, value in row.items():
@@ -27,7 +27,7 @@ def from_file(row: Mapping[str, Any], kind: type[ServiceDefinition | CheckDefini
 
 
 def problems_of(service: ServiceDefinition) -> Iterator[str]:
-    """Yield what is wrong with a service and its checks."""
+    """Yield the validation errors of a service and its checks."""
     if problem := service.problem():
         yield problem
     for check in service.all_checks():
@@ -36,8 +36,8 @@ def problems_of(service: ServiceDefinition) -> Iterator[str]:
 
 
 def repeated(named: Iterable[tuple[str, Any]]) -> Iterator[str]:
-    """Yield a warning for each definition, which comes with its name, that another one of that name replaces."""
+    """Yield a warning for each name that has conflicting definitions among the (name, definition) pairs."""
     rows = list(named)
     last = dict(rows)
     for name in dict.fromkeys(name for name, one in rows if one != last[name]):
-        yield f"{name} is defined more than once, and the last definition counts: give each an id of its own"
+        yield f"{name} is defined more than once, so only the last definition is used; give each a unique ID"

@@ -41,14 +41,14 @@ SCRIPTS_DISABLED = (
 
 
 class BadDefinition(ValueError):
-    """An invalid definition. The HTTP API answers 400 with this text."""
+    """An invalid definition. The HTTP API responds with status 400 and this message."""
 
 
 class CheckDefinition(Wire, frozen=True):
     """A health check. Exactly one type of check is set."""
 
     aliases: ClassVar[Mapping[str, str]] = {"ScriptArgs": "Args", "ID": "CheckID", "Alias": "AliasService"}
-    """Other names of its fields; see `node.input.consul_json`."""
+    """Alternative field names; see `node.input.consul_json`."""
     internal: ClassVar[frozenset[str]] = frozenset(("sidecar",))
     """Fields that only the agent itself sets."""
 
@@ -90,11 +90,11 @@ class CheckDefinition(Wire, frozen=True):
         """Return the check's type as Consul names it; empty when none is set."""
         if self.sidecar:
             return TYPE_SIDECAR
-        ways = self._ways()
+        ways = self._type_fields()
         return {"Args": "script"}.get(ways[0], ways[0].lower()) if ways else ""
 
-    def _ways(self) -> list[str]:
-        """Return the fields that are set of those that each make a check of their own; there must be one."""
+    def _type_fields(self) -> list[str]:
+        """Return the fields that are set and select a check type. A valid check has exactly one."""
         fields = {
             "Args": self.args, "HTTP": self.http, "TCP": self.tcp, "UDP": self.udp, "GRPC": self.grpc,
             "H2PING": self.h2ping, "Alias": self.alias_node or self.alias_service, "TTL": self.ttl,
@@ -102,7 +102,7 @@ class CheckDefinition(Wire, frozen=True):
         return [name for name, value in fields.items() if value]
 
     def target(self) -> str:
-        """Return what is probed, as it may be shown: an URL without its password, an address or a program."""
+        """Return the target for display: a URL without its password, an address or a program."""
         return (
             without_password(self.http) or self.tcp or self.udp or self.grpc or self.h2ping or "".join(self.args[:1])
         )
@@ -115,7 +115,7 @@ class CheckDefinition(Wire, frozen=True):
         for kind, target in self._addresses():
             address = target.partition("/")[0] if kind == "GRPC" else target
             if kind == "GRPC" and address and ":" not in address:
-                continue  # as in Consul it is taken, and fails for want of a port
+                continue  # as in Consul, this is accepted, and the check fails because it has no port
             if target:
                 try:
                     split_host_port(address)
@@ -127,14 +127,14 @@ class CheckDefinition(Wire, frozen=True):
         """Return why every probe would fail, or an empty string."""
         for kind, target in self._addresses():
             if "://" in target:
-                return f"{kind}: {without_password(target)[:80]!r} has a scheme: write HOST:PORT"
+                return f"{kind}: {without_password(target)[:80]!r} must not have a scheme; use HOST:PORT"
         if self.http:
             try:
                 parse_url(self.http)
             except ValueError as error:
                 return f"HTTP: {error}"
         if self.http and self.method and not _METHOD.fullmatch(self.method):
-            return f"Method: {self.method[:80]!r} is no method of HTTP"
+            return f"Method: {self.method[:80]!r} is not a valid HTTP method"
         return ""
 
     def _bad_target(self) -> str:
@@ -145,11 +145,11 @@ class CheckDefinition(Wire, frozen=True):
 
     def problem(self, *, scripts_enabled: bool) -> str:
         """Return why this check cannot be run, or an empty text."""
-        kinds = self._ways()
+        kinds = self._type_fields()
         if len(kinds) > 1 and "TTL" in kinds:
             return "Interval and TTL cannot both be specified"
         if len(kinds) > 1:
-            return f"only one way of checking may be given, not {' and '.join(kinds)}"
+            return f"a check can have only one type, but {' and '.join(kinds)} are set"
         if not kinds and not self.sidecar:
             return "TTL must be > 0 for TTL checks, or give one of HTTP, TCP, UDP, GRPC, H2PING, Alias, Args"
         if self.ttl < 0 or self.interval < 0 or self.timeout < 0:
@@ -169,7 +169,7 @@ class CheckDefinition(Wire, frozen=True):
         return ""
 
     def to_row(self, node: str, service: ServiceInstance | None) -> Check:
-        """Return the catalog row of this check before it has run. The way it is made stays here, as in Consul."""
+        """Return this check's initial catalog row. As in Consul, the probe's settings stay on the agent."""
         timed = self.type() not in ("ttl", "alias", TYPE_SIDECAR)
         return made_from(
             Check,
@@ -223,7 +223,7 @@ class ServiceDefinition(Wire, frozen=True):
         return self.id or self.name
 
     def _tagged_addresses(self) -> dict[str, Any]:
-        """Return the tagged addresses. As with Consul, the instance's own address is the default of two more tags."""
+        """Return the tagged addresses. As in Consul, the LAN and WAN tags default to the instance's address."""
         tagged: dict[str, Any] = msgspec.to_builtins(self.tagged_addresses)
         try:
             version = ipaddress.ip_address(self.address).version
@@ -257,7 +257,7 @@ class ServiceDefinition(Wire, frozen=True):
         )
 
     def given_checks(self) -> tuple[CheckDefinition, ...]:
-        """Return the checks as given. An empty ``Check`` is none, as in Consul."""
+        """Return the checks as given. An empty ``Check`` is ignored, as in Consul."""
         return ((self.check,) if self.check not in (None, CheckDefinition()) else ()) + self.checks
 
     def all_checks(self) -> tuple[CheckDefinition, ...]:
@@ -276,7 +276,7 @@ class ServiceDefinition(Wire, frozen=True):
         return tuple(result)
 
     def problem(self) -> str:
-        """Return why this definition is invalid, in Consul's words where it has some, or an empty text."""
+        """Return why this definition is invalid, using Consul's message if there is one; empty if it is valid."""
         if not self.name:
             return "Missing service name"
         if self.weights is not None and (self.weights.passing < 1 or self.weights.warning < 0):
@@ -286,10 +286,10 @@ class ServiceDefinition(Wire, frozen=True):
         if problem := _meta_problem(self.meta):
             return f"Invalid Service Meta: {problem}"
         if self.address in ("0.0.0.0", "::", "[::]"):
-            return f"Invalid service address: {self.address!r} is not an address that others can dial"
+            return f"Invalid service address: {self.address!r} is not an address that clients can connect to"
         if self.kind not in ("", KIND_CONNECT_PROXY, *ALL_GATEWAYS):
             kinds = ", ".join((KIND_CONNECT_PROXY, *ALL_GATEWAYS))
-            return f"Kind {self.kind!r} is not supported: use {kinds}, or leave it out"
+            return f"Kind {self.kind!r} is not supported: use {kinds}, or omit it"
         if self.kind == KIND_CONNECT_PROXY:
             if self.proxy is None or not self.proxy.destination_service_name:
                 return "Proxy.DestinationServiceName must be non-empty for Connect proxy services"
@@ -329,7 +329,7 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
     """Return the sidecar registration for ``Connect.SidecarService``, with Consul's defaults.
 
     Source: Consul, "Register a service mesh proxy": id, name, tags and meta inherited; default checks are a TCP
-    check of the public listener and an alias of the service.
+    check of the mesh listener and an alias of the service.
     """
     given = service.connect.sidecar_service if service.connect is not None else None
     if given is None:
@@ -369,7 +369,7 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
 
 
 def _listens_at(proxy: ProxyDefinition, address: str, port: int, node_address: str) -> str:
-    """Return where the agent, on the same host, reaches a sidecar's public listener."""
+    """Return the address at which the local agent reaches a sidecar's mesh listener."""
     host = listen_address(proxy.config, address, node_address)
     bind_port = proxy.config.get("bind_port")
     number = bind_port if isinstance(bind_port, int) and bind_port else port

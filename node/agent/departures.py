@@ -1,7 +1,7 @@
-"""Instances that an upstream no longer routes to, followed until they are deregistered. Pure.
+"""Tracks instances that an upstream no longer routes to, until they are deregistered. Pure.
 
-A change of routing leaves calls in progress alone. If their instance is deregistered later, they must end promptly:
-so the agent follows such instances, and tells the sidecar when one is deregistered.
+A routing change does not affect calls in flight, but those calls must end promptly if their instance is deregistered
+later. The agent therefore keeps watching such instances, and notifies the sidecar when one is deregistered.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping
 from raftstate.model.sidecar import FORMER_ENDPOINTS_MAX, Endpoint, Instances, Key, key_of
 
 LEFT_SERVICES_MAX = 50
-"""The most services whose instances are followed for this."""
+"""Maximum number of services watched for this purpose."""
 DEREGISTERED_MAX = 256
-"""The latest deregistered instances that are sent to the sidecar with each change of the upstream."""
+"""How many of the most recently deregistered instances are sent to the sidecar with each upstream update."""
 
 
 class Departures:
@@ -32,11 +32,11 @@ class Departures:
 
     @property
     def deregistered(self) -> tuple[Endpoint, ...]:
-        """Instances that were left and then deregistered, in that order."""
+        """Instances that were removed from routing and then deregistered, oldest first."""
         return tuple(self._gone.values())
 
     def remember(self, endpoints: Iterable[Endpoint]) -> None:
-        """Add instances that a sidecar left before this agent process started, up to the limits."""
+        """Add instances that a sidecar stopped routing to before this agent process started, up to the limits."""
         services = self.services
         for endpoint in endpoints:
             key = key_of(endpoint)

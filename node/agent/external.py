@@ -1,7 +1,7 @@
-"""The checks of external nodes that this agent makes, as the servers share them out.
+"""Runs the health checks of external nodes that the servers assign to this agent.
 
-An agent learns with its heartbeats that its share has changed, and asks for it. It writes a result when the status
-has changed; a new output alone is written once a minute at most.
+Heartbeat responses tell the agent when its assignment has changed, and it then fetches the new one. A result is
+written as soon as the status changes. A change of output alone is written at most once a minute.
 """
 
 from __future__ import annotations
@@ -33,17 +33,17 @@ log = logging.getLogger("lictor.agent.external")
 RETRY_S = 1.0
 OUTPUT_EVERY_S = 60.0
 INTERVAL_S = 30.0
-"""Of a check that has none of its own, as in consul-esm."""
+"""The default check interval, as in consul-esm."""
 _FIELDS = (
     "HTTP", "Header", "Method", "Body", "DisableRedirects", "TLSServerName", "TLSSkipVerify", "TCP", "TCPUseTLS",
     "UDP", "GRPC", "GRPCUseTLS", "H2PING", "H2PINGUseTLS", "Interval", "Timeout", "DeregisterCriticalServiceAfter",
     "OutputMaxSize", "SuccessBeforePassing", "FailuresBeforeWarning", "FailuresBeforeCritical",
 )  # fmt: skip
-"""What an agent acts on of a definition. It runs no command for others."""
+"""The definition fields that an agent uses. Script checks are never run for external nodes."""
 
 
 def offered(options: AgentOptions) -> str:
-    """Return what an agent offers to external nodes, for its node's metadata."""
+    """Return the agent's external check capabilities, for its node metadata."""
     if options.external_checks == "off":
         return ""
     offers = [CHECKS, PING if may_ping() else "", INWARD if options.external_checks == "local" else ""]
@@ -51,94 +51,93 @@ def offered(options: AgentOptions) -> str:
 
 
 def definition_of(check: Check) -> CheckDefinition:
-    """Return how a check is made. Raises BadJson."""
+    """Return the definition of a catalog check. Raises BadJson."""
     given: dict[str, Any] = {name: check.definition[name] for name in _FIELDS if name in check.definition}
-    given.setdefault("H2PINGUseTLS", False)  # an agent's own check has it by default, Consul's catalog has not
+    # the default is true for an agent's own checks, but false in Consul's catalog
+    given.setdefault("H2PINGUseTLS", False)
     definition = convert(given, CheckDefinition)
     return msgspec.structs.replace(definition, check_id=check.check_id, interval=definition.interval or INTERVAL_S)
 
 
 class _Running:
-    """A check that this agent makes."""
+    """An external check that this agent runs."""
 
     def __init__(self, assigned: AssignedCheck) -> None:
         self.assigned = assigned
         self.task: asyncio.Task[None] | None = None
         self.result: Verdict | None = None
-        """The latest one."""
+        """The latest result."""
         self.writing = False
         self.written_at = float("-inf")
         self.critical_since: float | None = None
-        self.refused = False
-        """Whether this agent may not ask there."""
+        self.blocked = False
+        """Whether the target is an internal address, which this agent may not connect to."""
         self.remove_after_s = 0.0
-        """How long its instance may be critical before it is deregistered; 0: for ever."""
+        """How long the instance may be critical before it is deregistered; 0 means never."""
 
     async def addresses(self, host: str) -> list[str]:
-        """Return where to ask for a host. Raises OSError."""
+        """Resolve a host to the addresses that may be probed. Raises OSError."""
         try:
             found = await addresses_outside(host)
         except LeadsInside:
-            self.refused = True
+            self.blocked = True
             raise
-        self.refused = False
+        self.blocked = False
         return found
 
     def is_due(self, now: float) -> bool:
-        """Whether the catalog is to learn of the latest result."""
+        """Whether the latest result should be written to the catalog."""
         held, result = self.assigned.check, self.result
         if result is None or self.writing or (held.status, held.output) == (result.status, result.output):
             return False
         if not held.status and result.status == CRITICAL:
-            return False  # many firewalls drop pings: a host that has never answered one is no dead host
+            return False  # many firewalls drop pings, so a host that has never replied may be healthy
         return held.status != result.status or now - self.written_at > OUTPUT_EVERY_S
 
 
 class ExternalChecker:
-    """Makes this agent's share of the checks of external nodes."""
+    """Runs this agent's share of the external checks."""
 
     def __init__(self, backend: Backend, options: AgentOptions) -> None:
         self._backend, self._options = backend, options
         self._running: dict[tuple[str, str], _Running] = {}
         self._version = self._announced = ""
-        self._asking = False
+        self._fetching = False
         self._tasks = Tasks("external checks")
 
     def announce(self, version: str) -> None:
-        """Take note of the version of this agent's share, as a server says it with each heartbeat."""
+        """Record the assignment version from a heartbeat response, and fetch the assignment if it changed."""
         self._announced = version
-        if version != self._version and not self._asking:
-            self._asking = True
-            self._tasks.spawn(self._ask())
+        if version != self._version and not self._fetching:
+            self._fetching = True
+            self._tasks.spawn(self._fetch())
 
     async def stop(self) -> None:
-        """Make no more checks. The next agent takes them over once this one is missed."""
+        """Stop all checks. Other agents take them over once this one is detected as failed."""
         await self._tasks.close()
 
-    async def _ask(self) -> None:
+    async def _fetch(self) -> None:
         try:
             answer = await ask(self._backend, AskAssignedChecks(self._options.node)) if self._announced else {}
             share = msgspec.convert(answer, AssignedChecks)
         except NodeError as error:
-            log.info(
-                "the checks of external nodes are not known yet: %s; asking again with the next heartbeat", error
-            )
+            log.info("cannot fetch the assigned external checks: %s; retrying after the next heartbeat", error)
             return
         finally:
-            self._asking = False
+            self._fetching = False
         self._version = share.version
-        self._take(share)
+        self._apply(share)
 
-    def _take(self, share: AssignedChecks) -> None:
-        """Start new checks, end those of others, and compare the rest with the catalog."""
+    def _apply(self, share: AssignedChecks) -> None:
+        """Start new checks, stop reassigned ones, and compare the rest with the catalog."""
         wanted = {(assigned.check.node, assigned.check.check_id): assigned for assigned in share.checks}
         if bool(wanted) != bool(self._running):
-            log.info("this agent checks %d external services and nodes", len(wanted))
+            log.info("this agent now runs %d external checks", len(wanted))
         for key in self._running.keys() - wanted.keys():
             self._end(key)
         for key, assigned in wanted.items():
             held = self._running.get(key)
-            if held is not None and _made_as(held.assigned) == _made_as(assigned):
+            if held is not None and _settings_of(held.assigned) == _settings_of(assigned):
                 held.assigned = assigned
                 self._write_soon(key)
             else:
@@ -154,14 +153,14 @@ class ExternalChecker:
         running = self._running[key] = _Running(assigned)
 
         def report(status: str, output: str) -> None:
-            self._take_result(key, running, Verdict(status, output))
+            self._record_result(key, running, Verdict(status, output))
 
         try:
             definition, probe = self._probe(running)
             after_s = definition.deregister_critical_service_after
             running.remove_after_s = max(after_s, REAP_AFTER_MIN_S) if after_s and assigned.check.service_id else 0.0
         except (BadJson, ValueError) as error:
-            report(CRITICAL, f"this check cannot be made: {error}")
+            report(CRITICAL, f"cannot run this check: {error}")
             return
         work = run_check(definition, probe, report, is_known=bool(assigned.check.status))
         running.task = self._tasks.spawn(work)
@@ -175,13 +174,13 @@ class ExternalChecker:
         if problem := definition.problem(scripts_enabled=False):
             raise ValueError(problem)
         probe = probe_for(definition, resolve)
-        assert probe is not None, "the servers give out nothing else"
+        assert probe is not None, "servers only assign periodic checks"
         return definition, probe
 
-    def _take_result(self, key: tuple[str, str], running: _Running, result: Verdict) -> None:
+    def _record_result(self, key: tuple[str, str], running: _Running, result: Verdict) -> None:
         running.result = result
         now = asyncio.get_running_loop().time()
-        if result.status != CRITICAL or running.refused:
+        if result.status != CRITICAL or running.blocked:
             running.critical_since = None
         elif running.critical_since is None:
             running.critical_since = now
@@ -203,7 +202,7 @@ class ExternalChecker:
             tell = TellResult(node, check_id, result.status, result.output, by=self._options.node)
             written = await ask(self._backend, tell)
         except NodeError as error:
-            log.info("%s: the result of check %s is not written yet: %s", node, check_id, error)
+            log.info("node %s: cannot write the result of check %s, will retry: %s", node, check_id, error)
         if written:
             running.written_at = asyncio.get_running_loop().time()
             row = msgspec.structs.replace(running.assigned.check, status=result.status, output=result.output)
@@ -214,13 +213,13 @@ class ExternalChecker:
         self._write_soon(key)
 
     async def _remove(self, key: tuple[str, str]) -> None:
-        """Have an instance deregistered that has been critical for longer than its check allows."""
+        """Deregister an instance that has been critical for longer than its check allows."""
         try:
             await ask(self._backend, RemoveInstance(*key, by=self._options.node))
         except NodeError as error:
-            log.info("%s: the service of check %s is not deregistered yet: %s", *key, error)
+            log.info("node %s: cannot deregister the service of check %s, will retry: %s", *key, error)
 
 
-def _made_as(assigned: AssignedCheck) -> tuple[Any, ...]:
-    """Return what decides how a check is made."""
+def _settings_of(assigned: AssignedCheck) -> tuple[Any, ...]:
+    """Return the settings that require a restart of the check when they change."""
     return assigned.address, assigned.check.service_id, assigned.check.definition

@@ -1,4 +1,4 @@
-"""What others follow as it changes."""
+"""A base class for observable state."""
 
 from __future__ import annotations
 
@@ -8,31 +8,31 @@ from contextlib import suppress
 
 
 class Followed:
-    """Listeners are called on the event loop after each change, one after the other; they must not block."""
+    """State that can be watched. Listeners run in turn on the event loop after each change, and must not block."""
 
     def __init__(self) -> None:
         self._listeners: list[Callable[[], None]] = []
         self._news = asyncio.Event()
 
     def listen(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Call ``listener`` after each change; return how to stop."""
+        """Call ``listener`` after each change. Return a function that unsubscribes it."""
         self._listeners.append(listener)
         return lambda: self._listeners.remove(listener) if listener in self._listeners else None
 
     def notify(self) -> None:
-        """Wake who waits, and call the listeners."""
+        """Wake the waiters and call the listeners."""
         self.wake()
         for listener in tuple(self._listeners):
             listener()
 
     def wake(self) -> None:
-        """Have those who wait look again."""
+        """Make waiters check their conditions again."""
         self._news.set()
         self._news.clear()
 
     async def until(self, true: Callable[[], bool], timeout_s: float) -> bool:
-        """Wait until something is true; return whether it is, in time."""
-        if true():  # most often it is, and a timeout costs more than the question
+        """Wait for a condition, and return whether it was met before the timeout."""
+        if true():  # the common case, and cheaper than setting a timeout
             return True
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):

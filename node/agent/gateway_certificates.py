@@ -1,4 +1,4 @@
-"""The certificates that a gateway's listeners name, with their private keys, which a server unseals."""
+"""The certificates of a gateway's listeners, with their private keys, which a server decrypts."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ log = logging.getLogger("lictor.agent")
 RETRY_MIN_S, RETRY_MAX_S = 0.25, 5.0
 
 Ask = Callable[[OpenKeys], Awaitable[dict[str, str]]]
-"""Has a server run the verb."""
+"""Sends the request to a server."""
 
 
 class KeyCache(Protocol):
@@ -38,7 +38,7 @@ class KeyCache(Protocol):
 
 
 class GatewayCertificates:
-    """Follows the certificates of one gateway."""
+    """Watches the certificates of one gateway."""
 
     def __init__(
         self,
@@ -50,12 +50,14 @@ class GatewayCertificates:
         own: LeafEntry,
         cache: KeyCache | None = None,
     ) -> None:
-        """``changed`` is called when keys have arrived. ``own``: the gateway's mesh identity, which listeners of an
-        ``ingress-gateway`` present."""
+        """``changed`` is called when keys arrive.
+
+        ``own`` is the gateway's leaf certificate, which the listeners of an ``ingress-gateway`` present.
+        """
         self._own, self._cache = own, cache
         self._gateway, self._node, self._ask, self._held, self._changed = gateway, node, ask, held, changed
         self._entries: dict[CertificateRef, tuple[View, Callable[[], None]]] = {}
-        """Each view with how to stop listening to it."""
+        """Each view, with the function that unsubscribes from it."""
         self._ready: dict[CertificateRef, tuple[ListenerCertificate, ...]] = {}
         """What `_stored` returned, until its view changes."""
         self._with_keys: dict[CertificateRef, ListenerCertificate] = {}
@@ -70,16 +72,16 @@ class GatewayCertificates:
         self._retry_s = RETRY_MIN_S
 
     async def close(self) -> None:
-        """Ask for no more keys."""
+        """Stop fetching keys."""
         await self._tasks.close()
 
     @property
     def pending(self) -> bool:
-        """Whether a certificate or a key is still awaited."""
+        """Whether a certificate or key has yet to arrive."""
         return bool(self._pending)
 
     def retain(self, listeners: Iterable[Listener]) -> None:
-        """Stop following the certificates that none of these listeners names."""
+        """Stop watching the certificates that none of these listeners uses."""
         named = {one for listener in listeners for one in _named_by(listener)}
         self._pending &= named
         for unused in self._entries.keys() - named:
@@ -90,8 +92,7 @@ class GatewayCertificates:
                 table.pop(unused, None)
 
     def of(self, listener: Listener) -> tuple[ListenerCertificate, ...] | None:
-        """Return a listener's certificates in its order, without those that do not exist; None while one is
-        awaited."""
+        """Return a listener's certificates in order, skipping missing ones; None while one has yet to arrive."""
         found: list[ListenerCertificate] = []
         complete = True
         for one in _named_by(listener):
@@ -114,7 +115,7 @@ class GatewayCertificates:
         return (ListenerCertificate(leaf.cert_pem, leaf.private_key_pem, of_mesh=True),)
 
     def _stored(self, one: CertificateRef) -> tuple[ListenerCertificate, ...] | None:
-        """Return the certificate of an entry, or nothing if it has none; None while that or its key is awaited."""
+        """Return an entry's certificate, or an empty tuple; None while it or its key has yet to arrive."""
         view = self._view(one)
         if not view.known:
             return None
@@ -148,7 +149,7 @@ class GatewayCertificates:
         return bool(self._cache.private_key(view, found.certificate))
 
     def _view(self, one: CertificateRef) -> View:
-        """Return the view of a certificate's entry; for an ACME certificate, of what has been issued."""
+        """Return the view of a certificate's entry or, for ACME, of the issued certificate."""
         if one not in self._entries:
             if one.kind == ACME_CERTIFICATE.name:
                 view = self._held.hold("public_certificates.get", {"name": one.name})
@@ -163,9 +164,9 @@ class GatewayCertificates:
     def _ask_for_keys(self) -> None:
         if not self._asking:
             self._asking = True
-            self._tasks.spawn(self._take_keys())
+            self._tasks.spawn(self._fetch_keys())
 
-    async def _take_keys(self) -> None:
+    async def _fetch_keys(self) -> None:
         """Fetch the missing keys; the server that responds may not have all of these certificates yet."""
         wanted = dict(self._keyless)
         try:

@@ -1,4 +1,4 @@
-"""What a gateway answers to authorities that issue its certificates, and where they reach it."""
+"""The ACME challenges that a gateway serves, and the listener on which the CA reaches it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raftstate.model.acme import AcmeChallenge
 
 
 class GatewayChallenges:
-    """Follows the open challenges of all certificates: a host may lead to any gateway."""
+    """Watches the pending challenges of all certificates, because a host may resolve to any gateway."""
 
     def __init__(self, held: HeldViews) -> None:
         self._held = held
@@ -20,14 +20,13 @@ class GatewayChallenges:
         self._entries: dict[str, View] = {}
 
     def open(self) -> tuple[AcmeChallenge, ...]:
-        """Return the challenges that may be asked about now."""
-        if self._open is None:  # once there is a listener: until then a server may be too old to know of them
+        """Return the pending challenges."""
+        if self._open is None:  # only once there is a listener, because older servers do not support the query
             self._open = self._held.hold("public_certificates.challenges")
         return self._open.typed(AcmeChallenge)
 
     def listeners_of(self, form: GatewayEntry) -> tuple[Listener, ...]:
-        """Return a gateway's listeners, with one of its own for authorities if they are to ask by plain HTTP and no
-        other takes that."""
+        """Return a gateway's listeners, plus one for HTTP-01 challenges if they need it and no other serves them."""
         plain = any(one.protocol == "http" and one.tls is None for one in form.listeners)
         taken = any(one.port == HTTP_PORT or one.name == ACME_LISTENER for one in form.listeners)
         if plain or taken or all(challenge_for(one, form.listeners) != HTTP_01 for one in self._named(form)):

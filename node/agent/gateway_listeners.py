@@ -1,4 +1,4 @@
-"""The listeners of a gateway, as its ``api-gateway`` entry says: upstreams that listen for calls from outside."""
+"""A gateway's ingress listeners, from its ``api-gateway`` entry. Each is represented as an upstream."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from raftstate.model.sidecar_changes import certificates_of
 def public_side(
     listener: Listener, certificates: tuple[ListenerCertificate, ...], challenges: tuple[AcmeChallenge, ...] = ()
 ) -> GatewayListener:
-    """Return what a gateway's process needs to serve a listener. ``certificates``: those that its entry names."""
+    """Return the configuration that a gateway needs to serve a listener with these certificates."""
     tls = listener.tls
     if tls is not None and not any(msgspec.structs.astuple(tls)):
         tls = None  # an empty block
@@ -39,7 +39,7 @@ def public_side(
 
 
 class GatewayListeners:
-    """Follows one gateway's entry."""
+    """Watches one gateway's configuration entry."""
 
     def __init__(
         self,
@@ -50,8 +50,10 @@ class GatewayListeners:
         certificates: GatewayCertificates,
         name_hosts: Callable[[frozenset[str]], None],
     ) -> None:
-        """``source``: the gateway's identity; ``address``: where its listeners listen; ``name_hosts`` asks for an
-        identity that names these hosts too."""
+        """``source`` is the gateway's identity and ``address`` the bind address of its listeners.
+
+        ``name_hosts`` requests a leaf certificate that also covers the given hosts.
+        """
         self._name_hosts = name_hosts
         self._certificates, self._challenges = certificates, GatewayChallenges(held)
         self._source, self._address, self._options, self._held = source, address, options, held
@@ -62,7 +64,7 @@ class GatewayListeners:
 
     @property
     def known(self) -> bool:
-        """Whether the entry, or that there is none, is known."""
+        """Whether the entry has been received, or is known not to exist."""
         return self._entry.known and self._older.known
 
     def feeds(self) -> Iterable[UpstreamFeed]:
@@ -72,13 +74,13 @@ class GatewayListeners:
         for listener in self._challenges.listeners_of(form):
             held = before.get(listener.name)
             if held is None or held[0].port != listener.port:
-                held = listener, self._made(listener)
+                held = listener, self._new_feed(listener)
             else:
                 del before[listener.name]
-            shown = self._certificates.of(listener)
-            if shown is None:  # while keys are awaited, those that are shown now go on
-                shown = certificates_of(held[1].listener)
-            held[1].listener = public_side(listener, shown, self._challenges.open())
+            served = self._certificates.of(listener)
+            if served is None:  # keep serving the current certificates until the new keys arrive
+                served = certificates_of(held[1].listener)
+            held[1].listener = public_side(listener, served, self._challenges.open())
             self._feeds[listener.name] = listener, held[1]
         for _, feed in before.values():
             feed.close()
@@ -99,17 +101,17 @@ class GatewayListeners:
         return msgspec.convert(self._entry.row or {}, GatewayEntry), frozenset()
 
     def _of_ingress(self) -> tuple[GatewayEntry, frozenset[str]]:
-        """Return the listeners of the ``ingress-gateway``, and the hosts that its mesh certificate must name."""
+        """Return the listeners of the ``ingress-gateway``, and the hosts that its leaf certificate must cover."""
         form = msgspec.convert(listeners_of(self._source.service, self._older.row), GatewayEntry)
         hosts = certified_hosts(self._older.row)
         pattern, _ = ingress_names(CONSUL_DOMAIN, self._options.datacenter)
         return form, frozenset() if hosts is None else frozenset((*hosts, pattern))
 
     async def close(self) -> None:
-        """Ask for no more keys."""
+        """Stop fetching keys."""
         await self._certificates.close()
 
-    def _made(self, listener: Listener) -> UpstreamFeed:
+    def _new_feed(self, listener: Listener) -> UpstreamFeed:
         upstream = Upstream(
             destination_name=listener_service(self._source.service, listener.name),
             upstream_name=listener.name or f"port {listener.port}",

@@ -1,7 +1,7 @@
-"""The keys with which providers sign tokens: this host fetches each set once, for all of its sidecars.
+"""The JWKS of JWT providers. The agent fetches each key set once for all of its sidecars.
 
-A set that was fetched is kept on disk, and serves on while its source is away, also after a restart. A set that
-arrives replaces it even if it has no usable key, because that is how an issuer withdraws its last one.
+A fetched set is cached on disk and stays in use while its source is unreachable, even after a restart. A new set
+replaces it even if it has no usable key, because that is how an issuer revokes its last key.
 """
 
 from __future__ import annotations
@@ -28,56 +28,57 @@ from raftstate.model.private_keys import from_base64
 log = logging.getLogger("lictor.agent")
 
 CACHE_S = 600.0
-"""How long a set is used before it is fetched anew, unless the entry says otherwise: Envoy's default."""
+"""How long a set is cached, unless the entry overrides it. This is Envoy's default."""
 CACHE_S_MIN = 1.0
-AWAY_S = 10.0
-"""Pause between attempts while a source is away."""
+RETRY_S = 10.0
+"""Delay between attempts while a source is unreachable."""
 FILE_S = 2.0
-"""How often a file is looked at."""
+"""How often a JWKS file is checked for changes."""
 FILE_BYTES_MAX = 1024 * 1024
 BACKOFF_S = 1.0
 
 
 class KeySet(Followed):
-    """One key set, followed as long as somebody holds it.
+    """One key set, kept current while it has a holder.
 
-    ``text`` is JSON, with the public keys for signatures only. Where it is empty there are none,
-    and ``problem`` says why.
+    ``text`` is JSON that contains only the public signing keys. If it is empty, ``problem`` gives the reason.
     """
 
     def __init__(self, source: KeySource, kept_at: Path, tasks: Tasks) -> None:
         super().__init__()
         self.text = ""
-        self.problem = "they are being fetched"
+        self.problem = "the JWKS is still being fetched"
         self.holders = 0
         self._path = kept_at
         self._saved = ""
-        """What the file at ``kept_at`` holds."""
+        """The content of the cache file."""
         self._missed = asyncio.Event()
-        """Set when a token came whose key is not in the set."""
+        """Set when a JWT is signed by a key that is not in the set."""
         self._again = Allowance()
         self._logged = ""
-        """What was logged last of a source that is away."""
+        """The last fetch error that was logged."""
         self._task: asyncio.Task[None] | None = None
         if source.remote is not None:
-            self._task = tasks.spawn(self._follow_address(source.remote))
+            self._task = tasks.spawn(self._follow_url(source.remote))
         elif source.local is not None and source.local.filename:
             self._task = tasks.spawn(self._follow_file(Path(source.local.filename)))
         else:
-            self._take_given(source.local or LocalKeys())
+            self._load_inline(source.local or LocalKeys())
 
     def miss(self) -> None:
-        """Have the set fetched anew, because a token came whose key is not in it. That is done a few times in a row,
-        then once in a few seconds: anybody may send such a token."""
+        """Request a refetch because a JWT is signed by an unknown key.
+
+        Anyone can send such a JWT, so refetches are limited to a short burst and then one every few seconds.
+        """
         self._missed.set()
 
     def end(self) -> None:
-        """Stop following the source."""
+        """Stop watching the source."""
         if self._task is not None:
             self._task.cancel()
 
-    def _take(self, text: str) -> None:
-        """Replace the keys. Raises BadKeySet for a text that is no key set, and then keeps them."""
+    def _replace(self, text: str) -> None:
+        """Replace the keys. Raises BadKeySet, and keeps the current keys, if the text is not a JWKS."""
         try:
             text, problem = msgspec.json.encode({"keys": [one.jwk for one in read_key_set(text)]}).decode(), ""
         except NoSigningKey as error:
@@ -95,11 +96,16 @@ class KeySet(Followed):
             self.notify()
         if problem != self._logged:
             self._logged = problem
-            log.warning("the keys of tokens from %s%s: %s", what, " stay as they were" if self.text else "", problem)
+            log.warning(
+                "cannot load the JWKS from %s%s: %s",
+                what,
+                " (the cached keys stay in use)" if self.text else "",
+                problem,
+            )
 
-    def _take_given(self, local: LocalKeys) -> None:
+    def _load_inline(self, local: LocalKeys) -> None:
         try:
-            self._take(key_set_text(local.jwks))
+            self._replace(key_set_text(local.jwks))
         except ValueError as error:
             self._fail(str(error), "JSONWebKeySet.Local.JWKS")
 
@@ -111,7 +117,7 @@ class KeySet(Followed):
                 mark = found.st_mtime_ns, found.st_size, found.st_ino
                 if mark != seen:
                     seen = mark
-                    self._take((await asyncio.to_thread(_read, path)).decode("utf-8-sig"))
+                    self._replace((await asyncio.to_thread(_read, path)).decode("utf-8-sig"))
             except (OSError, ValueError) as error:
                 text = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
                 if text != seen:
@@ -119,17 +125,17 @@ class KeySet(Followed):
                     self._fail(f"{path}: {text}", str(path))
             await asyncio.sleep(FILE_S)
 
-    async def _follow_address(self, remote: RemoteKeys) -> None:
+    async def _follow_url(self, remote: RemoteKeys) -> None:
         try:
             self._saved = (await asyncio.to_thread(_read, self._path)).decode()
-            self._take(self._saved)
+            self._replace(self._saved)
         except (OSError, ValueError):
-            pass  # it was never fetched, or is fetched now
+            pass  # there is no usable cache file; the set is fetched below
         cache_s = max(parse_duration_s(remote.cache_duration) or CACHE_S, CACHE_S_MIN)
         while True:
             self._missed.clear()
             fetched = await self._fetch(remote)
-            pause_s = cache_s if fetched and self.text else min(cache_s, AWAY_S)
+            pause_s = cache_s if fetched and self.text else min(cache_s, RETRY_S)
             try:
                 async with asyncio.timeout(pause_s):
                     await self._missed.wait()
@@ -138,7 +144,7 @@ class KeySet(Followed):
                 continue
 
     async def _fetch(self, remote: RemoteKeys) -> bool:
-        """Fetch the set, with the entry's retries; return whether that has worked."""
+        """Fetch the set, using the entry's retry policy, and return whether that succeeded."""
         retry = remote.retry_policy
         back_off = retry.retry_policy_back_off if retry is not None else None
         pause_s = (parse_duration_s(back_off.base_interval) if back_off is not None else 0) or BACKOFF_S
@@ -153,7 +159,7 @@ class KeySet(Followed):
                 text = msgspec.json.encode(
                     await fetch_json(url, tls, timeout_s=timeout_s, connect_timeout_s=connect_s)
                 ).decode()
-                self._take(text)
+                self._replace(text)
                 await self._save()
                 return True
             except (Refused, ValueError, OSError) as error:
@@ -165,7 +171,7 @@ class KeySet(Followed):
             pause_s = min(pause_s * 2, longest_s)
 
     async def _save(self) -> None:
-        """Keep the keys on disk. The old file is removed first, so that a failed write leaves no withdrawn key."""
+        """Cache the keys on disk. The old file is removed first, so that a failed write leaves no revoked key."""
         if self.text != self._saved:
             await asyncio.to_thread(self._path.unlink, missing_ok=True)
             if self.text:
@@ -177,7 +183,7 @@ def _read(path: Path) -> bytes:
     with path.open("rb") as file:
         data = file.read(FILE_BYTES_MAX + 1)
     if len(data) > FILE_BYTES_MAX:
-        raise ValueError(f"has more than {FILE_BYTES_MAX} bytes")
+        raise ValueError(f"is larger than {FILE_BYTES_MAX} bytes")
     return data
 
 
@@ -193,7 +199,7 @@ def _tls(remote: RemoteKeys) -> ssl.SSLContext:
 
 
 class KeySets:
-    """The key sets that sidecars of this host need."""
+    """The key sets that this host's sidecars need."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -201,7 +207,7 @@ class KeySets:
         self._tasks = Tasks("key sets")
 
     def hold(self, source: KeySource) -> KeySet:
-        """Return a key set, followed until `release`."""
+        """Return a key set, which is kept current until `release`."""
         key = msgspec.json.encode(source)
         found = self._sets.get(key)
         if found is None:
@@ -210,13 +216,13 @@ class KeySets:
         return found
 
     def release(self, held: KeySet) -> None:
-        """Release what `hold` has returned."""
+        """Release a key set returned by `hold`."""
         held.holders -= 1
         if not held.holders:
             held.end()
             self._sets = {key: one for key, one in self._sets.items() if one is not held}
 
     async def close(self) -> None:
-        """Follow nothing any more."""
+        """Stop watching all key sets."""
         self._sets.clear()
         await self._tasks.close()

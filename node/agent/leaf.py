@@ -1,9 +1,10 @@
-"""Leaf certificates of this node's services. Their private keys are made here, and given only to sidecars of this
-host.
+"""Leaf certificates of this node's services.
 
-A leaf is renewed at two thirds of its lifetime, with jitter that spreads the renewals of many agents, and when the
-active root changes. While no new leaf can be signed, the old one stays in use. Leaves are saved in the agent's
-directory with mode 0600.
+Private keys are generated here and given only to this host's sidecars. Leaves are saved in the agent's directory with
+mode 0600.
+
+A leaf is renewed at two thirds of its lifetime, with jitter to spread the load on the CA, and when the active root
+changes. If renewal fails, the old leaf stays in use.
 """
 
 from __future__ import annotations
@@ -33,17 +34,17 @@ log = logging.getLogger("lictor.agent.leaf")
 
 RENEW_AT = 2 / 3
 RENEW_JITTER = 0.05
-"""Share of the lifetime by which the moment of renewal is spread."""
+"""Renewal jitter, as a fraction of the lifetime."""
 ROTATION_SPREAD_S = 2.0
-"""After a change of root a node's leaves are renewed over this time."""
+"""After a root rotation, a node's renewals are spread over this period."""
 RETRY_MIN_S, RETRY_MAX_S = 1.0, 30.0
 CLOCK_CHECK_S = 60.0
 """How often a leaf's validity is compared with the clock."""
 ROOTS_WAIT_S = 5.0
 ENTRIES_MAX = 4096
-"""Most leaves of one agent: each costs a key, a signature of the certificate authority and renewals."""
+"""Maximum leaves per agent. Each costs a key, a CA signature and periodic renewals."""
 IDLE_S = 3 * 24 * 3600.0
-"""A leaf that nobody has asked for this long is no longer renewed."""
+"""A leaf that has not been requested for this long is no longer renewed."""
 
 
 class LeafEntry(Followed):
@@ -54,28 +55,28 @@ class LeafEntry(Followed):
         self.service, self.instance = service, instance
         self.leaf: Leaf | None = None
         self.token = ""
-        """Secret of the token that the leaf was last asked for with."""
+        """Secret of the ACL token that last requested the leaf."""
         self.error: NodeError | None = None
         """Why there is no leaf (yet), or why it could not be renewed."""
         self.hosts: frozenset[str] = frozenset()
-        """What the leaf must name beside the service, as clients outside of the mesh ask for it."""
+        """Additional SANs that the leaf needs, for clients outside the mesh."""
         self.named: frozenset[str] = frozenset()
-        """Such names in the leaf that there is."""
+        """The additional SANs of the current leaf."""
         self.holders = 0
         self.used_at = 0.0
         """Loop time of its last use."""
         self.due = asyncio.Event()
-        """Set when the leaf must be looked at again."""
+        """Set when the leaf must be checked again."""
 
     @property
     def names_hosts(self) -> bool:
-        """Whether there is a leaf that names all of ``hosts``."""
+        """Whether there is a leaf that covers all of ``hosts``."""
         return self.leaf is not None and self.hosts <= self.named
 
     async def wait(self, min_index: int, timeout_s: float) -> Leaf:
-        """Return the leaf once its index exceeds ``min_index``, or the one there is when the time has passed.
+        """Return the leaf once its index exceeds ``min_index``, or the current one after the timeout.
 
-        Raises :class:`node.errors.NodeError` when there is none.
+        Raises :class:`node.errors.NodeError` if there is none.
         """
 
         def decided() -> bool:
@@ -107,7 +108,7 @@ class LeafManager:
         self._tasks = Tasks("leaves")
 
     async def start(self) -> None:
-        """Follow the root certificates."""
+        """Start watching the root certificates."""
         self._roots = self._views.hold("connect.roots")
 
     async def stop(self) -> None:
@@ -125,11 +126,14 @@ class LeafManager:
         found = self._entries.get(key)
         if found is None:
             if len(self._entries) >= ENTRIES_MAX:
-                raise Busy(f"this agent keeps {ENTRIES_MAX} leaf certificates already: ask for fewer services here")
+                raise Busy(
+                    f"this agent has reached its limit of {ENTRIES_MAX} leaf certificates; request fewer services "
+                    "from it"
+                )
             if not is_portable(service):
                 log.warning(
-                    "the SPIFFE id of %r has characters that the standard does not allow: programs other than Lictor"
-                    " and Consul may refuse it. A name of letters, digits, '.', '-' and '_' fits everywhere",
+                    "the SPIFFE ID of %r has characters that the standard does not allow, so software other than "
+                    "Lictor and Consul may reject it; use only letters, digits, '.', '-' and '_' in service names",
                     service,
                 )
             found = self._entries[key] = LeafEntry(service, instance)
@@ -139,14 +143,14 @@ class LeafManager:
         return found
 
     def name_hosts(self, entry: LeafEntry, hosts: frozenset[str]) -> None:
-        """Ask for a leaf that names these hosts too, if the present one does not."""
+        """Request a leaf that also covers these hosts, unless the current one does."""
         if entry.hosts != hosts:
             entry.hosts = hosts
             if not entry.names_hosts:
                 entry.due.set()
 
     def known(self, service: str, instance: str = "") -> Leaf | None:
-        """Return a leaf if there is one, without asking for it."""
+        """Return the current leaf, if any, without requesting one."""
         found = self._entries.get((service, instance))
         return found.leaf if found is not None else None
 
@@ -168,38 +172,38 @@ class LeafManager:
                 pause_s = min(pause_s * 2, RETRY_MAX_S)
                 continue
             pause_s = RETRY_MIN_S
-            # Looked at now and then, because a clock may be set back meanwhile.
+            # Check periodically, because the clock may be set back.
             await set_in_time(entry.due, min(max(self._renew_in_s(leaf), 0.5), CLOCK_CHECK_S))
-            if not self._fits(leaf):
+            if not self._is_current(leaf):
                 await asyncio.sleep(random.uniform(0.0, ROTATION_SPREAD_S))
         del self._entries[entry.service, entry.instance]
 
     async def _usable(self, entry: LeafEntry) -> Leaf | None:
-        """Return the leaf, a new one if that is due; None while there is none that can be used."""
-        if entry.leaf is None:  # looked for again while none can be signed: it may not have been readable before
+        """Return the leaf, renewing it first if that is due; None while there is no usable one."""
+        if entry.leaf is None:  # retried while signing fails: the file may have been unreadable earlier
             saved = await asyncio.to_thread(self._load, (entry.service, entry.instance))
-            if saved is not None and self._fits(saved):
+            if saved is not None and self._is_current(saved):
                 entry.leaf, entry.named = saved, _keys().hosts_of(saved.cert_pem)
                 entry.notify()
         leaf = entry.leaf
-        if leaf is None or not (entry.names_hosts and self._fits(leaf) and self._renew_in_s(leaf) > 0):
+        if leaf is None or not (entry.names_hosts and self._is_current(leaf) and self._renew_in_s(leaf) > 0):
             try:
                 leaf = await self._renew(entry)
             except NodeError as error:
                 entry.error = error
                 entry.notify()
-                log.warning("no new leaf for %s %s: %s", entry.service, entry.instance, error)
+                log.warning("cannot get a new leaf certificate for %s %s: %s", entry.service, entry.instance, error)
                 return None
         if (early_s := self._valid_in_s(leaf)) > 0:
             log.warning(
-                "the new leaf of %s %s is valid in %.0f s only: the clocks of this host and of the server differ;"
-                " another one is requested until they agree",
+                "the new leaf certificate of %s %s is not valid for another %.0f s, because the clocks of this "
+                "host and the server differ; retrying until they agree",
                 entry.service,
                 entry.instance,
                 early_s,
             )
             return None
-        # One that lacks hosts is from a server that does not know the gateway's entry yet.
+        # If hosts are missing, the signing server has not seen the gateway's entry yet.
         return leaf if entry.names_hosts else None
 
     async def _renew(self, entry: LeafEntry) -> Leaf:
@@ -217,7 +221,7 @@ class LeafManager:
             await asyncio.to_thread(write_private, path, msgspec.json.encode((entry.service, entry.instance, leaf)))
         except OSError as error:
             # The file is needed only after a restart: a full disk must not prevent a renewal.
-            log.warning("the leaf of %s %s cannot be saved: %s", entry.service, entry.instance, error)
+            log.warning("cannot save the leaf certificate of %s %s: %s", entry.service, entry.instance, error)
         entry.leaf, entry.named, entry.error = leaf, keys.hosts_of(chain), None
         entry.notify()
         return leaf
@@ -237,11 +241,11 @@ class LeafManager:
         except FileNotFoundError:
             return None
         except (OSError, msgspec.DecodeError) as error:
-            log.warning("the saved leaf of %s %s cannot be used, a new one is made: %s", *key, error)
+            log.warning("cannot load the saved leaf certificate of %s %s, requesting a new one: %s", *key, error)
             return None
         return leaf if (service, instance) == key else None
 
-    def _fits(self, leaf: Leaf) -> bool:
+    def _is_current(self, leaf: Leaf) -> bool:
         """Whether the leaf is valid now and signed by the active root, if that is known."""
         if utc_now() >= _time(leaf.valid_before) or self._valid_in_s(leaf) > 0:
             return False
@@ -263,7 +267,7 @@ class LeafManager:
 
 
 def _keys() -> ModuleType:
-    """Return the module that makes and reads certificates, imported with the first leaf."""
+    """Return the module that creates and parses certificates, importing it on first use."""
     return importlib.import_module("node.agent.leaf_keys")
 
 

@@ -1,6 +1,6 @@
-"""Keys, signing requests and certificates of leaves. Pure but for the keys' randomness.
+"""Keys, CSRs and certificates of leaves. Pure, except for key generation.
 
-:mod:`node.agent.leaf` imports this module with the first leaf: the package cryptography takes 7 MiB, which an agent
+:mod:`node.agent.leaf` imports this module on first use, because the cryptography package takes 7 MiB that an agent
 without sidecars never needs.
 """
 
@@ -19,7 +19,7 @@ from raftstate.model.times import time_of
 
 
 def make_request(wanted: SpiffeId, instance: str) -> tuple[str, str]:
-    """Make a P-256 key and a signing request for it; returns both in PEM."""
+    """Generate a P-256 key and a CSR for it. Return both in PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = [x509.NameAttribute(NameOID.COMMON_NAME, wanted.service[:64])]
     if instance:
@@ -36,13 +36,13 @@ def make_request(wanted: SpiffeId, instance: str) -> tuple[str, str]:
 
 
 def make_leaf(service: str, chain_pem: str, key_pem: str, index: int, create_index: int) -> Leaf:
-    """Return the leaf that a signed chain and its key make. Raises NodeError when the chain is not one."""
+    """Build a leaf from a signed chain and its key. Raises NodeError if the chain is invalid."""
     try:
         certificate = x509.load_pem_x509_certificates(chain_pem.encode())[0]
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uri = names.get_values_for_type(x509.UniformResourceIdentifier)[0]
     except (ValueError, IndexError, x509.ExtensionNotFound) as error:
-        raise NodeError(f"the certificate authority answered with something that is no leaf: {error}") from error
+        raise NodeError(f"the CA returned an invalid leaf certificate: {error}") from error
     serial = f"{certificate.serial_number:x}"
     serial = serial if len(serial) % 2 == 0 else "0" + serial
     return Leaf(
@@ -59,7 +59,7 @@ def make_leaf(service: str, chain_pem: str, key_pem: str, index: int, create_ind
 
 
 def hosts_of(leaf_pem: str) -> frozenset[str]:
-    """Return the host names, patterns and IP addresses that a leaf names; none if it is no leaf."""
+    """Return a leaf's DNS names, wildcards and IP addresses; empty if it cannot be parsed."""
     try:
         certificate = x509.load_pem_x509_certificates(leaf_pem.encode())[0]
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

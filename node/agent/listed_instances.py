@@ -1,12 +1,11 @@
-"""The instances in a view of a service's health, as sidecars get them. Each is converted once for each change of
-it."""
+"""Converts the instances in a service health view to endpoints for sidecars, once per change."""
 
 from __future__ import annotations
 
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from node.agent.traffic import endpoint_of, place_of, protocol_of, selector
+from node.agent.traffic import endpoint_of, endpoint_sort_key, protocol_of, selector
 from node.agent.views import View
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.plan import Target
@@ -17,20 +16,20 @@ EVERYONE = Target("", "")
 
 
 class _Listed(NamedTuple):
-    """An instance with what it is sorted and found by, made once for each change of it."""
+    """A converted instance, with its sort and lookup keys."""
 
-    place: tuple[str, str, int]
+    sort_key: tuple[str, str, int]
     key: Key
     endpoint: Endpoint
     protocol: str | None
-    """What it has registered; None for one without a sidecar."""
+    """The registered protocol; None if the instance has no sidecar."""
 
 
-_place, _key, _endpoint, _protocol = map(itemgetter, range(4))
+_sort_key, _key, _endpoint, _protocol = map(itemgetter, range(4))
 
 
 def _instances(view: View, target: Target = EVERYONE) -> list[_Listed]:
-    """Return the instances in a view that belong to a target. One that has not changed is the same object as before.
+    """Return the instances in a view that belong to a target. Unchanged instances keep their object identity.
 
     Raises :class:`raftstate.model.filter.BadFilter`.
     """
@@ -42,17 +41,17 @@ def _instances(view: View, target: Target = EVERYONE) -> list[_Listed]:
         if not belongs(rows[key]):
             return None
         protocol = protocol_of(proxy.config) if proxy is not None else None
-        return _Listed(place_of(endpoint), key_of(endpoint), endpoint, protocol)
+        return _Listed(endpoint_sort_key(endpoint), key_of(endpoint), endpoint, protocol)
 
     name = ("instances", target.filter, target.only_passing)
     return view.memo(name, lambda: [one for one in view.mapped(name, listed).values() if one is not None])
 
 
 def endpoints_in(view: View, target: Target = EVERYONE) -> tuple[Endpoint, ...]:
-    """Return the instances of a target in the order in which sidecars get them. Raises as `_instances`."""
+    """Return a target's endpoints in the order in which they are sent to sidecars. Raises BadFilter."""
     return view.memo(
         ("endpoints", target.filter, target.only_passing),
-        lambda: tuple(map(_endpoint, sorted(_instances(view, target), key=_place))),
+        lambda: tuple(map(_endpoint, sorted(_instances(view, target), key=_sort_key))),
     )
 
 
@@ -68,5 +67,5 @@ def instances_by_key(view: View) -> Instances:
 
 def registered_protocol(view: View) -> str:
     """Return the protocol that all instances of an upstream have registered, or ``""``."""
-    said = view.memo("protocols", lambda: set(map(_protocol, _instances(view))) - {None})
-    return str(*said) if len(said) == 1 else ""
+    protocols = view.memo("protocols", lambda: set(map(_protocol, _instances(view))) - {None})
+    return str(*protocols) if len(protocols) == 1 else ""

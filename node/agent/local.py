@@ -29,18 +29,18 @@ NODE_ITEM: Item = ("node", "")
 
 
 class Brought(msgspec.Struct, frozen=True):
-    """What a sidecar's process has registered itself as. It does so again whenever it reaches the agent anew."""
+    """Who registered a sidecar. Its process registers it again each time it reconnects to the agent."""
 
     digest: str = ""
-    """Of the definition that it brought; empty for a service that no sidecar has registered."""
+    """Digest of the definition that the process sent; empty if no sidecar process registered the service."""
     overruled: bool = False
-    """Whether somebody has registered the sidecar otherwise since: that holds from then on."""
+    """Whether someone else has since registered the sidecar differently. That registration takes precedence."""
     declared: bool = False
-    """Whether somebody else had registered the sidecar before its process did."""
+    """Whether someone else registered the sidecar before its process did."""
 
     @property
     def is_declared(self) -> bool:
-        """Whether the registration belongs to somebody else than the sidecar's process."""
+        """Whether the registration is owned by someone other than the sidecar's process."""
         return self.declared or self.overruled or not self.digest
 
 
@@ -65,11 +65,11 @@ class LocalCheck:
     definition: CheckDefinition
     row: Check
     critical_since: float | None = None
-    """Loop time since which its results are critical; None while they are not, and before the first."""
+    """Loop time at which the check became critical; None if it is not critical or has not run."""
     own_file: bool = field(default=False)
     """Whether it was registered on its own rather than with its service."""
     not_run: bool = field(default=False)
-    """Loaded from a file and not run since: the status in the catalog still holds."""
+    """Loaded from disk and not run since, so the status in the catalog still applies."""
 
 
 class LocalState:
@@ -86,7 +86,7 @@ class LocalState:
         self._listeners: list[Callable[[Item], None]] = []
 
     def listen(self, listener: Callable[[Item], None]) -> Callable[[], None]:
-        """Call ``listener`` with each changed item; return how to stop."""
+        """Call ``listener`` with each changed item. Return a function that unsubscribes it."""
         self._listeners.append(listener)
         return lambda: self._listeners.remove(listener)
 
@@ -113,7 +113,7 @@ class LocalState:
         return dropped
 
     def gateway_of(self, row: ServiceInstance) -> LocalService | None:
-        """Return the gateway whose process registers a row beside it; None for all other rows."""
+        """Return the gateway if this row is the proxy registration of its process; otherwise None."""
         found = self.services.get(row.proxy.destination_service_id) if row.proxy is not None else None
         return found if found is not None and serves_gateway(row, found.row.kind, found.row.service) else None
 
@@ -154,9 +154,9 @@ class LocalState:
             check.critical_since = None
         elif check.critical_since is None:
             check.critical_since = now
-        return self._show(check, status, output)
+        return self._update_row(check, status, output)
 
-    def _show(self, check: LocalCheck, status: str, output: str) -> bool:
+    def _update_row(self, check: LocalCheck, status: str, output: str) -> bool:
         row = check.row
         if row.status == status and row.output == output:
             return False
@@ -167,15 +167,15 @@ class LocalState:
         return False
 
     def adopt(self, held: Mapping[str, Check]) -> None:
-        """Take the status in the catalog for checks that have not run since they were loaded.
+        """Adopt the catalog's status for checks that have not run since they were loaded.
 
-        Otherwise every service would be critical after a restart of the agent, until its checks have run.
+        Otherwise every service would be critical after an agent restart, until its checks have run.
         """
         for check_id, check in self.checks.items():
             row = held.get(check_id)
             if check.not_run and row is not None and row.service_id == check.row.service_id:
                 check.not_run = False
-                self._show(check, row.status, row.output)
+                self._update_row(check, row.status, row.output)
 
     def set_tags(self, service_id: str, tags: tuple[str, ...]) -> None:
         """Set tags that were changed in the catalog (EnableTagOverride)."""

@@ -1,7 +1,7 @@
-"""The agent's reports to its server: the calls and the state of its sidecars.
+"""The agent's reports to its server about the traffic and state of its sidecars.
 
-The server answers a report when the next one is due: after seconds while somebody looks, else rarely. So it takes no
-further message to tell all agents at once that somebody begins to look.
+The server delays its response until the next report is due: seconds while a user is watching, and much longer
+otherwise. When a user starts watching, the pending responses notify all agents at once, without an extra message.
 """
 
 from __future__ import annotations
@@ -44,12 +44,12 @@ log = logging.getLogger("lictor.agent")
 
 RETRY_S = 2.0
 UNKNOWN_RETRY_S = 60.0
-"""Pause after a server has refused a report: servers of older releases take none."""
+"""Delay after a server rejects a report. Servers of older releases do not accept them."""
 CALLS_EVERY_S = 0.1
 
 
 class MeshReports:
-    """Reports of one agent."""
+    """Sends one agent's reports."""
 
     def __init__(
         self, backend: Backend, local: LocalState, leaves: LeafManager, traffic: TrafficReports, probes: SidecarProbes
@@ -58,10 +58,10 @@ class MeshReports:
         self._traffic, self._probes = traffic, probes
         self._calls: deque[TappedCall] = deque(maxlen=CALLS_MAX)
         self._called = asyncio.Event()
-        self._tasks = Tasks("trial calls")
+        self._tasks = Tasks("probes")
         self._since = time.time()
         self._extra: asyncio.Task[None] | None = None
-        self._looked_at = False
+        self._watched = False
         traffic.on_calls, traffic.on_failure = self._take, self._report_now
 
     async def run(self) -> None:
@@ -71,47 +71,46 @@ class MeshReports:
                 await self._report()
             except (BadRequest, Refused, msgspec.ValidationError) as error:
                 self._traffic.watch(Watch(REPORT_EVERY_S))
-                log.debug("agent: the server takes no traffic reports: %s", error)
+                log.debug("agent: the server does not accept traffic reports: %s", error)
                 await asyncio.sleep(UNKNOWN_RETRY_S)
             except NodeError as error:
-                self._traffic.watch(Watch(REPORT_EVERY_S))  # nobody gets what was asked for
-                log.debug("agent: the traffic report is sent again: %s", error)
+                self._traffic.watch(Watch(REPORT_EVERY_S))  # the watcher cannot receive reports now
+                log.debug("agent: cannot send the traffic report, retrying: %s", error)
                 await asyncio.sleep(RETRY_S)
 
     async def _report(self) -> None:
-        """Report, and do what the answer asks for. Raises NodeError, msgspec.ValidationError."""
+        """Send a report and apply the response's instructions. Raises NodeError, msgspec.ValidationError."""
         answer = await self._backend.operator(REPORT, {"report": to_msgpack(self.report())})
         wanted = msgspec.convert(answer, Wanted)
-        self._looked_at = wanted.every_s < REPORT_EVERY_S
+        self._watched = wanted.every_s < REPORT_EVERY_S
         self._traffic.watch(Watch(wanted.every_s, wanted.taps))
         for trial in wanted.trials:
             self._tasks.spawn(self._try(trial))
 
     def _report_now(self) -> None:
-        """Send a further report if somebody looks. Its answer, too, comes when the next one is due: there is one at a
-        time."""
+        """Send an extra report if a user is watching. Its response is delayed too, so at most one is in flight."""
 
         async def report() -> None:
-            with contextlib.suppress(NodeError, msgspec.ValidationError):  # the next one follows
+            with contextlib.suppress(NodeError, msgspec.ValidationError):  # the next regular report follows
                 await self._report()
 
-        if self._looked_at and (self._extra is None or self._extra.done()):
+        if self._watched and (self._extra is None or self._extra.done()):
             self._extra = self._tasks.spawn(report())
 
     async def make_trials(self, request: TrialRequest) -> tuple[ProbeResult, ...]:
-        """Return what becomes of calls from an instance of this host to others. Raises NodeError."""
+        """Probe other instances from an instance on this host, and return the results. Raises NodeError."""
         return await make_trials(self._backend, self._leaves, self._probes, request)
 
     async def _try(self, request: TrialRequest) -> None:
-        """Make trial calls for somebody who asks why calls fail."""
+        """Run the probes that `lictor why` requested, and report the results."""
         try:
             tried = await self.make_trials(request)
             await self._backend.operator(TRIED, {"reply": to_msgpack(TrialReply(request.id, tried))})
         except NodeError as error:
-            log.debug("agent: the outcome of trial calls is lost: %s", error)
+            log.debug("agent: cannot report probe results: %s", error)
 
     async def stop(self) -> None:
-        """End the trial calls that are under way."""
+        """Cancel the probes in flight."""
         await self._tasks.close()
 
     def _take(self, calls: Sequence[TappedCall]) -> None:
@@ -119,7 +118,7 @@ class MeshReports:
         self._called.set()
 
     async def pass_calls(self) -> None:
-        """Pass on the calls that somebody wants to see, until cancelled."""
+        """Forward tapped calls to the server, until cancelled."""
         while True:
             await self._called.wait()
             self._called.clear()
@@ -128,7 +127,7 @@ class MeshReports:
             try:
                 await self._backend.operator(CALLS, {"calls": to_msgpack(calls)})
             except NodeError as error:
-                log.debug("agent: calls that somebody wants to see are lost: %s", error)
+                log.debug("agent: cannot forward tapped calls: %s", error)
             await asyncio.sleep(CALLS_EVERY_S)
 
     def report(self) -> AgentTraffic:
@@ -143,7 +142,7 @@ class MeshReports:
             if service.row.kind != KIND_CONNECT_PROXY or proxy is None:
                 continue
             name, instance = proxy.destination_service_name, proxy.destination_service_id
-            # Its alias check is about the app.
+            # The alias check reflects the app, not the sidecar.
             checks = [check.row for check in self._local.checks_of(sidecar_id) if check.row.type != "alias"]
             leaf = self._leaves.known(name, instance)
             trouble = next((row.output for row in checks if row.status != PASSING), "")

@@ -12,7 +12,7 @@ class AgentOptions:
 
     node: str
     address: str
-    """How others reach this node."""
+    """The advertise address."""
     data_dir: Path
     """The agent keeps its files in ``agent/`` below it."""
     datacenter: str = "dc1"
@@ -25,27 +25,26 @@ class AgentOptions:
     dns_addresses: tuple[str, ...] = ()
     """IP addresses at which DNS is served."""
     grpc_port: int = 0
-    """Where Envoys of this host get their configuration; 0: nowhere."""
+    """The plaintext xDS port for this host's Envoys; 0 disables it."""
     grpc_tls_port: int = 0
-    """The same by TLS."""
+    """The xDS port with TLS."""
     default_allow: bool = False
     """Whether a call that no intention matches is allowed (``default_intention_policy``)."""
     enable_script_checks: bool = False
     external_checks: str = "on"
-    """Whether this agent checks external nodes, as `NodeConfig` has it."""
+    """Whether this agent checks external nodes; see `NodeConfig`."""
     configured_scripts: frozenset[tuple[str, ...]] = frozenset()
-    """Commands of checks that stand in the agent's own configuration: these may run in any case."""
+    """Commands of the checks in the agent's own configuration files, which are always allowed to run."""
     sync_interval_s: float = 60.0
     """Period of the full comparison with the catalog; jittered."""
     register_wait_s: float = 5.0
     """How long a registration waits for the catalog before it is left to anti-entropy."""
     heartbeat_s: float = 3.0
-    """Period of the empty lines on a sidecar's stream."""
+    """Interval between heartbeats on a sidecar's stream."""
     sidecar_silence_s: float = 10.0
-    """A sidecar that has not acknowledged its lines for this long counts as stopped: its check is critical until it
-    does."""
+    """A sidecar that sends no acknowledgement for this long is considered hung, and its check becomes critical."""
     sidecar_grace_s: float = 10.0
-    """How long after a start of the agent a sidecar may take to connect again before its check turns critical."""
+    """How long a sidecar has to reconnect after the agent starts, before its check becomes critical."""
     cache_after_s: float = 3.0
     """How long after its start the agent waits for a leader before sidecars start from the cache on disk."""
     cache_keep_s: float = 60.0

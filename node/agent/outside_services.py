@@ -1,4 +1,4 @@
-"""The services outside of the mesh to which a terminating gateway leads calls, built from views of the catalog."""
+"""The external services of a terminating gateway, built from views of the catalog."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Entry = Mapping[str, Any]
 
 
 class _Views(NamedTuple):
-    """What is followed for one service."""
+    """The views of one service."""
 
     instances: View
     defaults: View
@@ -33,7 +33,7 @@ class _Views(NamedTuple):
 
 
 class OutsideServices:
-    """Follows the services of one gateway's entry. Only those whose views have changed are built again."""
+    """Watches the services in one gateway's entry, and rebuilds only those whose views have changed."""
 
     def __init__(self, gateway: str, held: HeldViews) -> None:
         self._held = held
@@ -41,7 +41,7 @@ class OutsideServices:
         self._agents, self._nodes = held.hold("health.agents"), held.hold("catalog.nodes")
         self._linked: dict[str, GatewayLink] = {}
         self._views: dict[str, tuple[_Views, list[Callable[[], None]]]] = {}
-        """By service, with how to stop listening to each view."""
+        """By service, with the function that unsubscribes from each view."""
         self._stale: set[str] = set()
         self._everyone: Entry | None = None
         self._built: dict[str, ExternalService] = {}
@@ -50,7 +50,7 @@ class OutsideServices:
         self._hosts_are_current: Callable[[], bool] = lambda: False
 
     def hosts(self) -> tuple[str, ...] | None:
-        """Return the addresses of the mesh's hosts, which have agents; None while they are not known."""
+        """Return the addresses of the mesh's hosts (nodes with an agent); None until they are known."""
         if not (self._agents.known and self._nodes.known):
             return None
         if not self._hosts_are_current():
@@ -67,7 +67,7 @@ class OutsideServices:
         return self._links.known and service in self._links.by_key(GatewayLink)
 
     def services(self, everyone: Entry | None, rules: RequestRules) -> tuple[ExternalService, ...] | None:
-        """Return the services by name; None while something is not known. ``everyone``: the ``proxy-defaults``."""
+        """Return the services sorted by name; None until all are known. ``everyone`` is ``proxy-defaults``."""
         if not self._links.known:
             return None
         self._follow(self._links.by_key(GatewayLink))
@@ -86,7 +86,7 @@ class OutsideServices:
         return self._services
 
     def close(self) -> None:
-        """Stop following the services."""
+        """Stop watching the services."""
         self._follow({})
 
     def _build(self, name: str, rules: RequestRules) -> ExternalService:
@@ -126,14 +126,16 @@ class OutsideServices:
 
 
 def without_gateways(upstream: SidecarUpstream) -> SidecarUpstream:
-    """Return an upstream for a sidecar that can't call by gateways: an Envoy, or one of an older release. Such a one
-    gets an error where a service is outside."""
+    """Adapt an upstream for a proxy that cannot use terminating gateways: Envoy, or an older sidecar.
+
+    If the upstream includes an external service, it is replaced by an error.
+    """
     instances = itertools.chain(upstream.endpoints, *upstream.targets.values())
     if (found := next((one for one in instances if one.gateway), None)) is None:
         return upstream
     text = (
-        f"{found.service} is outside of the mesh, and only a sidecar of Lictor's, of this release, can call it by the"
-        f" gateway {found.gateway}: restart the sidecar, or run one in place of the Envoy"
+        f"{found.service} is an external service, and only a current Lictor sidecar can reach it through the "
+        f"terminating gateway {found.gateway}; restart an older sidecar, or replace Envoy with a Lictor sidecar"
     )
     return msgspec.structs.replace(upstream, error=text, endpoints=(), plan=None, targets={})
 
@@ -145,7 +147,7 @@ def service_of(
     intentions: tuple[Intention, ...],
     everyone: Entry | None,
 ) -> ExternalService:
-    """Return a service as its gateway needs it."""
+    """Return the gateway's configuration for one external service."""
     protocol = default_protocol(defaults, everyone) or "tcp"
     places, named = places_of(instances, defaults), place_of(defaults)
     tls = tls_of(link, protocol, places)
@@ -163,8 +165,7 @@ def service_of(
 
 
 def places_of(instances: tuple[InstanceHealth, ...], defaults: Entry | None) -> tuple[ExternalEndpoint, ...]:
-    """Return where a service is: its registered instances that are healthy, or all of them if none is, and what its
-    ``Destination`` names."""
+    """Return a service's endpoints: its healthy instances (all, if none is healthy) and its ``Destination``."""
     known = [row for row in instances if row.service.kind == KIND_TYPICAL and row.service.port]
     healthy = [row for row in known if row.status() != CRITICAL]
     places = {ExternalEndpoint(row.dial_address(), row.service.port): None for row in healthy or known}
@@ -174,10 +175,10 @@ def places_of(instances: tuple[InstanceHealth, ...], defaults: Entry | None) -> 
 
 
 def tls_of(link: GatewayLink, protocol: str, places: tuple[ExternalEndpoint, ...]) -> ExternalTls | None:
-    """Return how the gateway speaks TLS to a service; None: what callers send goes on as it is.
+    """Return the TLS origination settings for a service; None to forward the caller's bytes unchanged.
 
-    It does where the entry has ``CAFile``, ``CertFile`` or ``SNI``, and where HTTP is spoken at port 443. Consul does
-    with a ``CAFile`` alone.
+    TLS is used if the entry has ``CAFile``, ``CertFile`` or ``SNI``, or for HTTP on port 443. Consul uses it only
+    with ``CAFile``.
     """
     by_port = protocol in HTTP_PROTOCOLS and any(place.port == HTTPS for place in places)
     if not (link.ca_file or link.cert_file or link.sni or by_port):

@@ -1,6 +1,6 @@
-"""The instances of the targets of one upstream's plan, kept current service by service.
+"""The instances of the targets in one upstream's plan, updated one service at a time.
 
-A gateway's plan may have thousands of targets. A change of one service is worked on for that service alone.
+A gateway's plan may have thousands of targets, so a change to one service recomputes only that service.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from raftstate.model.sidecar import Endpoint, Instances, by_key
 
 
 class PlanInstances:
-    """Follows the services that a plan routes to, and those with instances that it no longer routes to.
+    """Watches the services that a plan routes to, and those with instances that it recently routed to.
 
-    The dictionaries that it exposes are replaced, never changed, and keep the objects that have not changed.
+    The exposed dictionaries are replaced rather than mutated. Unchanged values keep their object identity.
     """
 
     def __init__(self, held: HeldViews) -> None:
@@ -31,7 +31,7 @@ class PlanInstances:
         self.endpoints: dict[str, tuple[Endpoint, ...]] = {}
         """By target."""
         self.targets: dict[str, Target] = {}
-        """The plan's, with the protocols that their instances have registered, which override those of entries."""
+        """The plan's targets. A protocol registered by their instances overrides the one from entries."""
         self._wanted: Mapping[str, Target] = {}
         self._by_service: dict[str, dict[str, Target]] = {}
         self._protocols: dict[str, str] = {}
@@ -58,11 +58,11 @@ class PlanInstances:
         return next(iter(self._bad_filters.values()), "")
 
     def prefetch(self, service: str) -> None:
-        """Follow a service before the plan is known that most likely routes to it."""
+        """Start watching a service that the plan will probably route to, before the plan is known."""
         self._hold(service)
 
     def follow(self, targets: Mapping[str, Target]) -> bool:
-        """Take a plan's targets and all changes of instances; return False while some are not known."""
+        """Apply a plan's targets and all instance changes. Return False while some instances are unknown."""
         self._want(targets)
         if not all(self._views[service][0].known for service in self._stale if service in self._by_service):
             return False
@@ -86,16 +86,16 @@ class PlanInstances:
         return True
 
     def remember(self, endpoints: Iterable[Endpoint]) -> None:
-        """Take the instances that the sidecar's calls used before its stream began."""
+        """Record the instances that the sidecar used before its stream opened."""
         self._departures.remember(endpoints)
         for service in self._departures.services:
             self._hold(service)
         self._followed = None
 
     def deregistered(self, *, routed: bool) -> tuple[Endpoint, ...]:
-        """Return the deregistered instances that calls once went to. ``routed``: whether they go to the targets now.
+        """Return the deregistered instances that previously received calls.
 
-        Services that are neither targets nor needed for this any more are released.
+        ``routed`` is whether calls currently go to the targets. Services that are no longer needed are released.
         """
         if self._followed is not routed:
             self._followed = routed
@@ -133,7 +133,7 @@ class PlanInstances:
 
     def _routed_to(self) -> Instances:
         if len(self._wanted) == 1 and not (only := next(iter(self._wanted.values()))).subset:
-            return self._registered[only.service]  # keyed already, which counts for thousands of instances
+            return self._registered[only.service]  # already keyed, which matters with thousands of instances
         return by_key(chain.from_iterable(self.endpoints.values()))
 
     def _hold(self, service: str) -> None:

@@ -44,5 +44,5 @@ class PlanView:
 
 def _typed(key: str, row: Any) -> Any:
     if isinstance(row, msgspec.Struct):
-        return row  # the server is this process
+        return row  # the server runs in this process
     return msgspec.convert(row, Plan if key == WHOLE else TABLES[key.partition(SEPARATOR)[0]])

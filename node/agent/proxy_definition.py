@@ -1,4 +1,4 @@
-"""The ``Proxy`` part of a service definition: the catalog's, and what concerns the agent of the host alone."""
+"""The ``Proxy`` part of a service definition: the catalog's fields, and those that only the agent uses."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class UpstreamDefinition(Upstream, frozen=True):
 
 
 class ProxyDefinition(ServiceProxy, frozen=True):
-    """What a sidecar stands in front of, what it dials, and which paths it exposes."""
+    """A sidecar's service, upstreams and exposed paths."""
 
     upstreams: tuple[UpstreamDefinition, ...] = ()
     expose: Expose = Expose()
@@ -30,11 +30,10 @@ class ProxyDefinition(ServiceProxy, frozen=True):
         return made_from(ServiceProxy, self, upstreams=tuple(made_from(Upstream, one) for one in self.upstreams))
 
     def problem(self) -> str:
-        """Return what is wrong with the mode, the upstreams or the exposed paths, or an empty text; of upstreams in
-        Consul's words."""
+        """Validate the mode, upstreams (with Consul's messages) and exposed paths. Return the error, or ``""``."""
         if self.mode not in ("", "direct"):
             return (
-                f"Proxy.Mode {self.mode[:80]!r} is not supported: there is no transparent proxy; name the upstreams"
+                f"Proxy.Mode {self.mode[:80]!r} is not supported: Lictor has no transparent proxy; list the upstreams"
             )
         if problem := self._upstream_problem():
             return problem
@@ -49,7 +48,7 @@ class ProxyDefinition(ServiceProxy, frozen=True):
             if one.destination_type.lower() not in ("", "service"):
                 problem = (
                     f"upstream {one.destination_name!r}: DestinationType {one.destination_type[:80]!r} is not "
-                    "supported: name a service, whose service-resolver may say where else calls go"
+                    "supported: name a service, and use its service-resolver for redirects and failover"
                 )
                 if not tolerated(f"{problem}. The name is used as a service name"):
                     return problem
@@ -65,12 +64,12 @@ class ProxyDefinition(ServiceProxy, frozen=True):
         return ""
 
     def with_ports_of(self, other: ProxyDefinition) -> ProxyDefinition:
-        """Return this with the local ports of ``other`` for the upstreams that have none: the sidecar chose them."""
+        """Return a copy with unset upstream ports taken from ``other``, where the sidecar chose them."""
         known = {one.label: one.local_bind_port for one in other.upstreams}
         return self.with_ports(known)
 
     def with_ports(self, known: Mapping[str, int]) -> ProxyDefinition:
-        """Return this with the local ports that are known by upstream, where an upstream has none."""
+        """Return a copy with unset upstream ports taken from ``known``, by upstream label."""
         upstreams = tuple(
             one if one.local_bind_port else msgspec.structs.replace(one, local_bind_port=known.get(one.label, 0))
             for one in self.upstreams
@@ -78,6 +77,6 @@ class ProxyDefinition(ServiceProxy, frozen=True):
         return self if upstreams == self.upstreams else msgspec.structs.replace(self, upstreams=upstreams)
 
     def foreign_datacenter(self, own: str) -> str:
-        """Return the datacenter of an upstream that leads to another one than ``own``, or an empty text."""
+        """Return the first upstream datacenter that differs from ``own``, or an empty string."""
         named = (one.datacenter for one in self.upstreams)
         return next((name for name in named if name.lower() not in ("", "default", own.lower())), "")

@@ -1,4 +1,4 @@
-"""Registrations of services and checks with the agent of their host: on its disk, in its state and in the catalog."""
+"""Registers services and checks with the local agent: on disk, in memory and in the catalog."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def unknown_check(check_id: str) -> Unknown:
 
 
 class Registrations:
-    """The registered services and checks of one agent. A change that the catalog refuses is taken back."""
+    """One agent's registered services and checks. A change that the catalog rejects is rolled back."""
 
     def __init__(
         self,
@@ -68,10 +68,10 @@ class Registrations:
         self._checks, self._streams, self._ttl_states = checks, streams, ttl_states
         self._changes: set[asyncio.Future[None]] = set()
         self._locks = WeakValueDictionary[str, asyncio.Lock]()
-        """By service id or check; one that nobody holds or waits for is gone."""
+        """By service ID or check. A lock is dropped when nothing holds it or waits for it."""
 
     def restore(self, services: Sequence[SavedService], checks: Sequence[SavedCheck]) -> None:
-        """Take the registrations that an earlier process of the agent has saved."""
+        """Restore the registrations that a previous agent process saved."""
         if self._options.is_server:
             services = [*services, SavedService(self._server_service())]
         for saved in services:
@@ -87,18 +87,19 @@ class Registrations:
                 self._streams.health.start_grace(check.definition.check_id)
 
     async def settle(self) -> None:
-        """Wait until the changes that are under way have ended."""
+        """Wait for the changes in flight to finish."""
         await asyncio.gather(*self._changes, return_exceptions=True)
 
     # Services
 
     async def register_service(self, definition: ServiceDefinition, *, replace_checks: bool = False) -> None:
-        """Register a service, and its sidecar if it asks for one.
+        """Register a service, and its sidecar if the definition has one.
 
-        Returns when it is on disk and in the catalog; after a while it returns without the catalog, which follows
-        later. Raises BadDefinition, or Refused when the catalog refuses it: then nothing has changed.
+        Returns once the service is on disk and in the catalog. If the catalog is slow, it returns after a timeout and
+        anti-entropy finishes the job. Raises BadDefinition, or Refused if the catalog rejects it; in both cases
+        nothing has changed.
         """
-        await self._to_the_end(self._register(definition, replace_checks))
+        await self._run_shielded(self._register(definition, replace_checks))
         log.debug("registered service %s (%s)", definition.name, definition.service_id())
 
     async def _register(self, definition: ServiceDefinition, replace_checks: bool) -> None:
@@ -124,9 +125,9 @@ class Registrations:
             raise
 
     async def register_sidecar(self, definition: ServiceDefinition, brought: Brought) -> None:
-        """Register a sidecar whose stream has begun. Raises as `register_service`."""
+        """Register a sidecar whose stream has opened. Raises the same errors as `register_service`."""
         self._require_valid(definition)
-        await self._to_the_end(self._register_one(definition, True, brought, STREAM_REGISTER_WAIT_S))
+        await self._run_shielded(self._register_one(definition, True, brought, STREAM_REGISTER_WAIT_S))
 
     async def _register_one(
         self,
@@ -135,7 +136,7 @@ class Registrations:
         brought: Brought | None = None,
         wait_s: float | None = None,
     ) -> None:
-        """``brought``: None where somebody else than the sidecar itself registers it."""
+        """``brought`` is None unless the sidecar is registering itself."""
         service_id = definition.service_id()
         async with self._lock(service_id):
             before = self._saved(service_id)
@@ -144,7 +145,7 @@ class Registrations:
             if definition.proxy is not None and before is not None and before.service.proxy is not None:
                 proxy = definition.proxy.with_ports_of(before.service.proxy)
                 definition = msgspec.structs.replace(definition, proxy=proxy)
-            # Whoever registers a connected sidecar anew, as Nomad does every 30 s, leaves it as healthy as it is.
+            # Re-registering a connected sidecar, as Nomad does every 30 s, does not change its health.
             given = msgspec.structs.replace(
                 definition, checks=self._streams.definitions.checks_of(service_id), check=None
             )
@@ -158,30 +159,30 @@ class Registrations:
             self._apply_service(saved)
             # Write to the disk and the catalog at the same time, and wait for both.
             saving = asyncio.ensure_future(self._store.save(service_id, saved))
-            refusal = await self._sync.settled(("service", service_id), self._wait_s(service_id, wait_s))
+            rejection = await self._sync.settled(("service", service_id), self._wait_s(service_id, wait_s))
             try:
                 await saving
             except OSError as error:
-                # The previous file is unharmed: files are replaced whole or not at all.
+                # The previous file is intact, because files are replaced atomically.
                 self._put_back(service_id, before)
-                raise NodeError(f"the registration cannot be saved: {error}; nothing has changed") from error
-            if isinstance(refusal, Refused):
+                raise NodeError(f"cannot save the registration: {error}; nothing has changed") from error
+            if isinstance(rejection, Refused):
                 await self._restore(service_id, before)
-                raise refusal
+                raise rejection
 
     async def deregister_service(self, service_id: str) -> None:
         """Deregister a service, its checks and its sidecar. Raises Unknown."""
         if service_id not in self._local.services or (service_id == SERVER_SERVICE and self._options.is_server):
             raise unknown_service(service_id)
-        await self._to_the_end(self._deregister(service_id))
+        await self._run_shielded(self._deregister(service_id))
 
     async def _deregister(self, service_id: str) -> None:
-        await self._withdraw(service_id)
+        await self._deregister_one(service_id)
         sidecar_id = service_id + SIDECAR_SUFFIX
         if sidecar_id in self._local.services:
-            await self._withdraw(sidecar_id)
+            await self._deregister_one(sidecar_id)
 
-    async def _withdraw(self, service_id: str) -> None:
+    async def _deregister_one(self, service_id: str) -> None:
         async with self._lock(service_id):
             await self._store.forget(SavedService, service_id)
             for check in self._local.checks_of(service_id):
@@ -242,7 +243,9 @@ class Registrations:
             raise BadDefinition(problem)
         own = self._options.datacenter
         if definition.proxy is not None and (named := definition.proxy.foreign_datacenter(own)):
-            raise BadDefinition(f"an upstream's Datacenter is {named[:80]!r}: there is one datacenter, {own!r}")
+            raise BadDefinition(
+                f"an upstream's Datacenter is {named[:80]!r}, but this cluster has only one datacenter, {own!r}"
+            )
         for check in definition.all_checks():
             self._require_valid_check(check)
 
@@ -252,14 +255,14 @@ class Registrations:
             raise BadDefinition(f"Invalid check: {problem}")
 
     def _sidecar_port(self, service_id: str) -> int:
-        """Return the sidecar's port: the one it has, else the first that no service and no program here has."""
+        """Return the sidecar's current port, or else the first one that is neither registered nor in use."""
         held = self._local.services.get(service_id + SIDECAR_SUFFIX)
         if held is not None and held.row.port:
             return held.row.port
         for port in range(self._options.sidecar_port_min, self._options.sidecar_port_max + 1):
             if not self._local.ports[port] and is_free("0.0.0.0", port):
                 return port
-        raise BadDefinition("no port is left for a sidecar: name one in Connect.SidecarService.Port")
+        raise BadDefinition("no free port is left for a sidecar; set one in Connect.SidecarService.Port")
 
     def _server_service(self) -> ServiceDefinition:
         return ServiceDefinition(
@@ -274,7 +277,7 @@ class Registrations:
             raise BadDefinition("Missing check name")
         definition = msgspec.structs.replace(definition, check_id=definition.check_id or definition.name)
         self._require_valid_check(definition)
-        await self._to_the_end(self._put_own_check(definition))
+        await self._run_shielded(self._put_own_check(definition))
 
     async def _put_own_check(self, definition: CheckDefinition) -> None:
         async with self._lock(self._owner_of(definition.service_id, definition.check_id)):
@@ -282,18 +285,18 @@ class Registrations:
                 raise Unknown(f'ServiceID "{definition.service_id}" does not exist')
             await self._store.save(definition.check_id, SavedCheck(definition))
             self._checks.add(self._local.put_check(definition, own_file=True))
-            refusal = await self._sync.settled(("check", definition.check_id), self._wait_s(definition.service_id))
-            if isinstance(refusal, Refused):
+            rejection = await self._sync.settled(("check", definition.check_id), self._wait_s(definition.service_id))
+            if isinstance(rejection, Refused):
                 await self._store.forget(SavedCheck, definition.check_id)
                 self._drop_check(definition.check_id)
-                raise refusal
+                raise rejection
 
     async def deregister_check(self, check_id: str) -> None:
         """Deregister a check. Raises Unknown."""
         self._check(check_id)
-        await self._to_the_end(self._withdraw_check(check_id))
+        await self._run_shielded(self._deregister_check(check_id))
 
-    async def _withdraw_check(self, check_id: str) -> None:
+    async def _deregister_check(self, check_id: str) -> None:
         async with self._lock(self._owner_of(self._check(check_id).row.service_id, check_id)):
             check = self._check(check_id)  # looked up again: it may have been removed while we waited for the lock
             if check.own_file:
@@ -306,7 +309,7 @@ class Registrations:
 
     @staticmethod
     def _owner_of(service_id: str, check_id: str) -> str:
-        """Return the lock for a change of a check: its service's, which is registered and removed with its checks."""
+        """Return the lock name for a check. A service's checks use its lock, because they are registered with it."""
         return service_id or f"check {check_id}"
 
     async def update_ttl(self, check_id: str, status: str, output: str) -> None:
@@ -339,7 +342,7 @@ class Registrations:
             service_id=service_id,
             status=CRITICAL,
         )
-        await self._to_the_end(self._put_own_check(check))
+        await self._run_shielded(self._put_own_check(check))
 
     def _check(self, check_id: str) -> LocalCheck:
         check = self._local.checks.get(check_id)
@@ -353,7 +356,7 @@ class Registrations:
         self._ttl_states.drop(check_id)
         self._local.drop_check(check_id)
 
-    async def _to_the_end(self, work: Coroutine[Any, Any, None]) -> None:
+    async def _run_shielded(self, work: Coroutine[Any, Any, None]) -> None:
         """Finish a change even if the request is cancelled halfway: file and memory must agree."""
         task = asyncio.ensure_future(work)
         self._changes.add(task)

@@ -1,6 +1,6 @@
-"""A node's change of name: what the catalog has under the old one goes along, and the certificate follows.
+"""Renames a node: its catalog rows move to the new name, and its certificate is reissued.
 
-The catalog knows a host by its node id. Until it has taken the new name, the node goes on under the old one.
+The catalog identifies a host by its node ID. The node keeps its old name until the catalog accepts the new one.
 """
 
 from __future__ import annotations
@@ -23,57 +23,61 @@ RETRY_MIN_S, RETRY_MAX_S = 0.5, 3.0
 
 
 class Certificate(Protocol):
-    """The certificate by which the servers know this node."""
+    """The certificate that identifies this node to the servers."""
 
     @property
     def has_old_name(self) -> bool:
-        """Whether it names the node as it was called before."""
+        """Whether the certificate has the node's previous name."""
 
     async def prepare(self) -> None:
-        """Get one with the new name. Raises NodeError, OSError."""
+        """Obtain a certificate with the new name. Raises NodeError, OSError."""
 
     async def change(self) -> None:
-        """Use the one with the new name from now on. Raises NodeError, OSError."""
+        """Switch to the new certificate. Raises NodeError, OSError."""
 
 
 class Renaming:
-    """Gives this node its configured name in the catalog, if that has it under another."""
+    """Renames this node in the catalog if its name there differs from the configured one."""
 
     def __init__(self, backend: Backend, node: str, node_id: Callable[[], str]) -> None:
         self._backend, self._node, self._node_id = backend, node, node_id
         self.certificate: Certificate | None = None
-        """None on a server, whose certificate names its id in raft and stays."""
+        """None on a server, whose certificate contains its Raft ID and does not change."""
         self.token: Callable[[], str] = lambda: ""
-        """Returns the secret that the change is made with where the certificate does not suffice."""
+        """Returns the ACL token secret to use if the certificate does not authorize the rename."""
         self.done = False
         self.known_as = ""
-        """The old name, while the catalog has the node under that."""
+        """The old name, while the catalog still uses it."""
         self._tasks = Tasks("renaming")
 
     @property
     def is_due(self) -> bool:
-        """Whether the certificate alone says that there is something to do."""
+        """Whether the certificate shows that a rename is needed."""
         return not self.done and self.certificate is not None and self.certificate.has_old_name
 
     def begin(self, then: Callable[[], None]) -> None:
-        """Do it, unless it is under way; ``then`` is called when the old name is known, and at the end."""
+        """Start the rename unless it is running. ``then`` is called once the old name is known, and at the end."""
         if not self.done and not len(self._tasks):
             self._tasks.spawn(self._keep_trying(then))
 
     async def stop(self) -> None:
-        """Leave the rest to the next start."""
+        """Cancel the rename. The next start resumes it."""
         await self._tasks.close()
 
     async def _keep_trying(self, then: Callable[[], None]) -> None:
-        said = ""
+        logged = ""
         while not self.done:
             try:
                 await self._rename(then)
                 self.done, self.known_as = True, ""
             except (NodeError, OSError) as error:
-                if said != str(error):
-                    said = str(error)
-                    log.warning("node %s keeps its old name in the cluster for now: %s", self._node, said)
+                if logged != str(error):
+                    logged = str(error)
+                    log.warning(
+                        "cannot rename this node to %s yet, so it keeps its old name in the cluster: %s",
+                        self._node,
+                        logged,
+                    )
                 await asyncio.sleep(random.uniform(RETRY_MIN_S, RETRY_MAX_S))
         then()
 
@@ -91,6 +95,6 @@ class Renaming:
         if known_as:
             with calling_with(self.token()):
                 (await self._backend.apply(RenameNode(known_as, self._node, id))).unwrap()
-            log.warning("node %s: the cluster knew this host as %s, and has its new name now", self._node, known_as)
+            log.warning("node %s: renamed in the cluster; its previous name was %s", self._node, known_as)
         if certificate is not None:
             await certificate.change()

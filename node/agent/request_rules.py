@@ -1,4 +1,4 @@
-"""The ``request-limits`` and ``request-tests`` entries of services, as an agent follows them."""
+"""The agent's views of ``request-limits`` and ``request-tests`` entries."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftstate.model.request_tests import RequestTests
 
 
 class RequestRules:
-    """Follows the entries of both kinds. There are few, so all sidecars of an agent share a view of each kind."""
+    """Watches both kinds. There are few such entries, so all sidecars of an agent share one view per kind."""
 
     def __init__(self, held: HeldViews) -> None:
         self._limits = held.hold("config.list", {"kind": REQUEST_LIMITS.name})
@@ -27,7 +27,7 @@ class RequestRules:
 
     @property
     def known(self) -> bool:
-        """Whether the entries, or that there are none, are known."""
+        """Whether both views have been received."""
         return self._limits.known and self._tests.known
 
     def changed_services(self) -> list[str]:
@@ -37,7 +37,7 @@ class RequestRules:
         return [key.partition(SEPARATOR)[2] for key in keys]
 
     def limits(self, service: str, defaults: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
-        """Return the limits on requests to a service; ``defaults``: its ``service-defaults``."""
+        """Return a service's rate limits. ``defaults`` is its ``service-defaults`` entry."""
         shared = [limits_of(service, msgspec.convert(one, LimitsEntry)) for one in _named(self._limits, service)]
         return (*rate_limits(defaults), *(one for one in shared if one.limits))
 
@@ -46,7 +46,7 @@ class RequestRules:
         return tuple(tests_of(service, msgspec.convert(one, TestsEntry)) for one in _named(self._tests, service))
 
     def copied_to(self, service: str, now: float) -> list[str]:
-        """Return the services that get copies of a service's requests. ``now``: seconds since the epoch."""
+        """Return the services that a service's requests are mirrored to. ``now`` is in seconds since the epoch."""
         tests = [one for one in self.tests(service) if now < one.until] if self._tests.known else []
         return sorted({mirror.service for one in tests for mirror in one.mirrors})
 

@@ -49,18 +49,18 @@ from raftstate.model.sidecar import (
 from raftstate.model.sidecar_changes import Accepts, Shortener
 
 ENVOY_HOLDER = "of Envoy"
-"""What the streams of Envoys are called in messages, where those of Lictor sidecars have a process id."""
+"""Stands in for the process ID in messages about an Envoy's stream."""
 EVERY_HOST = "0.0.0.0"
 FIRST_LINE_WAIT_S = 3.0
 """How long the first line waits for all sections; after that it is sent with those that are known."""
 
 DEMANDS_EVERY_S = 0.5
-"""How often a sidecar tells what is asked for of limits that it shares with others."""
+"""How often a sidecar reports its demand on shared rate limits."""
 
 
 @dataclass(frozen=True, slots=True)
 class StreamHolder:
-    """The process that has a sidecar's stream, named when a second one is refused."""
+    """The process that holds a sidecar's stream. It is named in the error when a second stream is rejected."""
 
     pid: str
     since: float
@@ -90,28 +90,30 @@ class SidecarFeed:
         key_sets: KeySets,
         gateway: str = "",
     ) -> None:
-        """``gateway``: for a gateway its kind. The upstreams of one for calls from outside are the listeners of its
-        entry; one for calls to services outside has none."""
+        """``gateway`` is the kind of gateway, or empty for a sidecar.
+
+        An API gateway's upstreams are the listeners in its entry. A terminating gateway has none.
+        """
         if row.proxy is None:
             raise ValueError("a sidecar's registration has a Proxy")
         self._options, self._leaves, self._row, self._proxy = options, leaves, row, row.proxy
         self._exposed, self._gateway = exposed, gateway
         self._listeners: GatewayListeners | None = None
         self._certificates: GatewayCertificates | None = None
-        self._outside: OutsideServices | None = None
+        self._external: OutsideServices | None = None
         self.watch: Watch | None = None
         """What the sidecar is asked to report; None for one that reports nothing."""
         self.takes_gateways = False
-        """Whether the sidecar can call services outside of the mesh, by gateways: one of an old release can't."""
+        """Whether the sidecar supports terminating gateways. Older releases do not."""
         self.is_older = False
-        """Whether it is a sidecar of an old release."""
+        """Whether the sidecar runs an older release."""
         self.accepts = Accepts.NONE
-        """Which changes the sidecar accepts in place of whole sections."""
+        """Which incremental updates the sidecar accepts instead of whole sections."""
         self._shortener = Shortener()
         self._shares: tuple[LimitShare, ...] = ()
-        """The sidecar's shares of limits that it has together with others."""
+        """The sidecar's shares of shared rate limits."""
         self._trials: list[ProbeRequest] = []
-        """Trial calls that the sidecar is still to be asked for."""
+        """Probe requests that have yet to be sent to the sidecar."""
         self._wake = asyncio.Event()
         self._closed = False
         self._registered = True
@@ -130,11 +132,11 @@ class SidecarFeed:
         def feed_of(upstream: Upstream) -> UpstreamFeed:
             return UpstreamFeed(upstream, self._identity, self._proxy.local_service_port, options, self._held)
 
-        self._registered_upstreams, self._copies = UpstreamSet(feed_of), UpstreamSet(feed_of)
-        """The services that get copies of the app's requests."""
+        self._registered_upstreams, self._mirrors = UpstreamSet(feed_of), UpstreamSet(feed_of)
+        """The targets of mirrored requests."""
         self._sources: View | None = None
-        """The intentions on the sidecar's own calls; held once an upstream is named by its port."""
-        # What `updates` holds:
+        """The intentions with this sidecar as their source; watched only if an upstream is specified by port."""
+        # Views that `updates` acquires:
         self._roots: View
         self._defaults: View
         self._everyone: View
@@ -148,42 +150,42 @@ class SidecarFeed:
 
     @property
     def mode(self) -> str:
-        """How the sidecar was told to take its intentions."""
+        """The intention mode that was sent to the sidecar."""
         return str(self._sent.get("mode", ENFORCE))
 
     @property
     def limits(self) -> tuple[RequestLimits, ...]:
-        """The limits of requests that the sidecar was sent; of a gateway also those of services outside."""
+        """The rate limits sent to the sidecar, including those of a gateway's external services."""
         found: tuple[RequestLimits, ...] = self._sent.get("limits", ())
         outside: tuple[ExternalService, ...] = self._sent.get("outside") or ()
         return (*found, *[limits for one in outside for limits in one.limits])
 
     @property
     def tests(self) -> tuple[RequestTests, ...]:
-        """What the sidecar was told to do to requests on purpose; of a gateway also to those for services outside."""
+        """The faults and mirrors sent to the sidecar, including those of a gateway's external services."""
         found: tuple[RequestTests, ...] = self._sent.get("tests", ())
         outside: tuple[ExternalService, ...] = self._sent.get("outside") or ()
         return (*found, *[tests for one in outside for tests in one.tests])
 
     @property
     def rules(self) -> str:
-        """The entries by which requests are limited, delayed, refused or copied now; empty if there are none."""
+        """The names of the entries that currently limit, delay, abort or mirror requests; empty if none do."""
         tests = [one.named for one in self.tests if time.time() < one.until]
         return " and ".join([*(one.named for one in self.limits), *tests])
 
     @property
     def older_trouble(self) -> str:
-        """What a sidecar of an old release does not do as it should; empty: all is well."""
+        """The configuration that a sidecar of an older release cannot apply; empty if there is none."""
         intentions: tuple[Intention, ...] = self._sent.get("intentions", ())
         asked = any(ALLOW_JWT in (one.action, *(each.action for each in one.permissions)) for one in intentions)
         found = (
-            self.rules and f"{self.rules}: not in force",
-            "requests that need a token are refused" if asked else "",
+            self.rules and f"{self.rules}: not applied",
+            "requests that require a JWT are rejected" if asked else "",
         )
         return "; ".join(filter(None, found))
 
     def tested(self, now: float) -> str:
-        """Return what is done to the service's requests on purpose, in words. ``now``: seconds since the epoch."""
+        """Describe the service's active faults and mirrors. ``now`` is in seconds since the epoch."""
         return "; ".join(filter(None, (one.words(now) for one in self.tests)))
 
     @property
@@ -192,11 +194,11 @@ class SidecarFeed:
         return self._version
 
     def is_present(self, applied: int) -> bool:
-        """Whether a sidecar in which the line with this version is in force has the present configuration."""
+        """Whether a sidecar that has applied this version has the current configuration."""
         return applied >= self._configured
 
     def follow(self, row: ServiceInstance, exposed: tuple[ExposedPath, ...]) -> None:
-        """Take a changed registration of the sidecar; it stands for the same instance as before."""
+        """Apply a changed registration. The sidecar still belongs to the same instance."""
         if row.proxy is not None:
             self._row, self._proxy, self._exposed = row, row.proxy, exposed
             self._wake.set()
@@ -206,18 +208,18 @@ class SidecarFeed:
         self._wake.set()
 
     def share(self, shares: tuple[LimitShare, ...]) -> None:
-        """Give the sidecar its shares of limits that it has together with others."""
+        """Send the sidecar its shares of shared rate limits."""
         if shares != self._shares:
             self._shares = shares
             self._wake.set()
 
     def ask(self, trial: ProbeRequest) -> None:
-        """Have the sidecar make trial calls."""
+        """Ask the sidecar to run probes."""
         self._trials.append(trial)
         self._wake.set()
 
     def close(self, *, deregistered: bool = False) -> None:
-        """End the stream. ``deregistered``: the sidecar's registration is removed, which the last line says."""
+        """End the stream. If ``deregistered``, the last line tells the sidecar that it was deregistered."""
         self._closed = True
         self._registered = self._registered and not deregistered
         self._wake.set()
@@ -242,14 +244,14 @@ class SidecarFeed:
         self._views.is_starting, self._takes_over = True, takes_over
 
     def remember(self, left: Mapping[str, Iterable[Endpoint]]) -> None:
-        """Take from the sidecar, by upstream, the instances that its calls used before this stream began."""
+        """Record the instances that the sidecar used before this stream opened, by upstream."""
         for upstream in self._upstreams:
             if endpoints := left.get(upstream.name):
                 upstream.remember(endpoints)
                 self._wake.set()
 
     def miss_keys(self, providers: Iterable[str]) -> None:
-        """Take from the sidecar of which providers it got tokens whose keys it does not know."""
+        """Refetch the JWKS of providers for which the sidecar received JWTs signed by unknown keys."""
         self._providers.miss(providers)
 
     async def updates(self) -> AsyncGenerator[SidecarUpdate, None]:
@@ -267,7 +269,7 @@ class SidecarFeed:
             self._revocations = self._held.hold("connect.revocations")
             self._trust = CallerTrustFeed(service, self._options.datacenter, self._held)
             if self._gateway == KIND_TERMINATING_GATEWAY:
-                self._outside = OutsideServices(service, self._held)
+                self._external = OutsideServices(service, self._held)
             elif self._gateway:
                 address = str(settings_of(self._proxy.config).get("bind_address") or EVERY_HOST)
                 certificates = self._certificates = GatewayCertificates(
@@ -310,7 +312,7 @@ class SidecarFeed:
                     continue
                 pause_s = self._options.heartbeat_s
                 if self.watch is not None:
-                    pause_s = min(pause_s, self.watch.every_s)  # reports come with the answers to our lines
+                    pause_s = min(pause_s, self.watch.every_s)  # reports arrive with the acknowledgements
                     if any(one.shared for one in self.limits):
                         pause_s = min(pause_s, DEMANDS_EVERY_S)
                 if not await set_in_time(self._wake, pause_s) and not self._closed:
@@ -321,7 +323,7 @@ class SidecarFeed:
             stop_leaf()
             leaf.holders -= 1
             self._providers.close()
-            for following in (*self._upstreams, self._outside):
+            for following in (*self._upstreams, self._external):
                 if following is not None:
                     following.close()
             self._held.release_all()
@@ -338,7 +340,7 @@ class SidecarFeed:
         service, rules = self._proxy.destination_service_name, self._known_rules
         bundle = next(iter(self._roots.typed(CARoots)), None)
         intentions, revocations = self._intentions, self._revocations
-        self._upstreams = self._present_upstreams()
+        self._upstreams = self._current_upstreams()
         found: list[SidecarUpstream | None] = [self._upstream(one) for one in self._upstreams]
         if self._listeners is not None and not self._listeners.known:
             found.append(None)
@@ -347,8 +349,8 @@ class SidecarFeed:
             if intentions.known
             else None
         )
-        outside = self._services_outside()
-        ways_out = [one for service in outside.get("outside") or () for one in service.intentions]
+        outside = self._external_sections()
+        egress_intentions = [one for service in outside.get("outside") or () for one in service.intentions]
         trust = self._trust.current(outside.get("outside") or ())
         return {
             "self": self._self(bundle) if bundle is not None and self._entries_known else None,
@@ -357,7 +359,7 @@ class SidecarFeed:
             # A sidecar admits nothing without intentions, and must not before it knows which headers to remove.
             "intentions": decided if self._trust.known else None,
             "jwt_providers": self._providers.of(
-                (*asked_by((*decided, *ways_out)), *(asked_at(found) if self._listeners else ()))
+                (*asked_by((*decided, *egress_intentions)), *(asked_at(found) if self._listeners else ()))
             )
             if decided is not None
             else None,
@@ -378,17 +380,17 @@ class SidecarFeed:
     def _known_rules(self) -> RequestRules | None:
         return self._rules if self._rules.known and self._entries_known else None
 
-    def _services_outside(self) -> dict[str, Any]:
-        if self._outside is None:
+    def _external_sections(self) -> dict[str, Any]:
+        if self._external is None:
             return {}
         rules = self._known_rules
-        services = self._outside.services(self._everyone.row, rules) if rules is not None else None
-        return {"hosts": self._outside.hosts(), "outside": services}
+        services = self._external.services(self._everyone.row, rules) if rules is not None else None
+        return {"hosts": self._external.hosts(), "outside": services}
 
     def _match(self, side: str) -> dict[str, str]:
         return {"by": side, "name": self._proxy.destination_service_name, "instance": self._identity.instance}
 
-    def _present_upstreams(self) -> list[UpstreamFeed]:
+    def _current_upstreams(self) -> list[UpstreamFeed]:
         if self._listeners is not None:
             return [*self._listeners.feeds(), *self._mirror_targets()]
         if self._sources is None and any(one.destination_port for one in self._proxy.upstreams):
@@ -399,11 +401,11 @@ class SidecarFeed:
     def _mirror_targets(self) -> list[UpstreamFeed]:
         """Return the upstreams that receive mirrored requests, including those to a gateway's external services."""
         services = [self._proxy.destination_service_name]
-        if self._outside is not None:
-            services += filter(self._outside.includes, self._rules.tested_services())
+        if self._external is not None:
+            services += filter(self._external.includes, self._rules.tested_services())
         targets = sorted({one for service in services for one in self._rules.copied_to(service, time.time())})
         upstreams = [Upstream(one, upstream_name=f"copies for {one}") for one in targets]
-        return self._copies.follow(upstreams, self._proxy.local_service_port)
+        return self._mirrors.follow(upstreams, self._proxy.local_service_port)
 
     @property
     def _entries_known(self) -> bool:
@@ -440,7 +442,7 @@ class SidecarFeed:
         found = upstream.configuration(self._defaults.row, flat=self.accepts < Accepts.ALL)
         if found is not None and not self.takes_gateways:
             found = without_gateways(found)
-        if found is None or upstream not in self._copies.feeds:
+        if found is None or upstream not in self._mirrors.feeds:
             return found
         return msgspec.structs.replace(found, copies=True)
 

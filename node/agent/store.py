@@ -1,4 +1,4 @@
-"""The services and checks that are registered with the agent, as files."""
+"""Stores the agent's registered services and checks on disk."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ T = TypeVar("T", "SavedService", "SavedCheck")
 
 
 class SavedService(msgspec.Struct, frozen=True):
-    """A service with its checks, as one file: they are registered and withdrawn together."""
+    """A service and its checks. They share a file because they are registered and deregistered together."""
 
     folder: ClassVar = "services"
     service: ServiceDefinition
@@ -42,7 +42,10 @@ class AgentStore:
         self._lock = asyncio.Lock()
 
     def load(self) -> tuple[list[SavedService], list[SavedCheck]]:
-        """Return the saved registrations, see `read_kept`. Raises Unreadable: a service would leave the catalog."""
+        """Return the saved registrations; see `read_kept`.
+
+        Raises Unreadable rather than skip a file, because its service would be removed from the catalog.
+        """
         return self._read(SavedService), self._read(SavedCheck)
 
     async def save(self, id: str, saved: SavedService | SavedCheck) -> None:

@@ -1,12 +1,12 @@
-"""Anti-entropy: keeps this node's rows in the catalog equal to the agent's local state.
+"""Anti-entropy: keeps this node's catalog rows equal to the agent's local state.
 
-A changed item is pushed at once. Two views follow this node's rows in the catalog. Whatever differs is pushed again:
-after a restart, after a restored backup, or when somebody else has changed the catalog. Rows that were not registered
-with this agent are removed by the periodic comparison, as Consul's agents do: who writes them, say by
-``/v1/catalog/register``, may rely on them for a while.
+A changed item is pushed immediately. Two views watch this node's rows in the catalog, and anything that differs is
+pushed again: after a restart, a snapshot restore, or a change by someone else. As in Consul, rows that were not
+registered with this agent are removed only by the periodic comparison, so clients that write them through
+``/v1/catalog/register`` can rely on them for a while.
 
-The catalog's row of a node has the id of its host. While another host has this node's name, nothing is pushed. Once
-that host has failed, its rows are removed and this one takes its place.
+A node's catalog row contains its host's ID. While another host has this node's name, nothing is pushed. Once that
+host has failed, its rows are removed and this host replaces it.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ PUSHES_MAX = 16
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 3.0
 PUSH_TIMEOUT_S = 10.0
 PAUSE_FACTOR = 20
-"""Comparisons take at most a twentieth of a processor: with many services each takes longer, and they are rarer."""
+"""Comparisons use at most 5% of a CPU. With many services each takes longer, so they run less often."""
 LATE_S = 3.0
-"""This long after the latest write all writes show in the views, unless they changed no row."""
+"""This long after the last write, the views reflect every write that changed a row."""
 
 
 class AntiEntropy:
@@ -65,7 +65,7 @@ class AntiEntropy:
         self._waiters: dict[Item, list[asyncio.Future[NodeError | None]]] = {}
         self._pushed_index = 0
         """Index of our latest write. A view with a lower index does not show it yet."""
-        self._refusals: dict[Item, str] = {}
+        self._rejections: dict[Item, str] = {}
         self._retry: asyncio.TimerHandle | None = None
         self._tasks = Tasks("anti-entropy")
         self._catalog: View | None = None
@@ -73,7 +73,7 @@ class AntiEntropy:
         self._stop_listening: Callable[[], None] = lambda: None
         self._compare_due = False
         self._strays_due = True
-        """Whether the next comparison removes what was not registered here: the first does, and the periodic ones."""
+        """Whether the next comparison removes rows not registered here. The first one and the periodic ones do."""
         self._next_at = 0.0
         """Loop time of the earliest next comparison."""
         self._adopted = self._muted = False
@@ -87,7 +87,7 @@ class AntiEntropy:
         self._late: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
-        """Follow the catalog, and begin to push."""
+        """Start watching the catalog and pushing changes."""
         self._catalog = self._views.hold("catalog.node_rows", {"node": self._local.node})
         self._health = self._views.hold("health.node", {"node": self._local.node})
         self._stop_listening = self._local.listen(self.mark)
@@ -106,11 +106,11 @@ class AntiEntropy:
         self._views.release_all()
 
     async def leave(self) -> None:
-        """Remove this node from the catalog, and push nothing after that. Raises NodeError: then all goes on."""
+        """Remove this node from the catalog and stop pushing. Raises NodeError, in which case pushing resumes."""
         self._leaving = True
         try:
             if pushes := list(self._in_flight.values()):
-                await asyncio.wait(pushes)  # one that arrives later would bring the node back
+                await asyncio.wait(pushes)  # a push that arrived later would register the node again
             await self._backend.apply(commands.DeregisterNode(node=self._local.node), timeout_s=PUSH_TIMEOUT_S)
         except BaseException:
             self._leaving = False
@@ -128,24 +128,26 @@ class AntiEntropy:
         return self._backend.contact().known_leader
 
     def mark(self, item: Item) -> None:
-        """Push an item's present state, or its removal, as soon as possible."""
+        """Push an item's current state, or its removal, as soon as possible."""
         if self._muted:
             return
         if item[0] == "check":
             item = self._carrier(item)
-        self._refusals.pop(item, None)
+        self._rejections.pop(item, None)
         self._dirty[item] = None
         self._kick()
 
     def compare_now(self) -> None:
-        """Compare with the catalog now, remove what was not registered here, and push again what was refused."""
-        self._refusals.clear()
+        """Compare with the catalog now, remove rows not registered here, and retry rejected items."""
+        self._rejections.clear()
         self._strays_due = True
         self._compare(late=self._is_late())
 
     async def settled(self, item: Item, timeout_s: float) -> NodeError | None:
-        """Wait until an item has been pushed, and return the catalog's refusal or None. Also None when the time runs
-        out: the push goes on in the background."""
+        """Wait until an item has been pushed, and return the error if the catalog rejected it.
+
+        On timeout, return None. The push continues in the background.
+        """
         if item not in self._dirty and item not in self._in_flight:
             return None
         waiter: asyncio.Future[NodeError | None] = asyncio.get_running_loop().create_future()
@@ -176,7 +178,7 @@ class AntiEntropy:
                 self._in_flight[item] = self._tasks.spawn(self._push(item))
 
     def _follows_gateway(self, item: Item) -> bool:
-        """Whether a gateway is to be pushed before this item, which the servers take because the gateway is there."""
+        """Whether this item must wait for its gateway's push. Servers accept it only if the gateway exists."""
         service = self._local.services.get(item[1]) if item[0] == "service" else None
         gateway = self._local.gateway_of(service.row) if service is not None else None
         if gateway is None:
@@ -197,11 +199,11 @@ class AntiEntropy:
                 self._dirty[item] = None
                 self._retry_later()
                 return
-            # A bad request is as final as a refusal: no server accepts it, however often it is sent.
+            # A bad request is as final as a rejection: retrying cannot help.
             failed = error if isinstance(error, Refused) else Refused(str(error))
-            self._note_refusal(item, failed)
+            self._record_rejection(item, failed)
         except NodeError as error:
-            log.info("%s %s is not in the catalog yet: %s; trying again", *item, error)
+            log.info("cannot sync %s %s to the catalog: %s; retrying", *item, error)
             self._dirty[item] = None
             self._retry_later()
             return
@@ -213,11 +215,11 @@ class AntiEntropy:
                     waiter.set_result(failed)
         self._kick()
 
-    def _note_refusal(self, item: Item, error: Refused) -> None:
-        """Remember a refusal: the item is not pushed again until it changes."""
-        if self._refusals.get(item) != str(error):
-            self._refusals[item] = str(error)
-            log.warning("the catalog refuses %s %s: %s", *item, error)
+    def _record_rejection(self, item: Item, error: Refused) -> None:
+        """Record a rejection. The item is not pushed again until it changes."""
+        if self._rejections.get(item) != str(error):
+            self._rejections[item] = str(error)
+            log.warning("the catalog rejected %s %s: %s", *item, error)
         check = self._local.checks.get(item[1]) if item[0] == "check" else None
         if check is not None and check.row.service_id in self._local.services:
             self.mark(("service", check.row.service_id))
@@ -228,22 +230,22 @@ class AntiEntropy:
             self._retry = asyncio.get_running_loop().call_later(pause_s, self._kick)
 
     def _has_other_name(self, name: str) -> bool:
-        """Whether the catalog may have this host under another name than this one; then see to it."""
+        """Whether the catalog may know this host by another name. If so, start the rename."""
         if name != self._local.node:
             return True  # it was renamed meanwhile
         if self._renaming.done:
             return False
         self._has_name = False
-        self._renaming.begin(self._go_on)
+        self._renaming.begin(self._resume)
         return True
 
-    def _go_on(self) -> None:
-        """Push under the name that the catalog has for this node, and compare once it is the right one."""
+    def _resume(self) -> None:
+        """Push under the name that the catalog has for this node, and compare once that is the configured name."""
         self._kick()
         self._compare_soon()
 
     async def _send(self, item: Item, node: str) -> Applied:
-        """Push an item's present state to the node that has this name in the catalog."""
+        """Push an item's current state to the catalog node with this name."""
         kind, name = item
         command: Any
         if kind == "node":
@@ -268,8 +270,7 @@ class AntiEntropy:
             return await self._backend.apply(command, timeout_s=PUSH_TIMEOUT_S)
 
     def _token_for(self, item: Item) -> str:
-        """Return the secret to write an item with. Not the current caller's: a push may go on long after its
-        request."""
+        """Return the ACL token secret for an item. A push may outlive its request, so it is not the caller's."""
         kind, name = item
         check = self._local.checks.get(name) if kind == "check" else None
         service = self._local.services.get(check.row.service_id if check is not None else name)
@@ -306,18 +307,17 @@ class AntiEntropy:
             self.compare_now()
 
     def _compare(self, *, late: bool = False) -> None:
-        """Mark what differs. ``late``: none of our writes can still be under way, so that outputs are compared
-        too."""
+        """Mark the items that differ. ``late`` means that no write can be in flight, so outputs are compared too."""
         self._compare_due = False
         catalog, health = self._catalog, self._health
         if catalog is None or health is None or not (catalog.connected and health.connected):
             return
         if self._renaming.is_due:
-            self._renaming.begin(self._go_on)
+            self._renaming.begin(self._resume)
             return
         if catalog.index >= self._pushed_index and (other := self._other_host(catalog)) is not None:
             self._has_name = False
-            self._renaming.begin(self._go_on)  # what the catalog has under an old name of this host stays current
+            self._renaming.begin(self._resume)  # keep the rows under this host's old name current
             self._wait_for_name(other, health)
             return
         if not self._adopted:
@@ -329,14 +329,14 @@ class AntiEntropy:
             view for view in (catalog, health) if late or view.index >= self._pushed_index
         }  # the other views do not show our own writes yet: a comparison would undo or repeat them
         if len(fresh) < 2 and self._late is None:
-            # They are compared when they do. After a write that changed no row, this comparison is the next.
+            # Compare again later: after a write that changed no row, no event would trigger a comparison.
             self._late = asyncio.get_running_loop().call_later(LATE_S, self._compare_late)
         found = self._services_that_differ(catalog) if catalog in fresh else []
         if health in fresh:
             found += self._checks_that_differ(health, with_output=late)
         self._strays_due = self._strays_due and len(fresh) < 2
         for item in found:
-            if item not in self._dirty and item not in self._in_flight and item not in self._refusals:
+            if item not in self._dirty and item not in self._in_flight and item not in self._rejections:
                 self.mark(item)
 
     def _other_host(self, catalog: View) -> Node | None:
@@ -345,15 +345,15 @@ class AntiEntropy:
         return node if node is not None and node.id and node.id != self._node_row().id else None
 
     def _wait_for_name(self, other: Node, health: View) -> None:
-        """Take this node's name from another host if that has failed."""
+        """Take over this node's name if the other host that has it has failed."""
         if any(row.check_id == SERF_HEALTH and row.status == CRITICAL for row in health.typed(Check)):
-            log.warning("node %s: the host at %s has failed; this one takes its place", other.node, other.address)
+            log.warning("node %s: the host at %s has failed; this host is replacing it", other.node, other.address)
             self._tasks.spawn(self._remove_other_host())
         elif self.waits_for != other.id:
             self.waits_for = other.id
             log.warning(
-                "node %s: another host, at %s, has this name and is alive: this agent registers nothing until that"
-                " host has failed or left; if both are to stay, rename one of them",
+                "node %s: another live host, at %s, has this name, so this agent registers nothing until that host "
+                "fails or leaves; to keep both, rename one of them",
                 other.node,
                 other.address,
             )
@@ -363,7 +363,7 @@ class AntiEntropy:
         try:
             await self._backend.apply(commands.DeregisterNode(node=self._local.node), timeout_s=PUSH_TIMEOUT_S)
         except NodeError as error:
-            log.info("node %s: the failed host is still registered: %s; trying again", self._local.node, error)
+            log.info("node %s: cannot deregister the failed host: %s; retrying", self._local.node, error)
             await asyncio.sleep(random.uniform(RETRY_MIN_S, RETRY_MAX_S))
             self._compare_soon()
 

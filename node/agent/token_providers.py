@@ -1,4 +1,4 @@
-"""The providers of tokens that a sidecar needs: their entries, with their keys."""
+"""The JWT providers that a sidecar needs: their configuration entries and key sets."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ Held = tuple[KeySource, KeySet, Callable[[], None]]
 
 
 def asked_by(intentions: Iterable[Intention]) -> tuple[JwtRequirement, ...]:
-    """Return what intentions ask of tokens."""
+    """Return the JWT requirements of intentions."""
     found = (jwt for one in intentions for jwt in (one.jwt, *(each.jwt for each in one.permissions)))
     return tuple(jwt for jwt in found if jwt is not None)
 
 
 def asked_at(listeners: Iterable[SidecarUpstream | None]) -> tuple[JwtRequirement, ...]:
-    """Return what the routes of a gateway's listeners ask of tokens."""
+    """Return the JWT requirements of the routes on a gateway's listeners."""
     found: list[JwtRequirement | None] = []
     for plan in (one.plan for one in listeners if one is not None and one.plan is not None):
         rules = [rule for route in plan.http_routes.values() for rule in route.rules]
@@ -42,7 +42,7 @@ def asked_at(listeners: Iterable[SidecarUpstream | None]) -> tuple[JwtRequiremen
 
 
 class TokenProviders:
-    """Follows the providers that one sidecar needs."""
+    """Watches the JWT providers that one sidecar needs."""
 
     def __init__(self, key_sets: KeySets, held: HeldViews, changed: Callable[[], None]) -> None:
         self._key_sets, self._views, self._changed = key_sets, held, changed
@@ -50,7 +50,7 @@ class TokenProviders:
         self._keys: dict[str, Held] = {}
 
     def of(self, asked: Iterable[JwtRequirement]) -> tuple[SidecarJwtProvider, ...] | None:
-        """Return the providers whose tokens are asked for; None while one's entry is not known."""
+        """Return the providers that these requirements name; None until all their entries are known."""
         names = provider_names(tuple(asked))
         for name in self._entries.keys() - set(names):
             self._views.release(self._entries.pop(name))
@@ -63,7 +63,7 @@ class TokenProviders:
         return tuple(self._provider(name) for name in names)
 
     def miss(self, names: Iterable[str]) -> None:
-        """Have keys fetched anew: the sidecar got tokens of these providers whose keys it does not know."""
+        """Refetch the JWKS of providers for which the sidecar received JWTs signed by unknown keys."""
         for name in names:
             if name in self._keys:
                 self._keys[name][1].miss()
@@ -94,7 +94,7 @@ class TokenProviders:
     def _keys_of(self, name: str, source: KeySource) -> KeySet:
         held = self._keys.get(name)
         if held is None or held[0] != source:
-            keys = self._key_sets.hold(source)  # before the old one is released, which may be the same
+            keys = self._key_sets.hold(source)  # before releasing the old set, which may be the same one
             self._drop_keys(name)
             held = self._keys[name] = source, keys, keys.listen(self._changed)
         return held[1]

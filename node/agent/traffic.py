@@ -43,13 +43,13 @@ Entry = Mapping[str, Any]
 
 def own_config(config: dict[str, Any], defaults: Entry | None, everyone: Entry | None) -> dict[str, Any]:
     """Return the configuration of a service's own sidecar."""
-    said = {name: defaults[field] for field, name in _OWN_CONFIG.items() if defaults and defaults.get(field)}
+    values = {name: defaults[field] for field, name in _OWN_CONFIG.items() if defaults and defaults.get(field)}
     general = everyone.get("Config") if everyone else None
-    return {**plain_config(general or {}), **said, **config}
+    return {**plain_config(general or {}), **values, **config}
 
 
 def upstream_config(config: dict[str, Any], service: str, defaults: Entry | None) -> dict[str, Any]:
-    """Return the configuration of an upstream that leads to ``service``; ``defaults`` are those of the caller."""
+    """Return the configuration of an upstream to ``service``. ``defaults`` is the caller's ``service-defaults``."""
     config = plain_config(config)
     parts = defaults.get("UpstreamConfig") if defaults else None
     if not isinstance(parts, Mapping):
@@ -62,8 +62,10 @@ def upstream_config(config: dict[str, Any], service: str, defaults: Entry | None
 
 
 def plain_config(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a registered configuration as its readers expect it: a block is an object, also where HCL made a list of
-    one of it, names are in lower case, and numbers no texts. Consul decodes it as loosely."""
+    """Normalize a registered configuration, which Consul also decodes loosely.
+
+    Single-item lists from HCL blocks become objects, names become lower case, and numeric strings become numbers.
+    """
     found = {}
     for name, value in settings_of(config).items():
         if isinstance(value, list) and len(value) == 1 and isinstance(value[0], Mapping):
@@ -98,8 +100,8 @@ def _upstream_part(part: Any) -> dict[str, Any]:
         found["limits"] = {name: limits[field] for field, name in _LIMITS.items() if limits.get(field) is not None}
     passive = part.get("PassiveHealthCheck")
     if isinstance(passive, Mapping):
-        said = {name: passive[field] for field, name in _PASSIVE.items() if passive.get(field) is not None}
-        found["passive_health_check"] = said
+        values = {name: passive[field] for field, name in _PASSIVE.items() if passive.get(field) is not None}
+        found["passive_health_check"] = values
     return found
 
 
@@ -116,12 +118,12 @@ def default_protocol(defaults: Entry | None, everyone: Entry | None) -> str:
 
 
 def mode_of(defaults: Entry | None, everyone: Entry | None) -> str:
-    """Return how a service's sidecars take intentions, by ``service-defaults``, else by ``proxy-defaults``."""
+    """Return a service's intention mode from ``service-defaults``, else from ``proxy-defaults``."""
     for entry in (defaults, everyone):
         meta = entry.get("Meta") if entry else None
-        said = meta.get(MODE_KEY) if isinstance(meta, Mapping) else None
-        if said in MODES:
-            return str(said)
+        mode = meta.get(MODE_KEY) if isinstance(meta, Mapping) else None
+        if mode in MODES:
+            return str(mode)
     return ENFORCE
 
 
@@ -131,7 +133,7 @@ def exposed_paths(
     """Return the paths that a sidecar exposes: the first list that is not empty."""
     try:
         return registered or exposed_by(defaults).paths or exposed_by(everyone).paths
-    except BadEntry:  # refused where entries are written
+    except BadEntry:  # such entries are rejected when they are written
         return ()
 
 
@@ -145,20 +147,25 @@ def upstream_protocol(config: Mapping[str, Any], instances: str, plan: Plan) -> 
 
 
 def endpoint_of(row: InstanceHealth, target: Target | None = None, wanted: str = "") -> Endpoint:
-    """Return an instance as a sidecar needs it. ``wanted``: the service that calls are for, which a terminating
-    gateway may answer for. Raises :class:`raftstate.model.filter.BadFilter` if one does for a subset."""
+    """Convert an instance to an endpoint for a sidecar.
+
+    ``wanted`` is the destination service, which may be behind a terminating gateway. Raises
+    :class:`raftstate.model.filter.BadFilter` if it is and the target is a subset.
+    """
     service, proxy = row.service, row.service.proxy
     status = row.status()
-    answers = proxy.destination_service_name if proxy is not None else service.service
-    is_gateway = bool(wanted) and answers != wanted and answers.lower() != wanted.lower()
+    served = proxy.destination_service_name if proxy is not None else service.service
+    is_gateway = bool(wanted) and served != wanted and served.lower() != wanted.lower()
     if is_gateway and target is not None and target.filter:
-        raise BadFilter(f"the gateway {answers} tells no subsets apart: register each as a service of its own")
+        raise BadFilter(
+            f"the terminating gateway {served} does not support subsets; register each subset as a separate service"
+        )
     return Endpoint(
         node=service.node,
         address=row.dial_address(),
         port=service.port,
-        service=wanted if is_gateway else answers,
-        gateway=answers if is_gateway else "",
+        service=wanted if is_gateway else served,
+        gateway=served if is_gateway else "",
         service_id=proxy.destination_service_id if proxy is not None else service.id,
         weight=service.weights.warning if status == WARNING else service.weights.passing,
         zone=service.locality.get("Zone", "") or row.node.meta.get("zone", ""),
@@ -168,16 +175,15 @@ def endpoint_of(row: InstanceHealth, target: Target | None = None, wanted: str =
 
 
 def selector(target: Target) -> Callable[[InstanceHealth], bool]:
-    """Return what tells whether an instance belongs to a target. Raises
-    :class:`raftstate.model.filter.BadFilter`."""
+    """Return a predicate for a target's instances. Raises :class:`raftstate.model.filter.BadFilter`."""
     if not target.filter:
         return lambda row: True
     holds = compile_filter(target.filter)
     return lambda row: bool(holds(msgspec.to_builtins(row)))
 
 
-def place_of(endpoint: Endpoint) -> tuple[str, str, int]:
-    """Return what instances are sorted by, for sidecars: nearly the order in which servers list them."""
+def endpoint_sort_key(endpoint: Endpoint) -> tuple[str, str, int]:
+    """Return an endpoint's sort key. The order is close to the one in which servers list instances."""
     return endpoint.service_id, endpoint.node, endpoint.port
 
 
@@ -188,5 +194,5 @@ def endpoints_of(
     :class:`raftstate.model.filter.BadFilter`."""
     wanted = wanted or (target.service if target is not None else "")
     belongs = selector(target) if target is not None else None
-    found = [(endpoint_of(row, target, wanted), row) for row in rows]  # a gateway tells no subsets apart, and raises
-    return tuple(sorted([one for one, row in found if belongs is None or belongs(row)], key=place_of))
+    found = [(endpoint_of(row, target, wanted), row) for row in rows]  # raises for a subset behind a gateway
+    return tuple(sorted([one for one, row in found if belongs is None or belongs(row)], key=endpoint_sort_key))

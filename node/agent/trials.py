@@ -1,6 +1,6 @@
-"""Trial calls from an instance of this host: its sidecar makes them, or this agent where the sidecar cannot.
+"""Connectivity probes from an instance on this host, run by its sidecar or else by this agent.
 
-Envoys and sidecars of older releases make none. The agent then uses the instance's certificate, which it holds.
+Envoys and sidecars of older releases cannot run probes. The agent then uses the instance's leaf certificate.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from raftstate.model.catalog import InstanceHealth
 from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
 
 CONNECT_S = 4.0
-GONE = ProbeResult("gone", "its sidecar is not in the catalog, as the caller's agent knows it")
+GONE = ProbeResult("gone", "the caller's agent cannot find its sidecar in the catalog")
 
 
 async def make_trials(
     backend: Backend, leaves: LeafManager, probes: SidecarProbes, request: TrialRequest
 ) -> tuple[ProbeResult, ...]:
-    """Return what becomes of calls to instances, which are looked up in the catalog here. Raises NodeError."""
+    """Look up the target instances in the catalog, probe them and return the results. Raises NodeError."""
     wanted = request.callees[:PROBE_TARGETS_MAX]
     found: dict[tuple[str, str, str], Endpoint] = {}
     for service in {service for service, _, _ in wanted}:
@@ -46,7 +46,7 @@ async def make_trials(
 async def _by_agent(
     leaves: LeafManager, request: TrialRequest, callees: Sequence[Endpoint]
 ) -> tuple[ProbeResult, ...]:
-    from proxy.clusters.probe import try_calls  # with the package cryptography, which not every agent has loaded
+    from proxy.clusters.probe import try_calls  # imported lazily: it loads the cryptography package
 
     leaf, bundle = leaves.known(request.service, request.instance), leaves.roots()
     if leaf is None or bundle is None:
@@ -61,7 +61,7 @@ async def _connect(callee: Endpoint) -> ProbeResult:
         async with asyncio.timeout(CONNECT_S):
             _, writer = await asyncio.open_connection(callee.address, callee.port)
     except TimeoutError:
-        return ProbeResult("timeout", f"no answer in {CONNECT_S:g} s", address)
+        return ProbeResult("timeout", f"no response within {CONNECT_S:g} s", address)
     except OSError as error:
         return ProbeResult("refused", os.strerror(error.errno) if error.errno else str(error), address)
     writer.transport.abort()

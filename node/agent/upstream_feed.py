@@ -28,24 +28,24 @@ from raftstate.model.sidecar import Endpoint, GatewayListener, SidecarUpstream
 
 
 class UpstreamFeed:
-    """One upstream, with the views by which its service is found, and those of that service."""
+    """One upstream, with the views that resolve it to a service and the views of that service."""
 
     def __init__(
         self, upstream: Upstream, source: Identity, app_port: int, options: AgentOptions, held: HeldViews
     ) -> None:
-        """``source``: the sidecar's identity; ``app_port``: where its app listens."""
+        """``source`` is the sidecar's identity, and ``app_port`` is the port of its app."""
         self._upstream, self._source, self._app_port = upstream, source, app_port
         self.listener: GatewayListener | None = None
-        """Set where the upstream is a gateway's listener."""
+        """Set if the upstream represents a gateway's listener."""
         self._options, self._held = options, held
         self._named: View | None = None
-        self._answered: View | None = None
-        """Who answers for the service of that name: one outside of the mesh may have no instance in the catalog."""
+        self._proxies: View | None = None
+        """The proxies that serve this name. An external service may have a gateway but no catalog instance."""
         self._on_port: View | None = None
         name = upstream.destination_name or upstream.upstream_name
         if not upstream.destination_name or upstream.destination_port:
             self._named = held.hold("catalog.service", {"service": name})
-            self._answered = held.hold("health.connect", {"service": name})
+            self._proxies = held.hold("health.connect", {"service": name})
         if upstream.destination_port:
             self._on_port = held.hold("catalog.services_by_port", {"port": upstream.destination_port})
         self._resolution = Resolution()
@@ -59,21 +59,20 @@ class UpstreamFeed:
         return self._upstream.label
 
     def use(self, upstream: Upstream, app_port: int) -> None:
-        """Take what may change while the upstream leads to the same place: its listener, its settings, and where the
-        sidecar's app listens."""
+        """Update what can change while the destination stays the same: the listener, settings and app port."""
         self._upstream, self._app_port = upstream, app_port
 
     def remember(self, endpoints: Iterable[Endpoint]) -> None:
-        """Take the instances that the sidecar's calls used before its stream began."""
+        """Record the instances that the sidecar used before its stream opened."""
         self._instances.remember(endpoints)
 
     def resolve(self, sources: View | None) -> bool:
-        """Find the service that the upstream leads to; return False while too little is known.
+        """Resolve the upstream to a service. Return False until the necessary views are known.
 
-        ``sources``: the intentions on the sidecar's own calls, if an upstream is named by its port.
+        ``sources`` holds the intentions with this sidecar as their source, if an upstream is specified by port.
         """
         upstream = self._upstream
-        awaited = (self._named, self._answered, self._on_port, sources if upstream.destination_port else None)
+        awaited = (self._named, self._proxies, self._on_port, sources if upstream.destination_port else None)
         if any(view is not None and not view.known for view in awaited):
             return False
         resolution = self._resolution_with(sources)
@@ -134,7 +133,7 @@ class UpstreamFeed:
     def close(self) -> None:
         """Release all views."""
         self._leave()
-        for view in (self._named, self._answered, self._on_port):
+        for view in (self._named, self._proxies, self._on_port):
             if view is not None:
                 self._held.release(view)
 
@@ -148,7 +147,7 @@ class UpstreamFeed:
     def _resolution_with(self, sources: View | None) -> Resolution:
         upstream = self._upstream
         named = {row.service_name for row in self._named.typed(CatalogService)} if self._named is not None else set()
-        if self._answered is not None and self._answered.rows:
+        if self._proxies is not None and self._proxies.rows:
             named.add(upstream.destination_name or upstream.upstream_name)
         on_port = self._on_port.typed(ServiceInstance) if self._on_port is not None else ()
         if sources is None:
@@ -161,20 +160,20 @@ class UpstreamFeed:
 
 
 class UpstreamSet:
-    """A feed for each registered upstream. One that still leads to the same place keeps its feed."""
+    """One feed per registered upstream. An upstream keeps its feed while its destination is unchanged."""
 
     def __init__(self, make: Callable[[Upstream], UpstreamFeed]) -> None:
         self._make = make
         self._feeds: dict[tuple[str, int, str, int], UpstreamFeed] = {}
 
     def follow(self, wanted: Iterable[Upstream], app_port: int) -> list[UpstreamFeed]:
-        """Return the feeds of these upstreams, and close those of others. ``app_port``: where the app listens."""
+        """Return the feeds of these upstreams, and close all others. ``app_port`` is the app's port."""
         before, self._feeds = self._feeds, {}
         same = Counter[tuple[str, int, str]]()
         for one in wanted:
-            leads_to = one.destination_name, one.destination_port, one.upstream_name
-            same[leads_to] += 1
-            key = (*leads_to, same[leads_to])
+            destination = one.destination_name, one.destination_port, one.upstream_name
+            same[destination] += 1
+            key = (*destination, same[destination])
             feed = self._feeds[key] = before.pop(key) if key in before else self._make(one)
             feed.use(one, app_port)
         for feed in before.values():
@@ -183,5 +182,5 @@ class UpstreamSet:
 
     @property
     def feeds(self) -> list[UpstreamFeed]:
-        """The feeds of those that were last asked for."""
+        """The feeds from the last call to `follow`."""
         return list(self._feeds.values())

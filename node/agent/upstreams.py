@@ -1,7 +1,8 @@
-"""Resolution of an upstream ``NAME[=SERVICE][:PORT]`` to a service. Pure.
+"""Resolves an upstream ``NAME[=SERVICE][:PORT]`` to a service. Pure.
 
-It is the service SERVICE or NAME; if there is none, the one service registered on PORT that the source may reach.
-None or several is an error that lists them. The port of the sidecar's own app means that app.
+The result is the service SERVICE or NAME. If that does not exist, it is the only service registered on PORT that the
+source may reach. Zero or several candidates are an error that lists them. The port of the sidecar's own app resolves
+to that app.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ def resolve(
     if not name and upstream.upstream_name in services:
         return Resolution(service=upstream.upstream_name)
     if not port:
-        return Resolution(error=f"upstream {label!r}: no service of that name; name one as {label}=SERVICE")
+        return Resolution(error=f"upstream {label!r}: no service has that name; specify one as {label}=SERVICE")
     if port == local_port:
         return Resolution(service=source.service, loopback_port=port)
     return _by_port(label, port, source, list(on_port), policy)
@@ -62,16 +63,22 @@ def _by_port(label: str, port: int, source: Identity, rows: list[ServiceInstance
     if reachable:
         several = ", ".join(reachable)
         return Resolution(
-            error=f"upstream {label!r}: {who} may reach several services on port {port}: {several}; "
-            f"say which, as {label}={reachable[0]}:{port}"
+            error=(
+                f"upstream {label!r}: {who} may reach several services on port {port}: {several}; "
+                f"specify one, such as {label}={reachable[0]}:{port}"
+            )
         )
     if found:
         return Resolution(
-            error=f"upstream {label!r}: on port {port} there is {', '.join(found)}, and no intention lets {who} "
-            f"reach it; create one: lictor intentions create -from {who} -to {found[0]}",
+            error=(
+                f"upstream {label!r}: port {port} belongs to {', '.join(found)}, but no intention lets {who} "
+                f"reach it; create one: lictor intentions create -from {who} -to {found[0]}"
+            ),
             denied=found[0],
         )
     return Resolution(
-        error=f"upstream {label!r}: no service of that name, and none is registered on port {port}; "
-        f"register it, or name a service as {label}=SERVICE"
+        error=(
+            f"upstream {label!r}: no service has that name, and none is registered on port {port}; register it, or "
+            f"specify a service as {label}=SERVICE"
+        )
     )

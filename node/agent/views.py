@@ -27,17 +27,16 @@ IDLE_S = 60.0
 """How long a view without a holder is kept for the next reader."""
 RETRY_PAUSE_S = 0.5
 OLDER_QUERIES = {"gateway.plan": "discovery.chain"}
-"""For queries that servers of release 0.3.0 do not know: one with the same parameters whose rows serve as well."""
+"""Fallbacks for queries that 0.3.0 servers do not support. Each has the same parameters and equivalent rows."""
 OPTIONAL_QUERIES = frozenset({"gateway.trust"})
-"""Queries that those servers do not know either, and that have no substitute. Their views keep the rows they have,
-which are none at first."""
+"""Unsupported queries that have no fallback. Their views keep their current rows, initially none."""
 OLDER_QUERY_S = 60.0
-"""How long it takes until a query that a server did not know is tried again."""
+"""Delay before retrying a query that a server did not support."""
 T = TypeVar("T")
 
 
 class View(Followed):
-    """One followed query. ``rows`` and ``index`` are changed only by the view's own task."""
+    """One watched query. Only the view's own task changes ``rows`` and ``index``."""
 
     def __init__(self, name: str, params: Mapping[str, Any]) -> None:
         super().__init__()
@@ -49,13 +48,13 @@ class View(Followed):
         self._typed: dict[Any, tuple[int, Any]] = {}
         self._mapped: dict[Any, dict[str, Any]] = {}
         self._stale: dict[Any, set[str]] = {}
-        """The keys of rows that have changed since, for each name in ``_mapped``."""
+        """For each name in ``_mapped``, the keys of the rows that changed since it was computed."""
         self._revision = 0
         self.followed = True
-        """False once nobody has held the view for long: its rows are those of that time."""
+        """False once the view has expired for lack of holders. Its rows are then no longer updated."""
 
     def unchanged(self) -> Callable[[], bool]:
-        """Return what tells whether the rows are followed and the same as now."""
+        """Return a function that tests whether the view is still live and unchanged since this call."""
         revision = self._revision
         return lambda: self._revision == revision and self.followed
 
@@ -66,7 +65,7 @@ class View(Followed):
 
     @property
     def row(self) -> Any:
-        """The only row of an answer that is no list; None if there is none."""
+        """The single row of a result that is not a list; None if there is none."""
         return next(iter(self.rows.values()), None)
 
     async def ready(self, timeout_s: float) -> bool:
@@ -97,7 +96,7 @@ class View(Followed):
             rows = self.rows
             stay = all(key in held and key in rows for key in stale)
             held = held | {key: make(key, rows[key]) for key in stale if key in rows}
-            if not stay:  # some came or went, and the order is that of the rows
+            if not stay:  # rows were added or removed, so restore the query's order
                 held = dict(zip(rows, map(held.__getitem__, rows), strict=True))
         self._mapped[name], self._stale[name] = held, set()
         return cast("dict[str, T]", held)
@@ -115,7 +114,7 @@ class View(Followed):
         rows = merge(self.rows, event)
         changed = not self.known or not event.reset or rows != self.rows
         self.rows = rows
-        # The index only grows, also when the next server is behind the last one.
+        # The index never decreases, even after switching to a server that is behind.
         self.index = max(self.index, event.index, 1)
         if changed:
             self._revision += 1
@@ -146,7 +145,7 @@ class Views:
         return len(self._views)
 
     async def ask(self, asked: Verb[A]) -> A:
-        """Run a verb of the servers, for what is in no view. Raises the errors of :mod:`node.errors`."""
+        """Send a request to the servers, for data that is in no view. Raises the errors of :mod:`node.errors`."""
         return await ask(self._backend, asked)
 
     def acquire(self, name: str, params: Mapping[str, Any] | None = None) -> View:
@@ -178,7 +177,7 @@ class Views:
         view = self.acquire(name, params)
         try:
             if not await view.ready(timeout_s):
-                raise NodeError(f"No cluster leader: nothing is known yet of {name}; retry in a moment")
+                raise NodeError(f"No cluster leader: no result for {name} has been received yet; retry in a moment")
             yield view
         finally:
             self.release(view)
@@ -204,7 +203,7 @@ class Views:
             try:
                 await self._follow_newest(view)
             except NodeError as error:
-                log.warning("view %s %s: %s; keeping what is known and trying again", view.name, view.params, error)
+                log.warning("view %s %s: %s; keeping the last known data and retrying", view.name, view.params, error)
             view.connected = False
             await asyncio.sleep(RETRY_PAUSE_S)
 
@@ -247,16 +246,16 @@ class HeldViews:
     def __init__(self, views: ViewSource, listener: Callable[[], None]) -> None:
         self._views, self._listener = views, listener
         self._held: dict[View, list[Callable[[], None]]] = {}
-        """How to stop listening, for each time that a view is held."""
+        """One unsubscribe function for each hold on a view."""
 
     def hold(self, name: str, params: dict[str, Any] | None = None) -> View:
-        """Follow a query. A view that is held twice must be released twice."""
+        """Watch a query. A view that is held twice must be released twice."""
         view = self._views.acquire(name, params)
         self._held.setdefault(view, []).append(view.listen(self._listener))
         return view
 
     def release(self, view: View) -> None:
-        """Stop following a view."""
+        """Stop watching a view."""
         if stops := self._held.get(view):
             stops.pop()()
             if not stops:
@@ -264,6 +263,6 @@ class HeldViews:
             self._views.release(view)
 
     def release_all(self) -> None:
-        """Stop following all views."""
+        """Stop watching all views."""
         while self._held:
             self.release(next(reversed(self._held)))

@@ -1,4 +1,4 @@
-"""Checks of external nodes: hosts in the catalog that have no agent, such as that of a rented database.
+"""Health checks of external nodes: catalog hosts without an agent, such as a managed database.
 
-The agents share these checks out, as consul-esm's instances do for Consul.
+The checks are distributed among the agents, as consul-esm distributes them among its instances.
 """

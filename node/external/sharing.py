@@ -1,7 +1,6 @@
-"""Which agent makes which check of an external node. Pure, from the catalog alone, so that all servers agree.
+"""Assigns the checks of external nodes to agents. Pure, and based only on the catalog, so all servers agree.
 
-Each node is ranked against each agent (rendezvous hashing, Thaler and Ravishankar 1998): when an agent is gone, the
-others take over what it checked, and nothing else moves.
+It uses rendezvous hashing (Thaler and Ravishankar 1998): when an agent fails, only its checks are reassigned.
 """
 
 from __future__ import annotations
@@ -14,21 +13,21 @@ from typing import Any, NamedTuple
 from raftstate.model.internal_address import internal_address_kind
 
 OFFER_META = "lictor-external-checks"
-"""The key of a node's metadata in which its agent says what it offers: some of `CHECKS`, `PING` and `INWARD`."""
+"""The node metadata key that lists an agent's capabilities: any of `CHECKS`, `PING` and `INWARD`."""
 CHECKS, PING, INWARD = "checks", "ping", "local"
-"""An agent offers to check external nodes, to send them ICMP, and to do so at loopback and link-local addresses."""
+"""Capabilities: checking external nodes, sending ICMP, and checking loopback and link-local addresses."""
 EXTERNAL_NODE, EXTERNAL_PROBE = "external-node", "external-probe"
-"""Keys of a node's metadata, whose value is ``true``: an external node, and one that is to be pinged."""
+"""Node metadata keys that, when ``true``, mark an external node and a node to be pinged."""
 NODE_HEALTH = "externalNodeHealth"
-"""The check of a node that is pinged, as consul-esm names it."""
+"""The ID of the ping check, as in consul-esm."""
 CHECKERS_MAX = 32
-"""Most agents that share the checks; in a larger cluster the others make none."""
-_WAYS = ("HTTP", "TCP", "UDP", "GRPC", "H2PING")
-"""The fields of a check's definition that an agent acts on for others. It runs no command of theirs."""
+"""Maximum number of agents that share the checks. In a larger cluster, the others run none."""
+_TYPE_FIELDS = ("HTTP", "TCP", "UDP", "GRPC", "H2PING")
+"""The definition fields that select a type of external check. Script checks are never run."""
 
 
 class Checker(NamedTuple):
-    """An agent that is alive, and what it offers."""
+    """A live agent and its capabilities."""
 
     node: str
     offers: frozenset[str]
@@ -36,31 +35,31 @@ class Checker(NamedTuple):
 
 
 def offers_of(meta: Mapping[str, str]) -> frozenset[str]:
-    """Return what the agent of a node offers."""
+    """Return the capabilities of a node's agent."""
     return _offers(meta.get(OFFER_META, ""))
 
 
 def is_set(meta: Mapping[str, str], key: str) -> bool:
-    """Whether a node's metadata says ``true``, which some tools write as ``True``."""
+    """Whether a node metadata value is ``true``, in any case: some tools write ``True``."""
     return meta.get(key, "").lower() == "true"
 
 
 @lru_cache(maxsize=64)
-def _offers(said: str) -> frozenset[str]:
-    return frozenset(said.split(",")) - {""}
+def _offers(text: str) -> frozenset[str]:
+    return frozenset(text.split(",")) - {""}
 
 
 class Sharing:
-    """Assigns the checks of external nodes to these agents. Servers get them where no other agent can make them."""
+    """Assigns external checks to agents. Servers get a check only if no client agent can run it."""
 
     def __init__(self, checkers: Iterable[Checker]) -> None:
         self.checkers = tuple(one for one in checkers if CHECKS in one.offers)
         self._able: dict[frozenset[str], list[tuple[int, str]]] = {}
-        """By needs: the agents that share these checks, each with its hash."""
+        """By required capabilities: the eligible agents, each with its hash."""
         self._chosen: dict[tuple[str, frozenset[str]], str] = {}
 
     def checker_of(self, node: str, needs: frozenset[str] = frozenset()) -> str:
-        """Return the agent that checks a node; empty if none offers what is needed."""
+        """Return the agent that checks a node; empty if none has the required capabilities."""
         if (node, needs) not in self._chosen:
             if needs not in self._able:
                 self._able[needs] = self._able_agents(needs)
@@ -81,18 +80,18 @@ def _hash(name: str) -> int:
 
 
 def _mixed(number: int) -> int:
-    """Return a number of 64 bits each of which depends on many of the given ones (as splitmix64 does)."""
+    """Mix the bits of a 64-bit number, as splitmix64 does."""
     return ((number ^ number >> 30) * 0xBF58476D1CE4E5B9 & 0xFFFFFFFFFFFFFFFF) >> 11
 
 
 def is_runnable(definition: Mapping[str, Any]) -> bool:
-    """Whether an agent can make a check that is defined so."""
-    return any(definition.get(way) for way in _WAYS)
+    """Whether an agent can run a check with this definition."""
+    return any(definition.get(name) for name in _TYPE_FIELDS)
 
 
 def needs_of(definition: Mapping[str, Any]) -> frozenset[str]:
-    """Return what a check needs beside `CHECKS`: `INWARD` if its target is written as an address inside."""
-    return _needs_of_target(str(next((definition[way] for way in _WAYS if definition.get(way)), "")))
+    """Return the capabilities that a check needs besides `CHECKS`: `INWARD` for a literal internal address."""
+    return _needs_of_target(str(next((definition[name] for name in _TYPE_FIELDS if definition.get(name)), "")))
 
 
 @lru_cache(maxsize=16384)
@@ -105,10 +104,10 @@ def _needs_of_target(target: str) -> frozenset[str]:
 
 @lru_cache(maxsize=16384)
 def needs_of_host(host: str) -> frozenset[str]:
-    """Return `INWARD` for a host that is written as an address inside."""
+    """Return `INWARD` if the host is a literal internal address."""
     host = host.strip("[] ")
     try:
-        leads_inward = bool(internal_address_kind(host))
+        is_internal = bool(internal_address_kind(host))
     except ValueError:
-        leads_inward = host.lower().rstrip(".") in ("", "localhost")
-    return frozenset((INWARD,)) if leads_inward else frozenset()
+        is_internal = host.lower().rstrip(".") in ("", "localhost")
+    return frozenset((INWARD,)) if is_internal else frozenset()

@@ -1,5 +1,8 @@
-"""What agents ask of servers about the checks of external nodes. A server answers for the node that its certificate
-names, so no token is needed: an agent writes the results of its own share, and nothing else."""
+"""Requests from agents to servers about external checks.
+
+The server identifies the agent by its node certificate, so no ACL token is needed. An agent can write only the
+results of its assigned checks.
+"""
 
 from __future__ import annotations
 
@@ -10,35 +13,35 @@ import msgspec
 from node.verbs import Text, Verb
 from raftstate.model.catalog import Check
 
-NO_AGENT = "external_checks is off in all agents, or their release is older"
-"""Why a check is not made that could be."""
+NO_AGENT = "all agents have external_checks off or run an older release"
+"""Why a runnable check is not assigned to any agent."""
 
 
 class AssignedCheck(msgspec.Struct, frozen=True):
-    """A check that an agent is to make."""
+    """A check that is assigned to an agent."""
 
     address: str
-    """The node's."""
+    """The node's address."""
     check: Check
-    """As the catalog has it. A node that was never pinged has a check without a status."""
+    """The catalog row. The check of a node that was never pinged has no status."""
 
 
 class AssignedChecks(msgspec.Struct, frozen=True):
-    """All checks of external nodes that one agent makes."""
+    """All external checks that are assigned to one agent."""
 
     version: str = ""
     checks: tuple[AssignedCheck, ...] = ()
 
 
 class AskAssignedChecks(Verb[dict[str, Any]], frozen=True):
-    """The asking agent's `AssignedChecks`."""
+    """Return the calling agent's `AssignedChecks`."""
 
     verb = "external.assigned"
     by: str = ""
 
 
 class TellResult(Verb[bool], frozen=True):
-    """Write a check's result. False: the check has changed meanwhile, so ask for the assigned checks again."""
+    """Write a check's result. Returns False if the check has changed; the agent then refetches its assignment."""
 
     verb = "external.result"
     node: Text
@@ -58,11 +61,11 @@ class RemoveInstance(Verb[bool], frozen=True):
 
 
 OF_AN_AGENT = frozenset({AskAssignedChecks.verb, TellResult.verb, RemoveInstance.verb})
-"""Verbs whose ``by`` is the agent that asks."""
+"""Verbs whose ``by`` field is the calling agent."""
 
 
 class ListExternal(Verb[list[dict[str, Any]]], frozen=True):
-    """All external nodes with their checks, and who makes them: `ExternalNode`."""
+    """List all external nodes with their checks and assigned agents, as `ExternalNode`."""
 
     verb = "external.list"
 
@@ -78,9 +81,9 @@ class ExternalCheck(msgspec.Struct, frozen=True, rename="pascal"):
     status: str
     output: str
     checked_by: str
-    """The agent that makes the check; empty if none does."""
+    """The agent that runs the check; empty if none does."""
     why: str = ""
-    """Why none does."""
+    """Why no agent runs it."""
 
 
 class ExternalNode(msgspec.Struct, frozen=True, rename="pascal"):

@@ -1,4 +1,4 @@
-"""The access logs that ``AccessLogs`` of ``proxy-defaults`` ask Envoys for. Pure."""
+"""Envoy access logs, as configured by ``AccessLogs`` in ``proxy-defaults``. Pure."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _FIELDS = {
     "requested_server_name": "%REQUESTED_SERVER_NAME%",
     "upstream_transport_failure_reason": "%UPSTREAM_TRANSPORT_FAILURE_REASON%",
 }
-"""Consul's default format. Queries are left out of the path, since they may hold secrets."""
+"""Consul's default format. The query string is omitted from the path, because it may contain secrets."""
 _KINDS = {
     "file": "envoy.extensions.access_loggers.file.v3.FileAccessLog",
     "stderr": "envoy.extensions.access_loggers.stream.v3.StderrAccessLog",
@@ -44,38 +44,38 @@ _STDOUT = "envoy.extensions.access_loggers.stream.v3.StdoutAccessLog"
 
 
 def requests_log(me: SidecarSelf) -> list[Rule]:
-    """Return the log of a connection manager: a line for each request."""
+    """Return the access log of an HTTP connection manager: one line per request."""
     return _log(me, {})
 
 
 def connections_log(me: SidecarSelf) -> list[Rule]:
-    """Return the log of a TCP proxy: a line for each connection that has ended."""
+    """Return the access log of a TCP proxy: one line per closed connection."""
     return _log(me, {"filter": {"log_type_filter": {"types": ["TcpConnectionEnd"]}}})
 
 
 def refusals_log(me: SidecarSelf) -> list[Rule]:
-    """Return the log of a listener: a line for each connection that no filter chain takes."""
-    if _said(me).get("DisableListenerLogs"):
+    """Return the access log of a listener: one line per connection that matches no filter chain."""
+    if _settings(me).get("DisableListenerLogs"):
         return []
     return _log(me, {"filter": {"response_flag_filter": {"flags": ["NR"]}}})
 
 
-def _said(me: SidecarSelf) -> Mapping[str, Any]:
-    said = me.config.get(SETTING)
-    return said if isinstance(said, Mapping) and said.get("Enabled") else {}
+def _settings(me: SidecarSelf) -> Mapping[str, Any]:
+    settings = me.config.get(SETTING)
+    return settings if isinstance(settings, Mapping) and settings.get("Enabled") else {}
 
 
 def _log(me: SidecarSelf, more: Rule) -> list[Rule]:
-    said = _said(me)
-    if not said:
+    settings = _settings(me)
+    if not settings:
         return []
-    kind = str(said.get("Type") or "")
-    if text := said.get("TextFormat"):
+    kind = str(settings.get("Type") or "")
+    if text := settings.get("TextFormat"):
         form: Rule = {"text_format_source": {"inline_string": f"{text}".rstrip("\n") + "\n"}}
     else:
-        given = said.get("JSONFormat")
+        given = settings.get("JSONFormat")
         form = {"json_format": json.loads(given) if given else _FIELDS}
     config = typed(_KINDS.get(kind, _STDOUT), log_format=form)
     if kind == "file":
-        config["path"] = str(said.get("Path") or "")
+        config["path"] = str(settings.get("Path") or "")
     return [{"name": "access", "typed_config": config, **more}]

@@ -1,10 +1,9 @@
-"""Filter chains of an Envoy's public listener: one for each known caller, so that its connections can be ended alone.
-Pure.
+"""Filter chains of an Envoy's mesh listener, one per known caller, so that each can be drained separately. Pure.
 
-Envoy closes connections by filter chain: when only the chains of a listener change, those of the changed chains are
-drained. So each known caller has a chain, matched by the server name that it sends
-(:mod:`raftstate.model.caller_name`), and a withdrawal renames the chains of the callers that lost a right. The server
-name proves nothing: each chain requires the certificate of its caller, and all chains use the same RBAC.
+Envoy closes connections by filter chain: if only a listener's chains change, it drains just the changed ones. Each
+known caller therefore has a chain, matched by the SNI that it sends (:mod:`raftstate.model.caller_name`), and the
+chain is renamed when the caller loses access. The SNI is not trusted: each chain requires its caller's certificate,
+and all chains use the same RBAC.
 """
 
 from __future__ import annotations
@@ -24,16 +23,16 @@ from node.xds.snapshot import Snapshot
 from raftstate.model.intention import WILDCARD
 
 CHAINS_MAX = 256
-"""Callers with a chain of their own. Others share the chain of their service, or the common one."""
+"""Maximum number of callers with their own chain. Others share their service's chain, or the common one."""
 GONE_MAX = 64
 """How many of those may be instances that no longer exist."""
 STATE_BYTES_MAX = 1 << 20
-"""Size of the state that an Envoy may send from an earlier stream, unpacked."""
+"""Maximum uncompressed size of the state that an Envoy may send from an earlier stream."""
 _EVERYTHING = frozenset({'{"any": true}'})
 
 
 class Caller(NamedTuple):
-    """Whose connections a filter chain takes."""
+    """The caller whose connections a filter chain matches."""
 
     service: str
     """Empty for the common chain."""
@@ -45,15 +44,15 @@ EVERYONE_ELSE = Caller("", "")
 
 
 class Chain(NamedTuple):
-    """One filter chain of the public listener."""
+    """One filter chain of the mesh listener."""
 
     caller: Caller
     generation: int
-    """Grows when the caller loses a right, which drains the chain with the earlier number."""
+    """Incremented when the caller loses access, which drains the previous chain."""
 
 
 class Verdicts:
-    """What each caller may do, as sets: more rights are a superset."""
+    """Each caller's permissions, as sets: more access is a superset."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._rules: dict[rbac.Source, tuple[int, frozenset[str]]] = {}
@@ -78,10 +77,9 @@ class Verdicts:
         return min((self._rules[one] for one in sources if one in self._rules), default=(0, frozenset()))[1]
 
     def within(self, caller: Caller, before: Verdicts | None = None) -> Iterable[rbac.Source]:
-        """Return the identities of a caller that intentions or revocations may treat differently, here or in
-        ``before``.
+        """Return a caller's identities that intentions or revocations may treat differently, here or in ``before``.
 
-        Instances that only one of the two names, of any service, count for services that only the other names.
+        An instance ID that one of the two names without a service also applies to services that only the other names.
         """
         if caller.instance:
             return [(caller.service, caller.instance)]
@@ -104,7 +102,7 @@ class Verdicts:
 
     @property
     def anyone(self) -> bool:
-        """Whether services are allowed that no intention names."""
+        """Whether services that no intention names are allowed."""
         return bool(self.may(WILDCARD, ""))
 
     def admits(self, service: str) -> bool:
@@ -112,13 +110,13 @@ class Verdicts:
         return any(self.may(*one) for one in self.within(Caller(service, "")))
 
     def takes_from(self, before: Verdicts, caller: Caller) -> bool:
-        """Whether the caller has lost a right since ``before``; true in doubt."""
+        """Whether the caller has lost any access since ``before``. If in doubt, return True."""
         if not self.serials <= before.serials or not before.roots <= self.roots:
-            return True  # nobody knows here whose certificate a serial number is
+            return True  # a serial number cannot be mapped to a caller here
         return any(_is_less(self.may(*one), before.may(*one)) for one in self.within(caller, before))
 
     def digest(self, caller: Caller) -> str:
-        """Return a short text that changes with what the caller may do."""
+        """Return a short hash of the caller's permissions."""
         allowed = [[*one, *sorted(self.may(*one))] for one in sorted(self.within(caller))]
         return hashlib.sha256((json.dumps(allowed) + self._common).encode()).hexdigest()[:12]
 
@@ -128,7 +126,7 @@ def _is_less(now: frozenset[str], before: frozenset[str]) -> bool:
 
 
 class Chains:
-    """The public listener's filter chains over time."""
+    """Tracks the mesh listener's filter chains across configuration changes."""
 
     def __init__(self) -> None:
         self._counter = 0
@@ -137,7 +135,7 @@ class Chains:
         self._digests: dict[Caller, str] = {}
         """Digests from an earlier stream of the Envoy, not compared yet."""
         self.alike = False
-        """Whether nobody has lost a right since that stream."""
+        """Whether no caller has lost access since that stream."""
 
     def all(self) -> list[Chain]:
         """Return all chains, the common one last."""
@@ -147,9 +145,9 @@ class Chains:
     def follow(
         self, verdicts: Verdicts, instances: Mapping[str, Sequence[str]], services: Iterable[str] = ()
     ) -> None:
-        """Take the current rights of callers.
+        """Update the chains from the callers' current permissions.
 
-        ``instances``: the known ones by service. ``services``: all there are, for when an intention allows everyone.
+        ``instances`` holds the known instances by service. ``services`` lists all services, for wildcard intentions.
         """
         before, self._verdicts = self._verdicts, verdicts
         if before is not None:
@@ -159,17 +157,17 @@ class Chains:
         if gone := self._chains.keys() - wanted:
             for one in gone:
                 del self._chains[one]
-            self._counter += 1  # should one of them come back, its chain is not the one that is being drained
+            self._counter += 1  # a caller that comes back must not reuse the chain that is draining
         for one in wanted:
             self._chains.setdefault(one, self._counter)
 
     def _wanted(
         self, verdicts: Verdicts, instances: Mapping[str, Sequence[str]], services: Iterable[str]
     ) -> dict[Caller, None]:
-        """Return the callers that get a chain. Existing chains stay as long as an instance of their service is
-        allowed.
+        """Return the callers that get a chain.
 
-        That includes instances no longer known: it may be their agent that is down, while their calls go on.
+        An existing chain stays while any instance of its service is allowed. That includes instances that are no
+        longer known: their agent may be down while their calls continue.
         """
         everyone = sorted(services) if verdicts.anyone else ()
         admitted = dict.fromkeys([*verdicts.services(), *(one for one in everyone if verdicts.admits(one))])
@@ -199,10 +197,10 @@ class Chains:
         return base64.urlsafe_b64encode(packed).decode()
 
     def resume(self, state: str) -> bool:
-        """Resume from the state that an Envoy sends, so that allowed connections survive a restart of the agent.
+        """Resume from the state that an Envoy sends, so that allowed connections survive an agent restart.
 
-        Rights that were withdrawn meanwhile show by the digests, and end the connections. Returns whether the state
-        is valid.
+        The digests reveal access that was revoked meanwhile, and those connections are closed. Returns whether the
+        state is valid.
         """
         found = _unpack(state)
         if found is None:
@@ -227,7 +225,7 @@ class Chains:
 
 
 def _unpack(state: str) -> tuple[int, list[tuple[str, str, int, str]]] | None:
-    """Return the state that :meth:`Chains.state` made; None for any other text."""
+    """Decode the result of :meth:`Chains.state`; None for any other text."""
     try:
         unpacker = zlib.decompressobj()
         text = unpacker.decompress(base64.urlsafe_b64decode(state), STATE_BYTES_MAX)

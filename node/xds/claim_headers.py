@@ -1,8 +1,8 @@
-"""Has an Envoy remove the claim headers that a caller has no right to send, as a Lictor sidecar does. Pure.
+"""Makes Envoy remove claim headers that a caller is not trusted to send, as a Lictor sidecar does. Pure.
 
-This takes Lua: Envoy's header filters cannot depend on the caller's identity and also read ``_`` as ``-``. Its filter
-``jwt_authn`` removes the claim headers of its own providers from every request, so a gateway's are saved before it
-and restored after it, unless it has set them from a JWT.
+This requires Lua: Envoy's header filters cannot both depend on the caller's identity and treat ``_`` as ``-``. The
+``jwt_authn`` filter removes its own providers' claim headers from every request. A gateway's claim headers are
+therefore saved before that filter and restored after it, unless it has set them from a JWT.
 """
 
 from __future__ import annotations

@@ -17,17 +17,17 @@ from raftstate.model.plan import CONNECT_TIMEOUT_S
 from raftstate.model.sidecar import Endpoint, Key, SidecarSelf, SidecarUpstream, key_of
 
 NOBODY = ""
-"""Stands for no service: no certificate matches."""
+"""A placeholder service that no certificate matches."""
 WEIGHT_MAX = 1_000_000
-"""Limit of an endpoint's weight: Envoy rejects endpoints whose weights exceed 32 bits in sum."""
+"""Maximum endpoint weight. Envoy rejects endpoints whose total weight exceeds 32 bits."""
 EJECTED_AFTER = 3
-"""Failed connection attempts in a row before ejection, where ejection ends an instance's calls."""
+"""Consecutive connection failures before ejection, in clusters where ejection closes an instance's connections."""
 CHECK_PAUSE_S = 0.5
-"""Pause between a health check's response and the next request, which the agent holds."""
+"""Delay between a health check response and the next request, which the agent holds open."""
 
 
 def local_app(snapshot: Snapshot) -> Rule:
-    """Return the cluster of the local app; without endpoints if it takes no calls."""
+    """Return the local app's cluster. It has no endpoints if the app has no port."""
     own = snapshot.self
     timeout = {"connect_timeout": own_timeout(own, "local_connect_timeout_ms", CONNECT_TIMEOUT_S)}
     if (given := own_json(own, "envoy_local_cluster_json")) is not None:
@@ -37,12 +37,12 @@ def local_app(snapshot: Snapshot) -> Rule:
 
 
 def exposed_cluster(own: SidecarSelf, path: ExposedPath) -> str:
-    """Return the cluster's name that an exposed path leads to."""
+    """Return the name of the cluster that an exposed path routes to."""
     return types.LOCAL_APP if path.local_path_port == own.local_port else f"{types.EXPOSED}{path.local_path_port}"
 
 
 def exposed_clusters(snapshot: Snapshot) -> dict[str, Rule]:
-    """Return the clusters of the app's ports that have exposed paths and are not the app's own."""
+    """Return the clusters for exposed paths on ports other than the app's service port."""
     own = snapshot.self
     ports = {exposed_cluster(own, one): one.local_path_port for one in own.exposed}
     return {
@@ -55,9 +55,9 @@ def exposed_clusters(snapshot: Snapshot) -> dict[str, Rule]:
 def upstream_clusters(
     upstream: SidecarUpstream, snapshot: Snapshot, checked: Checked | None = None
 ) -> dict[str, Rule]:
-    """Return an upstream's clusters: one, or with a plan one for each resolver.
+    """Return an upstream's clusters: one, or one per resolver if it has a plan.
 
-    ``checked``: where Envoy sends health checks; None for no checks (see :mod:`node.xds.withdrawn_endpoints`).
+    ``checked`` is where Envoy sends health checks, or None for no checks (see :mod:`node.xds.withdrawn_endpoints`).
     """
     name = cluster_name(upstream)
     if upstream.loopback_port:
@@ -83,7 +83,7 @@ def _cluster(
     settings: ClusterSettings,
     checked: Checked | None,
 ) -> Rule:
-    """Return a cluster. The certificate of each endpoint must be of the endpoint's service."""
+    """Return a cluster. Each endpoint must present a certificate for its own service."""
     cluster: Rule = {
         "name": name,
         "type": "EDS",
@@ -111,14 +111,14 @@ def _cluster(
 
 
 def _checks(checked: Checked, ejection: Rule) -> Rule:
-    """Return the fields that end the calls to an endpoint when its health check fails, and at no other time."""
+    """Return the cluster fields that close an endpoint's connections only when its health check fails."""
     failures = "consecutive_local_origin_failure"
     check = {
-        "timeout": "86400s",  # the agent answers sooner
+        "timeout": "86400s",  # the agent responds sooner
         "interval": seconds(CHECK_PAUSE_S),
         "no_traffic_interval": seconds(CHECK_PAUSE_S),
         "unhealthy_interval": "0.05s",
-        # No response does not count as a failure: the agent may be down. A response other than 200 counts at once.
+        # A missing response is not a failure, because the agent may be down. Any status but 200 fails immediately.
         "unhealthy_threshold": 2**32 - 1,
         "healthy_threshold": 1,
         "http_health_check": {"path": f"/{quote(checked.envoy, safe='')}"},
@@ -127,7 +127,7 @@ def _checks(checked: Checked, ejection: Rule) -> Rule:
     return {
         "health_checks": [check],
         "close_connections_on_host_health_failure": True,
-        # Ejection ends the calls to an instance too, so it takes more than one or two failed connections. A call has
+        # Ejection also closes an instance's connections, so it requires more than one or two failures. A call has
         # enough attempts to get past an instance that is being ejected (listeners.ATTEMPTS).
         "outlier_detection": ejection | {failures: max(ejection[failures], EJECTED_AFTER)},
     }
@@ -141,7 +141,7 @@ def upstream_endpoints(
 ) -> dict[str, Rule]:
     """Return the endpoints of each of an upstream's clusters.
 
-    ``gone``: by cluster, withdrawn instances that are still in it, and get no calls.
+    ``gone`` holds, by cluster, removed instances that are still listed but receive no calls.
     """
     if upstream.loopback_port:
         return {}
@@ -168,7 +168,7 @@ def _assignment(
     checked: Checked | None,
     gone: Mapping[Key, Gone],
 ) -> Rule:
-    """Return a cluster's endpoints in groups of falling priority, without revoked instances."""
+    """Return a cluster's endpoints in descending priority, without revoked instances."""
     found: Rule = {"cluster_name": name}
     rows: list[Rule] = []
     kept = [
@@ -183,7 +183,7 @@ def _assignment(
         kept[min(one.group, len(kept) - 1)].append(one.endpoint)
     parts, factor = settings.nearest_first(kept)
     for part in parts:
-        if part:  # Envoy wants priorities without gaps
+        if part:  # Envoy requires consecutive priorities
             endpoints = [_endpoint(one, name, checked, withdrawn=key_of(one) in gone) for one in part]
             rows.append({"priority": len(rows), "lb_endpoints": endpoints})
     if rows:
@@ -211,10 +211,10 @@ def _endpoint(one: Endpoint, cluster: str, checked: Checked | None, *, withdrawn
 
 
 def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str, Rule]:
-    """Return the certificate with its key, the trust bundle, and the bundle with the names of allowed callers.
+    """Return the leaf certificate and key, the trust bundle, and the bundle restricted to allowed callers.
 
-    TCP callers without an intention are refused in the handshake: Envoy evaluates RBAC at the caller's first byte,
-    and an app that speaks first would have sent data by then.
+    TCP callers without an intention are rejected during the handshake. Envoy evaluates RBAC only on the caller's
+    first byte, and with a server-first protocol the app would already have sent data.
     """
     leaf, own = snapshot.leaf, snapshot.self
     bundle: Rule = {"trusted_ca": {"inline_string": "\n".join(snapshot.roots)}}
@@ -258,7 +258,7 @@ def _nobody(snapshot: Snapshot) -> str:
 
 
 def peer_of(service: str, snapshot: Snapshot) -> Rule:
-    """Return the validation of a peer that must be of a service."""
+    """Return the validation context that requires a peer's certificate to be for this service."""
     uri = rbac.spiffe_uri(service, snapshot) if service else _nobody(snapshot)
     return {
         "combined_validation_context": {

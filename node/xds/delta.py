@@ -1,8 +1,8 @@
-"""Incremental xDS for one subscriber: subscriptions, versions sent, and what is to be sent next. Pure.
+"""Incremental xDS state for one subscriber: subscriptions, sent versions, and what to send next. Pure.
 
 Source: "xDS REST and gRPC protocol", incremental xDS. A resource is sent when its version differs from the last one
-sent, or the one that the subscriber reports. Acknowledgements do not change that. A rejected version is not sent
-again; the subscriber keeps the previous one until the resource changes.
+sent or reported by the subscriber, regardless of ACKs. A rejected version is not resent; the subscriber keeps the
+previous one until the resource changes.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ TYPES_MAX = 32
 ANEW = ""
 """Version that matches no resource."""
 PENDING_MAX = 1024
-"""Responses without an acknowledgement; beyond it the oldest are forgotten."""
+"""Maximum unacknowledged responses. Beyond it, the oldest are forgotten."""
 
 
 class TooMuch(Exception):
@@ -46,12 +46,12 @@ class _Type:
     absent: set[str] = field(default_factory=set)
     """Subscribed names that were reported as missing."""
     asked: bool = False
-    """Whether the first request is still unanswered."""
+    """Whether the first request still needs a response."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """A subscriber's answer to a push; ``names`` are the resources it contained."""
+    """A subscriber's ACK or NACK of a push. ``names`` are the resources in that push."""
 
     accepted: bool
     names: tuple[str, ...]
@@ -72,20 +72,19 @@ class Subscriber:
         unsubscribe: Iterable[str],
         initial: Mapping[str, str],
     ) -> None:
-        """Take a request's subscriptions. ``initial`` are the versions that the subscriber has from an earlier
-        stream.
+        """Apply a request's subscription changes. Raises TooMuch.
 
-        Raises TooMuch.
+        ``initial`` holds the versions that the subscriber has from an earlier stream.
         """
         subscribe = list(subscribe)
         one = self._types.get(type_url)
         if len(self._types) >= TYPES_MAX and one is None:
-            raise TooMuch(f"more than {TYPES_MAX} types of resources are asked for")
+            raise TooMuch(f"subscribed to more than {TYPES_MAX} resource types")
         known = 0 if one is None else len(one.names)
         if max(known + len(subscribe), len(initial)) > NAMES_MAX:
-            raise TooMuch(f"more than {NAMES_MAX} resources of a type are asked for")
+            raise TooMuch(f"subscribed to more than {NAMES_MAX} resources of one type")
         if one is None:
-            # The first request of a type without names means all of them.
+            # A first request without names is a wildcard subscription.
             one = self._types[type_url] = _Type(wildcard=not subscribe, asked=True)
             one.sent.update(initial)
         for name in subscribe:
@@ -95,7 +94,7 @@ class Subscriber:
             one.names.add(name)
             one.absent.discard(name)
             if name not in initial:
-                one.sent.pop(name, None)  # asked anew: it wants the resource, whatever it once had
+                one.sent.pop(name, None)  # a new subscription gets the resource even if it was sent before
         for name in unsubscribe:
             if name == "*":
                 one.wildcard = False
@@ -104,40 +103,39 @@ class Subscriber:
             one.absent.discard(name)
 
     def answered(self, type_url: str, nonce: str, *, accepted: bool) -> Verdict | None:
-        """Take an acknowledgement or rejection; return None for an unknown nonce."""
+        """Process an ACK or NACK. Return None for an unknown nonce."""
         names = self._pending.pop((type_url, nonce), None)
         return None if names is None else Verdict(accepted, names)
 
     def leave_out(self, push: Push, names: Collection[str]) -> None:
-        """Remove names from a push before it is sent: its answer does not concern them."""
+        """Remove names from a push before it is sent, so that its ACK or NACK does not apply to them."""
         key = push.type_url, push.nonce
         self._pending[key] = tuple(name for name in self._pending[key] if name not in names)
 
     def again(self, type_url: str, names: Iterable[str]) -> None:
-        """Send resources once more although the subscriber has them: a resource that uses them was replaced and waits
-        for them."""
+        """Resend resources, because a replaced resource that uses them is waiting for them."""
         if (one := self._types.get(type_url)) is not None:
             for name in names:
                 if name in one.sent:
-                    one.sent[name] = ANEW  # the subscriber has it, or may: it is taken away should it go now
+                    one.sent[name] = ANEW  # the subscriber may have it, so a removal must still be sent
 
     def has(self, type_url: str, name: str) -> bool:
-        """Whether the subscriber has answered the push of a resource."""
+        """Whether the subscriber has ACKed or NACKed a resource."""
         one = self._types.get(type_url)
         return one is not None and name in one.sent and not self._awaits(type_url, name)
 
     def is_settled(self, type_url: str, name: str) -> bool:
-        """Whether the subscriber has answered the last version of a resource, and is to get no other."""
+        """Whether the subscriber has ACKed or NACKed the latest version of a resource, and no resend is due."""
         one = self._types.get(type_url)
         return one is not None and bool(one.sent.get(name)) and not self._awaits(type_url, name)
 
     @property
     def has_all(self) -> bool:
-        """Whether the subscriber has answered all pushes."""
+        """Whether the subscriber has ACKed or NACKed all pushes."""
         return not self._pending
 
     def awaits(self, *type_urls: str) -> bool:
-        """Whether a push of these types is still unanswered."""
+        """Whether a push of one of these types is awaiting its ACK or NACK."""
         return any(url in type_urls for url, _ in self._pending)
 
     def was_sent(self, type_url: str) -> set[str]:
@@ -184,7 +182,7 @@ class Subscriber:
         return Push(type_url, nonce, send, removed)
 
     def divide(self, push: Push) -> list[Push]:
-        """Return a push as several of one resource each, before it is sent, so that each is answered by itself."""
+        """Split an unsent push into one per resource, so that each is ACKed or NACKed separately."""
         if len(push.send) < 2:
             return [push]
         self._pending.pop((push.type_url, push.nonce), None)

@@ -1,7 +1,6 @@
-"""The access log by which an Envoy tells its agent of calls that the intentions deny. Pure.
+"""The gRPC access log through which Envoy reports calls that intentions deny to its agent. Pure.
 
-It has those that Envoy refused, and those that audit mode let through.
-Others are not logged, and cost nothing.
+It covers calls that Envoy rejected and calls that audit mode allowed. Other calls are not logged and cost nothing.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from node.xds.types import Rule, extension, metadata_matcher
 
 FLUSH = "1s"
 """How long a log entry may wait in Envoy."""
-TOLD_EVERY = "5s"
+LOG_EVERY = "5s"
 """How often an open TCP connection is logged; it may stay open for weeks."""
 HTTP_FILTER, NETWORK_FILTER = "envoy.filters.http.rbac", "envoy.filters.network.rbac"
 SHADOW, ENFORCED = "shadow_engine_result", "enforced_engine_result"
@@ -27,12 +26,12 @@ def http_log() -> dict[str, Any]:
 
 def tcp_log() -> dict[str, Any]:
     """Return the fields of a TCP proxy."""
-    options = {"access_log_flush_interval": TOLD_EVERY}
+    options = {"access_log_flush_interval": LOG_EVERY}
     return {**_log("TcpGrpcAccessLogConfig", _denied(NETWORK_FILTER)), "access_log_options": options}
 
 
 def handshake_log() -> dict[str, Any]:
-    """Return the fields of a listener: callers without any intention are refused in the TLS handshake."""
+    """Return the fields of a listener. Callers without any intention are rejected during the TLS handshake."""
     failed = extension(
         "failed",
         "envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter",

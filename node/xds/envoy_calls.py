@@ -1,5 +1,6 @@
-"""The calls that one Envoy has refused, or let through in audit mode, as its access log tells them
-(:mod:`node.xds.denied_calls`). They are reported to the agent as a Lictor sidecar reports its own.
+"""Counts the calls that one Envoy rejected, or allowed in audit mode.
+
+They come from its access log (:mod:`node.xds.denied_calls`), and are reported to the agent like a Lictor sidecar's.
 """
 
 from __future__ import annotations
@@ -21,12 +22,14 @@ from raftstate.model.intention import ENFORCE
 from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal, SidecarTraffic
 
 CONNECTIONS_MAX = 10_000
-"""Connections that are remembered, so that one which stays open is counted once."""
+"""Maximum connections remembered, so that a long-lived connection is counted only once."""
 REQUEST_TEXT_MAX = 200
-NOT_SAID = "its token is not as asked for"
+UNKNOWN_JWT_FAILURE = "the JWT does not meet the requirements"
 NOT_ADMITTED = "verify cert failed: SAN matcher"
-"""Part of Envoy's text about a TLS handshake with a valid certificate of a service that no intention names. Where the
-certificate is not valid, nobody knows who called."""
+"""Part of Envoy's handshake error for a valid certificate of a service that no intention names.
+
+If the certificate is invalid, the caller is unknown.
+"""
 
 
 class EnvoyCalls:
@@ -38,7 +41,7 @@ class EnvoyCalls:
         self._counts: dict[str, CallerCounts] = {}
         self._connections: OrderedDict[str, None] = OrderedDict()
         self._compiled: tuple[Snapshot, Policy] | None = None
-        self._tokens = Tokens(unable=NOT_SAID)
+        self._tokens = Tokens(unable=UNKNOWN_JWT_FAILURE)
         self._unknown_keys = False
 
     def report(self) -> SidecarTraffic:
@@ -48,13 +51,13 @@ class EnvoyCalls:
         return SidecarTraffic(self._since, tuple(self._counts.values()), mode, whole=False)
 
     def unknown_keys(self) -> tuple[str, ...]:
-        """Return the providers of tokens that may have new keys, since the last call."""
+        """Return the JWT providers that may have new keys, because an unknown key was seen since the last call."""
         snapshot, found = self._snapshot(), self._unknown_keys
         self._unknown_keys = False
         return tuple(one.name for one in snapshot.jwt_providers) if found and snapshot is not None else ()
 
     def take(self, message: Any) -> None:
-        """Take a ``StreamAccessLogsMessage``."""
+        """Process a ``StreamAccessLogsMessage``."""
         for entry in message.http_logs.log_entry:
             method = RequestMethod.DESCRIPTOR.values_by_number.get(entry.request.request_method)
             request = Request.of(method.name if method is not None else "?", entry.request.path or "/")
@@ -71,9 +74,9 @@ class EnvoyCalls:
 
     def _add(self, common: Any, request: Request | None, *, refused: bool) -> None:
         caller, snapshot = _caller(common), self._snapshot()
-        said = tokens.failure(common.metadata)
-        self._tokens.unable = said or NOT_SAID
-        self._unknown_keys |= said.startswith(tokens.UNKNOWN_KEY)
+        failure = tokens.failure(common.metadata)
+        self._tokens.unable = failure or UNKNOWN_JWT_FAILURE
+        self._unknown_keys |= failure.startswith(tokens.UNKNOWN_KEY)
         if caller is None or snapshot is None:
             return
         counts = self._counts.get(caller.service)
@@ -110,27 +113,27 @@ class EnvoyCalls:
             decision = policy.decide_request(caller, own.service, own.service_id, request or Request("GET", "/"))
         if decision.allowed and not decision.permissions:
             return Refusal(
-                "denied", "", f"The Envoy of {own.service} denied the call by rules that have changed since."
+                "denied", "", f"The Envoy of {own.service} denied the call under rules that have since changed."
             )
-        judged = request is not None and (decision.permissions or decision.token_fault)
-        asked = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if judged and request is not None else ""
+        by_request = request is not None and (decision.permissions or decision.token_fault)
+        asked = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if by_request and request is not None else ""
         return refusal_of(decision, asked, caller.service, own.service)
 
 
 def _by_rbac(details: str) -> bool:
-    """Whether Envoy's details of an end say that RBAC refused the call."""
+    """Whether Envoy's termination details show that RBAC rejected the call."""
     return details.startswith("rbac_access_denied")
 
 
 def _caller(common: Any) -> Identity | None:
-    """Return who called, by the certificate."""
-    shown = common.tls_properties.peer_certificate_properties
-    for name in shown.subject_alt_name:
+    """Return the caller's identity from its certificate."""
+    peer = common.tls_properties.peer_certificate_properties
+    for name in peer.subject_alt_name:
         try:
             service = SpiffeId.parse(name.uri).service
         except InvalidSpiffeId:
             continue
-        return Identity(service, _instance(shown.subject))
+        return Identity(service, _instance(peer.subject))
     return None
 
 

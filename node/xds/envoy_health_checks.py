@@ -1,8 +1,8 @@
-"""Health checks that Envoys send to this agent about the instances that they call.
+"""Serves the health checks that Envoys send to this agent about their upstream instances.
 
-The first request of a connection is answered at once, because Envoy sends no call to an instance before a check has
-passed. Later ones are held until their instance is withdrawn, and then fail. Unknown instances are healthy: a check
-ends calls and allows none.
+The first request on a connection gets an immediate response, because Envoy sends no traffic to an instance until a
+check has passed. Later requests are held open until their instance is deregistered or revoked ("withdrawn"), and then
+fail. Unknown instances are healthy: a check can only close connections, never authorize them.
 """
 
 from __future__ import annotations
@@ -19,30 +19,32 @@ from proxy.logs.limited_log import LimitedLog
 log = logging.getLogger("lictor.xds")
 
 CHECKS_MAX = 4096
-"""Connections of all Envoys of this node. More are closed, and Envoy keeps the last result."""
+"""Maximum connections from all Envoys on this node. Further ones are closed, and Envoy keeps the last result."""
 HEAD_BYTES_MAX = 4096
 ASK_S = 30.0
-"""How long a whole request may take, from the connection's start or the last response. Idle connections take no place
-from other Envoys; an Envoy that was stopped and is late makes a new one."""
+"""Timeout for a complete request, from the start of the connection or the last response.
+
+This keeps idle connections from using up the limit. An Envoy that was paused for longer reconnects.
+"""
 HOLD_S = 600.0
-"""How long a request is held before it is answered as passing; Envoy then sends the next one."""
+"""How long a request is held before it passes. Envoy then sends the next one."""
 FAILED, PASSED = b"HTTP/1.1 503 Withdrawn\r\n", b"HTTP/1.1 200 OK\r\n"
 _NO_BODY = b"content-length: 0\r\n\r\n"
 Name = tuple[str, str]
-"""An Envoy's sidecar id, and the instance's host name by :func:`node.xds.withdrawn_endpoints.label`."""
+"""An Envoy's sidecar ID, and the instance's hostname from :func:`node.xds.withdrawn_endpoints.label`."""
 
 
 class Checks:
-    """Withdrawn instances, and the held requests about them."""
+    """Withdrawn instances, and the check requests that are held open."""
 
     def __init__(self) -> None:
         self.connections: set[CheckConnection] = set()
         self._held: dict[Name, set[CheckConnection]] = {}
         self._withdrawn: dict[str, set[str]] = {}
-        self._told: dict[Name, set[CheckConnection]] = {}
+        self._failed_on: dict[Name, set[CheckConnection]] = {}
         """Connections on which the failure of a withdrawn instance's check was sent."""
         self._owing: dict[Name, set[CheckConnection]] = {}
-        """Connections whose held request failed and which have sent no further one: Envoy may not have acted yet."""
+        """Connections with no new request since their held one failed: Envoy may not have acted yet."""
         self._acknowledged: dict[str, set[str]] = {}
         self._changed: dict[str, Callable[[], None]] = {}
         self._unasked: dict[str, set[str]] = {}
@@ -64,16 +66,16 @@ class Checks:
         self._withdrawn[envoy] = now
         self._acknowledged[envoy] = self._acknowledged.get(envoy, set()) & now
         for one in before - now:
-            self._told.pop((envoy, one), None)
+            self._failed_on.pop((envoy, one), None)
             self._owing.pop((envoy, one), None)
         for one in now - before:
             held = set(self._held.get((envoy, one), ()))
-            self._told[envoy, one], self._owing[envoy, one] = set(), set(held)
+            self._failed_on[envoy, one], self._owing[envoy, one] = set(), set(held)
             for connection in held:
                 connection.end_hold()
 
     def acknowledged(self, envoy: str) -> set[str]:
-        """Return the instances whose checks have failed and were repeated, so that Envoy has ended the calls."""
+        """Return the instances whose failed checks were repeated: Envoy has closed their connections."""
         return set(self._acknowledged.get(envoy, ()))
 
     def expect(self, envoy: str, labels: Collection[str]) -> None:
@@ -81,11 +83,11 @@ class Checks:
         self._unasked[envoy] = self._unasked.get(envoy, set()) | set(labels)
 
     def unasked(self, envoy: str) -> set[str]:
-        """Return the expected instances that no check has asked about yet."""
+        """Return the expected instances that have not been checked yet."""
         return self._unasked.get(envoy, set())
 
     def fails(self, name: Name, connection: CheckConnection) -> bool:
-        """Note a check that is about to be answered; return whether it fails."""
+        """Record a check that is about to get its response, and return whether it fails."""
         envoy, one = name
         unasked = self._unasked.get(envoy, set())
         if one in unasked:
@@ -94,15 +96,15 @@ class Checks:
                 changed()
         if one not in self._withdrawn.get(envoy, ()):
             return False
-        if connection in self._told[name]:
+        if connection in self._failed_on[name]:
             self._acted(name, connection)
-        self._told[name].add(connection)
+        self._failed_on[name].add(connection)
         return True
 
     def closed(self, connection: CheckConnection) -> None:
-        """Note the end of a connection: whoever was sent a failure on it has read it, or no longer exists."""
-        for name, told in self._told.items():
-            if connection in told:
+        """Record a closed connection. If it was sent a failure, its Envoy has read that or has exited."""
+        for name, failed_on in self._failed_on.items():
+            if connection in failed_on:
                 self._acted(name, connection)
 
     def _acted(self, name: Name, connection: CheckConnection) -> None:
@@ -132,7 +134,9 @@ class Checks:
     def take(self, transport: asyncio.Transport, early: bytes) -> None:
         """Serve a connection whose first bytes are ``early``."""
         if len(self.connections) >= CHECKS_MAX:
-            self._log.warning("full", f"more than {CHECKS_MAX} checks of instances by Envoys: one is dropped")
+            self._log.warning(
+                "full", f"closing an Envoy health check connection: the limit of {CHECKS_MAX} is reached"
+            )
             transport.abort()
             return
         connection = CheckConnection(self, transport)
@@ -157,7 +161,7 @@ class CheckConnection(asyncio.Protocol):
         """Whether the last response was a pass, so that the next request is held."""
         self._name: Name | None = None
         self._timer = asyncio.get_running_loop().call_later(ASK_S, self.abort)
-        """Closes the connection if no request comes, or answers the one that is held."""
+        """Closes the connection if no request arrives, or responds to the held request."""
         checks.connections.add(self)
 
     def data_received(self, data: bytes) -> None:
@@ -170,21 +174,21 @@ class CheckConnection(asyncio.Protocol):
             self.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._let_go()
+        self._release()
         self._checks.connections.discard(self)
         self._checks.closed(self)
 
     def abort(self) -> None:
         """Close the connection at once."""
-        self._let_go()
+        self._release()
         self._checks.connections.discard(self)
         self._transport.abort()
 
     def end_hold(self) -> None:
-        """Answer the held request."""
+        """Respond to the held request."""
         if (name := self._name) is not None:
-            self._let_go()
-            self._answer(name)
+            self._release()
+            self._respond(name)
 
     # httptools' callbacks
 
@@ -197,25 +201,25 @@ class CheckConnection(asyncio.Protocol):
 
     def on_message_complete(self) -> None:
         if self._name is not None:
-            raise ValueError("a request behind one that is held")
+            raise ValueError("pipelined request while one is held")
         name = (unquote(self._path.decode("latin-1").removeprefix("/")), self._host.decode("latin-1"))
         self._path, self._host, self._head_bytes = b"", b"", 0
         if not self._ready or self._checks.is_withdrawn(name):
-            self._answer(name)
+            self._respond(name)
             return
         self._name = name
         self._checks.hold(name, self)
         self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(HOLD_S, self.end_hold)
 
-    def _answer(self, name: Name) -> None:
+    def _respond(self, name: Name) -> None:
         self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(ASK_S, self.abort)
         failed = self._checks.fails(name, self)
         self._ready = not failed
         self._transport.write((FAILED if failed else PASSED) + _NO_BODY)
 
-    def _let_go(self) -> None:
+    def _release(self) -> None:
         self._timer.cancel()
         if self._name is not None:
             self._checks.release(self._name, self)

@@ -1,4 +1,4 @@
-"""What an Envoy takes of HTTP/1.x: as much as a Lictor sidecar does. Pure."""
+"""Envoy's HTTP/1.x options and limits, chosen to accept what a Lictor sidecar accepts. Pure."""
 
 from __future__ import annotations
 
@@ -6,21 +6,19 @@ from node.xds.types import Rule
 from proxy.http.options import HttpOptions
 
 UPGRADES = ("websocket", "tcp", "spdy/3.1")
-"""Protocols to which a connection may switch; the last two are those of Docker's and Kubernetes' clients. Envoy takes
-no pattern here."""
+"""Allowed upgrade protocols; Docker and Kubernetes clients use the last two. Envoy supports no wildcard here."""
 _IGNORED = ("tls/", "http/")
-"""Upgrades without which a request is served, as RFC 9110, section 7.8, allows. Apache's HttpClient offers TLS."""
+"""Upgrade offers that are ignored, as RFC 9110, section 7.8, allows. Apache HttpClient offers TLS."""
 _LIMITS = HttpOptions()
 _FIELDS_ADDED = 16
-"""Fields that sidecars on the way may have added."""
+"""Headroom for headers that sidecars along the path may have added."""
 HEAD_KB_MAX = _LIMITS.head_bytes_max // 1024 + 4
 REQUEST_FIELDS_MAX = _LIMITS.header_count_max + _FIELDS_ADDED
 RESPONSE_FIELDS_MAX = _LIMITS.response_header_count_max + _FIELDS_ADDED
 
 
 def server_options(service: str, *, trailers: bool = True) -> Rule:
-    """Return the ``http_protocol_options`` of a connection manager. ``service``: the host of requests that name
-    none."""
+    """Return a connection manager's ``http_protocol_options``. ``service`` is the default host for HTTP/1.0."""
     return {
         "accept_http_10": True,
         "default_host_for_http_10": service,

@@ -1,6 +1,6 @@
-"""The callers' instances that an agent knows of, from its views, for one Envoy's stream.
+"""The calling instances that the agent knows from its views, for one Envoy's stream.
 
-They only decide which connections get a filter chain of their own. Authorization does not depend on them.
+They only determine which connections get their own filter chain. Authorization does not depend on them.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from raftstate.model.catalog import InstanceHealth
 SIDECARS = "-sidecar-proxy"
 """Suffix of sidecars' names in the catalog; callers are apps."""
 FOLLOWED_MAX = 128
-"""Services whose instances are followed; those of others share a filter chain."""
+"""Maximum services whose instances are watched. Instances of other services share a filter chain."""
 
 
 class KnownCallers:
-    """Instances of some services, and the names of all. ``changed`` is called when one is added or removed."""
+    """Instances of selected services, and the names of all services. ``changed`` is called on each change."""
 
     def __init__(self, views: Views, changed: Callable[[], None]) -> None:
         self._held = HeldViews(views, changed)
         self._views: dict[str, View] = {}
-        """By service; that of all services under an empty name."""
+        """By service. The view of all services has the empty key."""
 
     def follow(self, services: Iterable[str], *, everyone: bool) -> None:
-        """Follow the instances of these services; ``everyone``: and the names of all services."""
+        """Watch the instances of these services and, if ``everyone``, the names of all services."""
         wanted: dict[str, tuple[str, dict[str, str]]] = {
             service: ("health.connect", {"service": service}) for service in sorted(services)[:FOLLOWED_MAX]
         }

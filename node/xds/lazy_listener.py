@@ -1,8 +1,8 @@
-"""Listener of the xDS port that starts the gRPC server behind it for the first Envoy.
+"""Listens on the xDS port, and starts the gRPC server when the first Envoy connects.
 
-gRPC and Envoy's messages take some 17 MiB of an agent's memory and a fifth of a second, and most agents have no
-Envoy. So a plain TCP listener holds the port and relays connections to the server. It answers the Envoys' health
-checks of instances itself (:mod:`node.xds.envoy_health_checks`).
+gRPC and Envoy's protobuf messages cost about 17 MiB and 0.2 s to load, and most agents have no Envoy. A plain TCP
+listener therefore holds the port and relays connections to the server. It also serves the Envoys' upstream health
+checks (:mod:`node.xds.envoy_health_checks`).
 """
 
 from __future__ import annotations
@@ -40,11 +40,10 @@ class Inner(Protocol):
 
 
 class LazyXdsListener:
-    """Listener of the xDS port. ``make`` returns the gRPC server, not started yet; it is called for the first
-    Envoy."""
+    """The listener on the xDS port. ``make`` creates the gRPC server when the first Envoy connects."""
 
     def __init__(self, make: Callable[[], Awaitable[Inner]], checks: Checks | None = None) -> None:
-        """``checks`` answers the Envoys' health checks, by HTTP/1.1 on the same port."""
+        """``checks`` serves the Envoys' health checks, over HTTP/1.1 on the same port."""
         self._make = make
         self._checks = checks or Checks()
         self._inner: Inner | None = None
@@ -56,7 +55,7 @@ class LazyXdsListener:
         self._log = LimitedLog(log)
 
     async def start(self, address: str, port: int, tls: ssl.SSLContext | None = None) -> int:
-        """Listen, by TLS if there is a context for it; returns the port. Raises OSError when it is taken."""
+        """Listen, with TLS if a context is given, and return the port. Raises OSError if it is in use."""
         kind = _TlsConnection if tls is not None else _PendingConnection
         listener = await asyncio.get_running_loop().create_server(
             lambda: as_protocol(kind(self)),
@@ -83,7 +82,9 @@ class LazyXdsListener:
     def limit(self, connection: _PendingConnection) -> None:
         """Close a new connection if there are too many."""
         if len(self.channels) > 2 * CONNECTIONS_MAX:
-            self._log.warning("full", f"more than {CONNECTIONS_MAX} connections to the xDS port: one is dropped")
+            self._log.warning(
+                "full", f"closing a connection to the xDS port: the limit of {CONNECTIONS_MAX} is reached"
+            )
             connection.abort()
 
     def dispatch(self, connection: _PendingConnection, first: bytes) -> None:
@@ -100,7 +101,7 @@ class LazyXdsListener:
             inside = _End(self)
             await dial(inside, _LOOPBACK, port)
         except (OSError, NodeError, ImportError) as error:
-            log.warning("an Envoy gets no configuration: the xDS server does not start: %s", error)
+            log.warning("cannot start the xDS server, so an Envoy gets no configuration: %s", error)
             connection.abort()
             return
         join(connection, inside)
@@ -172,7 +173,7 @@ class _PendingConnection(_End):
 
 
 class _TlsConnection(_PendingConnection):
-    """The same by TLS, which has no half-closed connections."""
+    """A pending TLS connection. TLS connections cannot be half-closed here."""
 
     __slots__ = ()
 

@@ -1,4 +1,4 @@
-"""Envoy's listeners: the public one in front of the app, and one for each upstream on loopback. Pure."""
+"""Envoy's listeners: the mesh (mTLS) listener in front of the app, and one per upstream on loopback. Pure."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ HTTP2_PROTOCOLS = frozenset({"http2", "grpc"})
 SHARED_FOR = "5s"
 """Lifetime of a connection in the common filter chain."""
 LINGER = "0.1s"
-"""How long Envoy waits for the other side to close a connection after a cut response; its default is 1 s."""
+"""How long Envoy waits for the peer to close a connection after a truncated response. Its default is 1 s."""
 ATTEMPTS = 5
 """Attempts of a TCP call, each with the next instance."""
 HEAD_WITHIN = "10s"
-"""How long a request's head may take; without a limit, half of one would be kept for ever."""
+"""Timeout for receiving request headers. Without it, a partial request would be kept forever."""
 _PROTECTED = frozenset(
     (
         "common_http_protocol_options", "forward_client_cert_details", "http_protocol_options", "merge_slashes",
@@ -43,9 +43,9 @@ _PROTECTED = frozenset(
 def public_listener(
     snapshot: Snapshot, access: rbac.Access, chains: Sequence[Chain], *, http: bool, logs: bool = False
 ) -> Rule:
-    """Return the listener for other sidecars, with a filter chain for each known caller.
+    """Return the mesh listener, with a filter chain for each known caller.
 
-    ``logs``: calls that the intentions deny are reported to the agent.
+    If ``logs``, calls that intentions deny are reported to the agent.
     """
     own = snapshot.self
     port = own.config.get("bind_port")
@@ -130,9 +130,10 @@ def _given_filters(snapshot: Snapshot) -> list[Rule]:
 
 
 def _with_manager(given: list[Rule], ours: Rule) -> list[Rule]:
-    """Return given filters with our authorization in their HTTP connection manager; none if they have none.
+    """Return the user's filters with our authorization added to their HTTP connection manager; empty if there is
+    none.
 
-    Settings on which authorization depends stay ours.
+    The user cannot override the settings that authorization depends on.
     """
     config = ours["typed_config"]
     for number, one in enumerate(given):
@@ -149,14 +150,16 @@ def _with_manager(given: list[Rule], ours: Rule) -> list[Rule]:
     return []
 
 
-def _stats(told_apart: object) -> str:
+def _stats(dedicated: object) -> str:
     """Return the prefix of a chain's statistics: shared chains are counted separately."""
-    return "inbound" if told_apart else "inbound_shared"
+    return "inbound" if dedicated else "inbound_shared"
 
 
 def _only(service: str, instance: str) -> Rule:
-    """Return the filter that admits only one instance to its chain: connections of others would outlive their
-    withdrawal there."""
+    """Return the filter that restricts a chain to one instance.
+
+    Other callers on it would survive their revocation.
+    """
     policy = {"permissions": [{"any": True}], "principals": [rbac.instance_is(service, instance)]}
     rules = {"action": "ALLOW", "policies": {"caller": policy}}
     return extension("caller", "envoy.extensions.filters.network.rbac.v3.RBAC", stat_prefix="caller", rules=rules)
@@ -165,11 +168,11 @@ def _only(service: str, instance: str) -> Rule:
 _TLS_INSPECTOR = extension(
     "envoy.filters.listener.tls_inspector", "envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector"
 )
-"""The filter that reads the server name, by which the chain is chosen."""
+"""The filter that reads the SNI, which selects the chain."""
 
 
 def exposed_listeners(snapshot: Snapshot) -> dict[str, Rule]:
-    """Return a listener without TLS for each port with exposed paths, which answers for these alone."""
+    """Return a plaintext listener for each port with exposed paths. It serves only those paths."""
     own = snapshot.self
     by_port: dict[int, list[ExposedPath]] = {}
     for one in own.exposed:
@@ -203,10 +206,10 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, Rule]:
 
 
 def upstream_listener(upstream: SidecarUpstream, me: SidecarSelf, generation: int = 0) -> Rule:
-    """Return the listener that the app calls to reach an upstream.
+    """Return the listener that the app connects to for an upstream.
 
-    ``generation`` grows when an instance is revoked. That ends all calls through the previous filter chain, because
-    Envoy ends none by its endpoint.
+    ``generation`` is incremented when an instance is revoked. That closes all connections of the previous filter
+    chain, because Envoy cannot close them by endpoint.
     """
     name = cluster_name(upstream)
     if is_http(upstream.protocol):
@@ -215,8 +218,8 @@ def upstream_listener(upstream: SidecarUpstream, me: SidecarSelf, generation: in
         http = _http(name, routes, [OWN_CONNECTION], {"http_protocol_options": options, **own_tracing(me)})
         _logged(http["typed_config"], access_logs.requests_log(me))
     else:
-        way = None if upstream.plan is None or upstream.loopback_port else tcp_way(upstream.plan, name)
-        http = _tcp_proxy(name, name, way)
+        destination = None if upstream.plan is None or upstream.loopback_port else tcp_way(upstream.plan, name)
+        http = _tcp_proxy(name, name, destination)
         _logged(http["typed_config"], access_logs.connections_log(me))
     return {
         "name": name,
@@ -236,11 +239,10 @@ def upstream_routes(upstream: SidecarUpstream) -> Rule:
 
 
 def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str]) -> dict[str, Rule]:
-    """Return the configurations of the RBAC filters, which can change without an effect on connections.
+    """Return the RBAC filter configurations, which can change without affecting connections.
 
-    There is one of each kind for the chains of each of these services (empty: the common chain), with the policies
-    that concern its callers. Envoy instantiates them for each chain, and hundreds of chains with hundreds of policies
-    each would take it long.
+    Each service (empty: the common chain) gets one of each kind, with only the policies for its callers. Envoy
+    instantiates them per chain, which would be slow for hundreds of chains with hundreds of policies each.
     """
     network, http = types.NETWORK_RBAC_TYPE, types.HTTP_RBAC_TYPE
     found: dict[str, Rule] = {}
@@ -248,8 +250,8 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
         policies = rbac.policies_for(service, access.decisions, snapshot) if service else access.policies
         allow: Rule = {"rules": {"action": "ALLOW", "policies": policies}}
         if snapshot.audits:
-            judged = rbac.shadow(service, snapshot, http=is_http(snapshot.self.protocol))
-            allow["shadow_rules"] = {"action": "ALLOW", "policies": judged}
+            shadow = rbac.shadow(service, snapshot, http=is_http(snapshot.self.protocol))
+            allow["shadow_rules"] = {"action": "ALLOW", "policies": shadow}
         deny = {"action": "DENY", "policies": rbac.revoked(snapshot, service)}
         found[_of(types.REVOKED_RBAC, service)] = {"@type": network, "stat_prefix": "revoked", "rules": deny}
         found[_of(_http_rbac(access), service)] = {"@type": http, **allow}
@@ -300,34 +302,34 @@ def _discovered(name: str, type_url: str) -> Rule:
     return {"name": name, "config_discovery": {"config_source": types.ADS, "type_urls": [type_url]}}
 
 
-def _tcp_proxy(cluster: str, prefix: str, way: Rule | None = None) -> Rule:
+def _tcp_proxy(cluster: str, prefix: str, destination: Rule | None = None) -> Rule:
     return extension(
         "envoy.filters.network.tcp_proxy",
         "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy",
         stat_prefix=prefix,
         idle_timeout="0s",
-        **({} if cluster == types.LOCAL_APP else _again()),
-        **(way or {"cluster": cluster}),
+        **({} if cluster == types.LOCAL_APP else _connect_retries()),
+        **(destination or {"cluster": cluster}),
     )
 
 
-def _again() -> Rule:
-    """Return the attempts of a TCP call, with pauses in which an unreachable instance is ejected."""
+def _connect_retries() -> Rule:
+    """Return the TCP connect retry settings. The backoff leaves time to eject an unreachable instance."""
     pauses = {"base_interval": "0.02s", "max_interval": "0.25s"}
     return {"max_connect_attempts": ATTEMPTS, "backoff_options": pauses}
 
 
 def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shared: bool) -> Rule:
-    """Return the connection manager in front of the app. ``shared``: in the common chain of several instances.
+    """Return the connection manager in front of the app. ``shared`` means that several instances use the chain.
 
-    Connections leave a common chain between two requests. An instance that has its own chain by then is not affected
-    by withdrawals from others.
+    Connections on a shared chain are closed between requests after a while. An instance that has its own chain by
+    then is not affected when other callers lose access.
     """
     timeout = {"timeout": own_timeout(snapshot.self, "local_request_timeout_ms")}
     routes = {"route_config": _route_table("inbound", types.LOCAL_APP, timeout)}
     denial = json.dumps({"error": f"destination {snapshot.self.service!r} denies this request"}) + "\n"
     more: Rule = {
-        # Always, because a policy on paths reaches the old listener before its replacement is there. Escaped slashes
+        # Always on, because a path policy reaches the old listener before its replacement is active. Escaped slashes
         # are left to the policies, which never allow them.
         "normalize_path": True,
         "merge_slashes": True,
@@ -347,7 +349,7 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
             ]
         },
     }
-    # No trailers where headers decide: they come after the decision.
+    # No trailers if authorization depends on headers, because they arrive after the decision.
     more["http_protocol_options"] = http1.server_options(snapshot.self.service, trailers=not access.headers)
     more |= own_tracing(snapshot.self)
     options: Rule = {"max_headers_count": http1.REQUEST_FIELDS_MAX}

@@ -1,4 +1,4 @@
-"""Keeps logins that hold for a connection (NTLM, Negotiate) from an Envoy's other clients. Pure."""
+"""Keeps connection-based authentication (NTLM, Negotiate) from leaking to an Envoy's other clients. Pure."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ OWN_CONNECTION = extension(
         "own-connection", "envoy.extensions.filters.http.set_filter_state.v3.Config", on_request_headers=[_OF_CLIENT]
     ),
 )
-"""The HTTP filter that sends a request with such a login over connections of its client's own.
+"""The HTTP filter that sends such requests over upstream connections dedicated to their client.
 
-Envoy shares a connection only among requests whose filter state has the same hash. A later request without the login
-takes a shared connection, on which nobody has logged in: the app asks for the login again.
+Envoy shares a connection only among requests whose filter state has the same hash. A later request without
+credentials uses a shared, unauthenticated connection, so the app asks for credentials again.
 """

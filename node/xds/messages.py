@@ -78,9 +78,9 @@ class BadResource(Exception):
 
 @lru_cache(64)
 def given_message(name: str, text: str) -> dict[str, Any] | None:
-    """Return the message in a setting of a proxy, with the fields' own names; None where the text is no JSON object.
+    """Parse a proxy setting as an Envoy message, normalizing its field names; None if it is not a JSON object.
 
-    One that is no such message is returned as it is: encoding it tells what is wrong.
+    An invalid message is returned unchanged, so that encoding it reports the error.
     """
     try:
         given = json.loads(text)
@@ -108,7 +108,7 @@ def _register(package: str) -> None:
 
 
 CHAINS_KEPT = 512
-"""Cached encoded filter chains: of hundreds in a listener, a change concerns a few."""
+"""Size of the cache of encoded filter chains. A listener may have hundreds, and a change affects only a few."""
 
 
 def encode(type_url: str, resource: dict[str, Any]) -> Any:
@@ -142,7 +142,7 @@ def delta_response(type_url: str, nonce: str, rows: list[tuple[str, str, Any]], 
 
 
 def envoy_version(request: Any) -> tuple[int, int, int]:
-    """Return the version of the Envoy that sends a request; zeros when it does not say."""
+    """Return the version of the Envoy that sent a request; zeros if it is not given."""
     found = request.node.user_agent_build_version.version
     return found.major_number, found.minor_number, found.patch
 

@@ -1,16 +1,16 @@
-"""L7 permissions as Envoy's RBAC permissions. Pure.
+"""Compiles L7 permissions to Envoy RBAC permissions. Pure.
 
-The meaning is that of :mod:`proxy.authz.permission`. Where Envoy cannot decide as finely, it decides more strictly:
+The semantics are those of :mod:`proxy.authz.permission`. Where Envoy cannot be as precise, it is stricter:
 
-- Envoy matches a path with its escapes, Lictor one that is decoded. So where permissions apply, a path that can be
-  read in several ways is never allowed, and behind a ``deny`` with a path no escape is allowed at all.
-- A path with parameters of segments has two readings, and a ``deny`` covers either. Of a rule with an expression that
-  is not known: it refuses every path with a ``;``, unless it has one itself.
-- Envoy asks whether *any* value of a header matches, as a ``deny`` does. An ``allow`` wants each of them to match, so
-  it looks at the values joined by commas, which a filter in front of it puts into the request's metadata
+- Envoy matches the percent-encoded path, Lictor the decoded one. Where permissions apply, an ambiguous path is
+  therefore never allowed, and after a ``deny`` with a path no percent-encoding is allowed at all.
+- A path with segment parameters can be read with or without them, and a ``deny`` covers both. A regex cannot be
+  adapted that way, so it rejects every path with a ``;`` unless it contains one itself.
+- Envoy tests whether *any* value of a header matches, which suits a ``deny``. An ``allow`` requires every value to
+  match, so it tests the comma-joined values, which an earlier filter stores in the request's metadata
   (:func:`joined_headers`).
-- Of some headers Envoy joins the values itself when it reads them. So a value with a comma in it counts as several,
-  but for an ``allow`` with an expression, which may mean the comma: there the header must come once.
+- Envoy joins the values of some headers itself. A value with a comma therefore counts as several, except for an
+  ``allow`` with a regex, which may match the comma: then the header must occur only once.
 """
 
 from __future__ import annotations
@@ -27,18 +27,21 @@ from raftstate.model.intention import DENY, HeaderMatch, HTTPMatch, Permission
 from raftstate.model.jwt import JwtRequirement
 
 JOINED = "lictor.headers"
-"""The namespace of metadata that has the values of headers joined by commas."""
+"""The metadata namespace that holds the comma-joined header values."""
 _HEX, _NEXT = "[0-9a-fA-F]", "%[89abAB][0-9a-fA-F]"
 PLAIN_PATH = (
     r"(?:[!-$&-\[\]-~]|%(?:2[0-9a-cA-C]|3[a-fA-F]|40|5[bBdDeE]|60|7[b-dB-D]"
     rf"|(?:[cCdD]|[eE]{_HEX}%[89abAB]|[fF]{_HEX}{_NEXT}%[89abAB]){_HEX}{_NEXT}))*"
 )
-"""Paths without a backslash, and with no escapes but of reserved characters and of UTF-8's longer sequences. With the
-next two, those that :func:`proxy.authz.request.normal_path` neither refuses nor decodes."""
+"""Paths without a backslash, in which only reserved characters and multibyte UTF-8 are percent-encoded.
+
+With the next two patterns, it selects the paths that :func:`proxy.authz.request.normal_path` neither rejects nor
+decodes.
+"""
 NOT_UTF8 = r".*%(?:[cC][01]|[eE]0%[89]|[eE][dD]%[abAB]|[fF](?:0%8|4%[9abAB]|[5-9a-fA-F])).*"
-"""Escaped sequences that look like UTF-8's and are none (RFC 3629, section 4), such as a slash of two bytes."""
+"""Percent-encoded sequences that are invalid UTF-8 (RFC 3629, section 4), such as an overlong slash."""
 READ_TWICE = r".*(?:%25(?:2[eEfF]|5[cC])|/\.\.?(?:;|%3[bB])).*"
-"""What is escaped twice, and dot segments with a parameter."""
+"""Double encoding, and dot segments with a parameter."""
 _PATH_SAFE = "/!$&'()*+,;=:@~"
 _COMMAS = (1, 2, 4)
 FLAT_STEPS_MAX = 8
@@ -52,15 +55,15 @@ class _Step(NamedTuple):
 
 
 def permission_rules(permissions: tuple[Permission, ...], of_all: JwtRequirement | None = None) -> list[Rule]:
-    """Return the RBAC permissions, one of which must match, for a list of which the first covering rule applies.
+    """Compile an ordered, first-match list of permissions to RBAC permissions, any of which may match.
 
-    ``of_all``: what is asked of the tokens of all requests.
+    ``of_all`` is the JWT requirement for all requests.
     """
     steps: list[_Step] = []
     escapes_refused = False
     for permission in permissions:
         if compile_permission(permission, of_all).problem:
-            break  # an invalid permission denies whatever reaches it, so nothing behind it can allow
+            break  # an invalid permission denies everything that reaches it, so later ones cannot allow
         tokens = [has_token(one) for one in (of_all, permission.jwt) if one is not None]
         if permission.action != DENY:
             parts = [*_conditions(permission.http, deny=False), _path_regex(PLAIN_PATH)]
@@ -68,11 +71,11 @@ def permission_rules(permissions: tuple[Permission, ...], of_all: JwtRequirement
             if escapes_refused:
                 parts.append(negated({"url_path": {"path": {"contains": "%"}}}))
             steps.append(_Step(True, [*parts, *tokens]))
-        if permission.action == DENY or tokens:  # a request without its token is no matter of those behind
+        if permission.action == DENY or tokens:  # without its JWT, a request does not fall through
             conditions = _conditions(permission.http, deny=True)
             steps.append(_Step(False, conditions))
             http = permission.http
-            prefix = http.path_prefix.strip("/")  # an escape is no way past one that covers every path
+            prefix = http.path_prefix.strip("/")  # encoding cannot bypass a prefix that covers every path
             escapes_refused = escapes_refused or bool(http.path_exact or prefix or http.path_regex)
             if not conditions:
                 break
@@ -80,10 +83,10 @@ def permission_rules(permissions: tuple[Permission, ...], of_all: JwtRequirement
 
 
 def _first_match(steps: list[_Step]) -> list[Rule]:
-    """Return rules of which one matches exactly if the first step that a request meets allows it.
+    """Return rules of which one matches if and only if the first step that a request meets allows it.
 
-    RBAC has no order, so a step that allows must exclude all earlier ones that deny. A long list is halved, and its
-    second half excludes them once: the size is n log n, not n squared, and the nesting stays shallow.
+    RBAC is unordered, so an allowing step must exclude all earlier denying ones. A long list is split in half, and
+    the second half excludes the first only once. The size is then O(n log n), and the nesting stays shallow.
     """
     if len(steps) <= FLAT_STEPS_MAX:
         return [all_of([*one.conditions, *_excluded(steps[:at])]) for at, one in enumerate(steps) if one.allows]
@@ -102,8 +105,10 @@ def headers_used(permissions: Iterable[Permission]) -> set[str]:
 
 
 def joined_headers(names: Iterable[str]) -> Rule:
-    """Return the filter that puts the values of headers, joined by commas, where :func:`permission_rules` has them
-    looked up. Envoy leaves out what is empty or longer than 8 KiB: no ``allow`` by a value covers that."""
+    """Return the filter that stores comma-joined header values in metadata for :func:`permission_rules`.
+
+    Envoy omits values that are empty or longer than 8 KiB, so no ``allow`` on a value matches those.
+    """
     rules = [
         {"header": name, "on_header_present": {"metadata_namespace": JOINED, "key": name}} for name in sorted(names)
     ]
@@ -121,9 +126,9 @@ def _conditions(http: HTTPMatch, *, deny: bool) -> list[Rule]:
 
 
 def _path(http: HTTPMatch, *, deny: bool) -> Rule | None:
-    """Return the condition on the path. A ``deny`` covers both readings of a path that has parameters.
+    """Return the path condition. A ``deny`` matches a path both with and without its segment parameters.
 
-    A path that an ``allow`` names exactly has no parameters, and a prefix of one reading is a prefix of the other.
+    An ``allow`` needs no such variant: its exact path has no parameters, and its prefix applies to both forms.
     """
     if http.path_exact:
         exact = quote(http.path_exact, safe=_PATH_SAFE)
@@ -138,7 +143,7 @@ def _path(http: HTTPMatch, *, deny: bool) -> Rule | None:
     rule = _path_regex(http.path_regex)
     if ";" in http.path_regex:
         return rule
-    # No expression is known for the other reading: a path that has two is covered by a deny, by an allow it is not.
+    # A regex cannot be adapted to ignore parameters, so a path that has any matches a deny and never an allow.
     parameters = [{"url_path": {"path": {"contains": one}}} for one in (";", "%3b", "%3B")]
     return any_of([rule, *parameters]) if deny else all_of([rule, *map(negated, parameters)])
 
@@ -149,7 +154,7 @@ _EMPTY = "(?:/;[^/]*)*"
 
 
 def _or_bare(rule: Rule, path: str, rest: str) -> Rule:
-    """Return the condition for a rule, or for the path without parameters. Behind a ``deny``, escapes are refused."""
+    """Extend a rule to also match the path without its parameters. After a ``deny``, encoded paths are rejected."""
     first, *segments = path.split("/")
     bare = re.escape(first) + "".join(f"{_EMPTY}/{re.escape(one)}{_PARAMETER}" for one in segments if one)
     if path.endswith("/"):
@@ -159,7 +164,7 @@ def _or_bare(rule: Rule, path: str, rest: str) -> Rule:
 
 def _header(match: HeaderMatch, *, deny: bool) -> Rule:
     name = _name(match)
-    if name.startswith(":"):  # to Envoy a part of every request, to a Lictor sidecar a header that never comes
+    if name.startswith(":"):  # a pseudo-header: Envoy always sees it, and a Lictor sidecar never does
         absent = match.invert and (match.present or deny)
         return ANY if absent else negated(ANY)
     present: Rule = {"header": {"name": name, "present_match": True}}
@@ -173,7 +178,7 @@ def _header(match: HeaderMatch, *, deny: bool) -> Rule:
 
 
 def _name(match: HeaderMatch) -> str:
-    """Return a header's name as requests have it: those with ``_`` are refused."""
+    """Return a header's normalized name. Requests with ``_`` in a header name are rejected."""
     return match.name.lower().replace("_", "-")
 
 
@@ -192,10 +197,10 @@ def _each_value(match: HeaderMatch) -> Rule:
 
 
 def _comes_once(name: str) -> Rule:
-    """Return the condition that a header has one value, of up to 8 commas.
+    """Return the condition that a header has a single value, with up to 8 commas.
 
-    That is so if the joined values have no comma. It is also so if they have no more than 2n commas, of which each
-    value has n or more: two values would have 2n and one between them.
+    That is true if the joined values have no comma. It is also true if they have at most 2n commas and each value has
+    at least n, because two values would have 2n plus the separator.
     """
     rules = [_joined(name, {"safe_regex": {"regex": "[^,]*"}})]
     for n in _COMMAS:
@@ -214,7 +219,7 @@ def _joined(name: str, match: Rule) -> Rule:
 
 
 def _element(match: HeaderMatch) -> str:
-    """Return the expression for one value, which has no comma unless the condition has."""
+    """Return the regex for one value. It matches no comma unless the condition contains one."""
     wanted = _wanted(match)
     text = f"(?i:{re.escape(wanted)})" if match.ignore_case else re.escape(wanted)
     rest = ".*" if "," in wanted else "[^,]*"

@@ -39,7 +39,7 @@ def node_cluster(upstream: str, node: str) -> str:
 
 
 def services(plan: Plan, node: ResolverNode) -> list[str]:
-    """Return the services that a resolver may lead to, the preferred one first."""
+    """Return the services that a resolver may route to, in order of preference."""
     ids = [node.target, *node.failover]
     return list(dict.fromkeys(plan.targets[one].service for one in ids if one in plan.targets))
 
@@ -48,7 +48,7 @@ def tcp_way(plan: Plan, upstream: str) -> Rule:
     """Return the cluster or the weighted clusters of a TCP proxy."""
     node = plan.nodes.get(plan.start)
     if plan.error or node is None or isinstance(node, RouterNode):
-        return {"cluster": upstream}  # there is none of that name, so the connection is closed
+        return {"cluster": upstream}  # no cluster has that name, so the connection is closed
     if isinstance(node, ResolverNode):
         rule: Rule = {"cluster": node_cluster(upstream, plan.start)}
         if any(part.source_ip for part in node.balancing.hash_policies):
@@ -62,7 +62,7 @@ def http_routes(plan: Plan, upstream: str) -> list[Rule]:
     """Return the routes of an HTTP upstream; the first match applies."""
     node = plan.nodes.get(plan.start)
     if plan.error or node is None:
-        text = f"no way to {plan.service}: {plan.error or 'its plan is empty'}"
+        text = f"no route to {plan.service}: {plan.error or 'its discovery chain is empty'}"
         return [{"match": {"prefix": "/"}, "direct_response": {"status": 503, "body": {"inline_string": text}}}]
     if isinstance(node, RouterNode):
         return [_route(plan, upstream, one) for one in node.routes]
@@ -75,7 +75,7 @@ def _route(plan: Plan, upstream: str, route: Route) -> Rule:
         action["idle_timeout"] = seconds(route.idle_timeout_s)
     if route.prefix_rewrite:
         action |= _rewrite(route)
-    action |= _way(plan, upstream, route)
+    action |= _destination(plan, upstream, route)
     return {
         "match": http_match(route.match),
         "route": action,
@@ -83,7 +83,7 @@ def _route(plan: Plan, upstream: str, route: Route) -> Rule:
     }
 
 
-def _way(plan: Plan, upstream: str, route: Route) -> Rule:
+def _destination(plan: Plan, upstream: str, route: Route) -> Rule:
     node = plan.nodes.get(route.next_node)
     if isinstance(node, SplitterNode):
         shares = [
@@ -124,7 +124,7 @@ def _of_resolver(node: object, route: Route) -> Rule:
 
 
 def http_match(match: Match) -> Rule:
-    """Return which requests a route takes."""
+    """Return a route's request matcher."""
     rule: Rule = {"case_sensitive": False} if match.case_insensitive else {}
     if match.path_exact:
         rule["path"] = match.path_exact

@@ -1,11 +1,11 @@
-"""Intentions and revocations as Envoy's RBAC. Pure.
+"""Compiles intentions and revocations to Envoy RBAC. Pure.
 
-Lictor applies the one intention with the highest precedence; RBAC with the action ALLOW admits whoever any policy
-covers. So each intention that allows becomes a policy for its sources, without those that an intention of higher
-precedence covers.
+Lictor applies only the intention with the highest precedence, while RBAC with action ALLOW admits a caller that any
+policy covers. Each allowing intention therefore becomes a policy for its sources, minus those that an intention of
+higher precedence covers.
 
-A service is matched by its URI name (SPIFFE id), an instance by its certificate's subject, a certificate by its
-serial number. Two filters on the listener put subject and serial number where RBAC finds them (:data:`SUBJECT_KEY`,
+A service is matched by its URI SAN (SPIFFE ID), an instance by its certificate's subject, and a certificate by its
+serial number. The listener stores the subject and serial number in filter state for RBAC (:data:`SUBJECT_KEY`,
 :data:`SERIAL_KEY`).
 """
 
@@ -58,7 +58,7 @@ class Access(msgspec.Struct, frozen=True):
     headers: bool
     """Whether a policy depends on headers."""
     sources: tuple[str, ...] | None
-    """SPIFFE ids that some policy may admit; None when anyone of the trust domain may be."""
+    """SPIFFE IDs that some policy may admit; None if that is the whole trust domain."""
     decisions: tuple[Decision, ...] = ()
 
 
@@ -124,13 +124,16 @@ def access(snapshot: Snapshot) -> Access:
 
 
 def headers_looked_at(snapshot: Snapshot) -> set[str]:
-    """Return the names of the headers on which an intention on this instance depends, in force or only audited."""
+    """Return the names of the headers that this instance's intentions depend on, whether enforced or audited."""
     return headers_used(permission for one in _applying(snapshot) for permission in one.permissions)
 
 
 def shadow(service: str, snapshot: Snapshot, *, http: bool) -> dict[str, Rule]:
-    """Return the policies that would apply without audit mode. ``http``: requests are judged; otherwise intentions
-    that look at requests allow nothing, because a connection is no request. ``service``: as :func:`policies_for`."""
+    """Return the policies that would apply without audit mode.
+
+    Unless ``http``, L7 intentions allow nothing, because there are no requests to authorize. For ``service``, see
+    :func:`policies_for`.
+    """
     decided = [
         one if http or not one.by_request else msgspec.structs.replace(one, allowed=()) for one in decisions(snapshot)
     ]
@@ -174,7 +177,7 @@ def principal(source: Source, snapshot: Snapshot) -> Rule:
 
 
 def spiffe_uri(service: str, snapshot: Snapshot) -> str:
-    """Return the URI name in the service's certificates."""
+    """Return the URI SAN of the service's certificates."""
     own = snapshot.self
     return SpiffeId(trust_domain=own.trust_domain, service=service, datacenter=own.datacenter).uri()
 
@@ -238,12 +241,12 @@ def _revoked_principals(one: Revocation, snapshot: Snapshot) -> list[Rule]:
         return [_uri_is(spiffe_uri(one.value, snapshot))]
     if one.kind == "serial":
         digits = one.value.replace(":", "").lower()
-        # Envoy prints the number without separators; a leading zero may be left out.
+        # Envoy prints the number without separators, and may omit a leading zero.
         return [_state(SERIAL_KEY, {"exact": form}) for form in sorted({digits, digits.lstrip("0")})]
     if one.kind == "instance" and one.service:
         return [principal((one.service, one.value), snapshot)]
     if one.kind == "instance":
-        # Of whatever service: the subject is UID=<instance>,CN=<service>, and what the UID holds is escaped.
+        # Match any service: the subject is UID=<instance>,CN=<service>, and the UID is escaped.
         uid = _printed(x509.NameAttribute(NameOID.USER_ID, one.value))
         return [_state(SUBJECT_KEY, {"prefix": uid + ",CN="}), _state(SUBJECT_KEY, {"exact": uid})]
     return []

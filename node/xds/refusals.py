@@ -1,9 +1,8 @@
-"""What one Envoy refuses of its configuration, and what stands in for it, so that nothing withdrawn stays in force.
-Pure.
+"""Tracks the resources that one Envoy has rejected (NACKed), and fails closed if they revoke access. Pure.
 
-An Envoy that refuses a resource keeps the one that it had, with all that it allowed. So the rights are remembered by
-which it accepted each resource that admits callers. When it refuses one that takes a right away, it gets a filter
-that admits none of the callers concerned, or loses the public listener.
+An Envoy that rejects a resource keeps the previous version, with all the access that it granted. This module
+therefore remembers the permissions behind each accepted resource that admits callers. If Envoy rejects an update that
+revokes access, it is sent a filter that denies the affected callers, or its mesh listener is removed.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ from node.xds.resources import Resources, version_of
 log = logging.getLogger("lictor.xds")
 
 TROUBLE_MAX = 500
-"""Length of the text about refused resources in the sidecar's check."""
-WORDS_MAX = 2000
-"""Length of an Envoy's refusal in the log."""
+"""Maximum length of the text about rejected resources in the sidecar's check."""
+MESSAGE_MAX = 2000
+"""Maximum length of an Envoy's error message in the log."""
 _TOO_LONG = "max program size"
-"""In the refusal of an Envoy whose bootstrap allows only short expressions."""
+"""Part of the error from an Envoy whose bootstrap allows only short regular expressions."""
 _PUBLIC = types.LISTENER, types.PUBLIC_LISTENER
 _TRUST = types.SECRET, types.INBOUND_TRUST_SECRET
 
@@ -33,7 +32,7 @@ Key = tuple[str, str]
 
 
 class _Offer(NamedTuple):
-    """A resource as it is sent, and whom it admits."""
+    """A resource as sent, with the permissions that it grants."""
 
     resource: dict[str, Any]
     rights: Verdicts | None
@@ -41,28 +40,28 @@ class _Offer(NamedTuple):
 
 
 class Refusals:
-    """The refusals of one Envoy during a stream."""
+    """One Envoy's rejected resources during a stream."""
 
     def __init__(self, sidecar_id: str) -> None:
         self._sidecar_id = sidecar_id
         self.refused: dict[Key, str] = {}
-        """What Envoy currently refuses, with its text."""
+        """The resources that Envoy currently rejects, with its error messages."""
         self.count = 0
-        """How many resources it has refused."""
+        """How many resources it has rejected."""
         self.before: Verdicts | None = None
-        """The rights by which it accepted what it brought from an earlier stream; None if they are not known."""
+        """The permissions behind the resources that it kept from an earlier stream; None if they are unknown."""
         self._offered: dict[Key, dict[str, _Offer]] = {}
-        """By type and nonce: what was sent and not answered yet."""
+        """By type and nonce: resources that are awaiting an ACK or NACK."""
         self._accepted: dict[Key, _Offer] = {}
-        self._instead: dict[str, tuple[str, _Offer]] = {}
-        """By the name of a filter's configuration: the version that was refused, and what is sent in its place."""
+        self._fallbacks: dict[str, tuple[str, _Offer]] = {}
+        """By filter configuration name: the rejected version, and the fallback that is sent instead."""
         self._closed: dict[Key, str] = {}
-        """Refused resources, with their versions, for which a listener is taken away."""
+        """Rejected resources, with their versions, that caused a listener to be removed."""
 
     def offer(self, push: Push, resources: Mapping[str, dict[str, Any]], rights: Verdicts | None) -> None:
-        """Note what is sent. ``rights``: of the configuration that it belongs to."""
+        """Record a push. ``rights`` are the permissions of the configuration that it belongs to."""
         sent = {
-            name: self._instead[name][1] if name in self._instead else _Offer(resources[name], rights)
+            name: self._fallbacks[name][1] if name in self._fallbacks else _Offer(resources[name], rights)
             for name in push.send
             if _admits((push.type_url, name))
         }
@@ -72,61 +71,68 @@ class Refusals:
                 del self._offered[next(iter(self._offered))]
 
     def accept(self, type_url: str, nonce: str, names: Iterable[str]) -> bool:
-        """Take note that Envoy has accepted resources; return whether a listener may come back because of them."""
+        """Record an ACK. Return whether a removed listener can be restored as a result."""
         offered, opens = self._offered.pop((type_url, nonce), {}), False
         for name in names:
             key = type_url, name
             if name in offered:
                 self._accepted[key] = offered[name]
-            if not (type_url == types.EXTENSION and name in self._instead):
+            if not (type_url == types.EXTENSION and name in self._fallbacks):
                 self.refused.pop(key, None)
                 opens |= self._closed.pop(key, None) is not None
         return opens
 
     def refuse(self, type_url: str, names: Collection[str], why: str) -> None:
-        """Take note that Envoy refuses resources."""
+        """Record a NACK."""
         self.count += len(names)
         if _TOO_LONG in why:
-            why = f"start it with a new bootstrap (lictor connect envoy), which allows longer expressions: {why}"
-        why = why[:WORDS_MAX]
+            why = (
+                "restart it with a new bootstrap (lictor connect envoy), which allows longer regular expressions: "
+                f"{why}"
+            )
+        why = why[:MESSAGE_MAX]
         if all(self.refused.get((type_url, name)) == why[:TROUBLE_MAX] for name in names):
-            return  # as before
+            return  # already reported
         self.refused.update({(type_url, name): why[:TROUBLE_MAX] for name in names})
         log.error(
-            "Envoy of %s refuses %s %s and keeps what it had: %s",
+            "Envoy of %s rejected %s %s and keeps the previous version: %s",
             self._sidecar_id, type_url.rpartition(".")[2], ", ".join(names), why,
         )  # fmt: skip
 
     def withdraw(self, type_url: str, names: Iterable[str], resources: Resources, rights: Verdicts | None) -> bool:
-        """Replace refused resources where Envoy would go on to allow what has been withdrawn.
+        """Replace rejected resources whose previous version would keep granting revoked access.
 
-        ``resources``: the current ones, with their rights. Returns whether :meth:`amend` has something to change.
+        ``resources`` and ``rights`` are the current ones. Returns whether :meth:`amend` has anything to change.
         """
         changed = False
         for name in names:
             key, resource = (type_url, name), resources.get(type_url, {}).get(name)
-            if resource is None or not _admits(key) or name in self._instead or key in self._closed:
+            if resource is None or not _admits(key) or name in self._fallbacks or key in self._closed:
                 continue
             had = self._accepted.get(key)
-            taken = self._takes(key, resource, had, rights)
+            revokes = self._revokes(key, resource, had, rights)
             if type_url == types.EXTENSION and name not in (types.JOINED_HEADERS, types.TOKENS):
-                # Also where nothing is taken away: beside a refused one Envoy takes no listener that uses it.
-                instead = _Offer(_admitting_nobody(resource), None) if taken else had
-                if instead is None:
+                # Even if no access is revoked: Envoy accepts no listener that uses a rejected filter.
+                fallback = _Offer(_admitting_nobody(resource), None) if revokes else had
+                if fallback is None:
                     continue
-                self._instead[name] = version_of(resource), instead
-                self._closed.pop(_PUBLIC, None)  # refused because of this one, perhaps
-            elif taken:
+                self._fallbacks[name] = version_of(resource), fallback
+                self._closed.pop(_PUBLIC, None)  # it may have been rejected because of this filter
+            elif revokes:
                 self._closed[key] = version_of(resource)
             else:
                 continue
-            if taken:
-                log.error("Envoy of %s admits no callers by %s until it accepts it", self._sidecar_id, name)
+            if revokes:
+                log.error(
+                    "Envoy of %s denies all callers covered by %s until it accepts that resource",
+                    self._sidecar_id,
+                    name,
+                )
             changed = True
         return changed
 
-    def _takes(self, key: Key, resource: dict[str, Any], had: _Offer | None, rights: Verdicts | None) -> bool:
-        """Whether a resource takes a right away that Envoy still gives; true in doubt."""
+    def _revokes(self, key: Key, resource: dict[str, Any], had: _Offer | None, rights: Verdicts | None) -> bool:
+        """Whether a resource revokes access that Envoy still grants. If in doubt, return True."""
         if key[1].startswith(types.EXPOSED):
             return had is None or had.resource != resource
         if had is not None and had.rights is None:
@@ -135,13 +141,13 @@ class Refusals:
         return before is None or rights is None or rights.takes_from(before, Caller(_service(key), ""))
 
     def amend(self, resources: Resources) -> None:
-        """Put into a new configuration what stands in for refused resources that are still part of it."""
+        """Apply the fallbacks to a new configuration that still contains the rejected resources."""
         filters = resources[types.EXTENSION]
-        for name, (version, instead) in list(self._instead.items()):
+        for name, (version, fallback) in list(self._fallbacks.items()):
             if name in filters and version_of(filters[name]) == version:
-                filters[name] = instead.resource
+                filters[name] = fallback.resource
             else:
-                del self._instead[name]
+                del self._fallbacks[name]
         for (url, name), version in list(self._closed.items()):
             resource = resources[url].get(name)
             if resource is None or version_of(resource) != version:
@@ -154,10 +160,10 @@ class Refusals:
             resources[types.LISTENER].pop(listener, None)
 
     def again(self) -> list[Key]:
-        """Return what is to be offered once more: a port may have been in use by another process.
+        """Return the rejected resources to resend, because the cause, such as a port in use, may be gone.
 
-        That is no filter's configuration: when Envoy gets one again that it has refused, it says that it accepts it,
-        and goes on with the one before.
+        Filter configurations are excluded: when Envoy receives a rejected one again, it ACKs it but keeps using the
+        previous version.
         """
         for key in [one for one in self._closed if one[0] == types.LISTENER]:
             del self._closed[key]
@@ -165,7 +171,7 @@ class Refusals:
 
     @property
     def trouble(self) -> str:
-        """What Envoy refuses, with its text; empty when it accepts everything."""
+        """The rejected resources with Envoy's error messages; empty if there are none."""
         rows: dict[str, list[str]] = {}
         for (url, name), why in self.refused.items():
             rows.setdefault(why, []).append(f"{url.rpartition('.')[2]} {name}")
@@ -173,7 +179,7 @@ class Refusals:
 
 
 def _admits(key: Key) -> bool:
-    """Whether it depends on this resource who may call."""
+    """Whether this resource affects which callers are allowed."""
     return key[0] == types.EXTENSION or key in (_PUBLIC, _TRUST) or key[1].startswith(types.EXPOSED)
 
 
@@ -183,7 +189,7 @@ def _service(key: Key) -> str:
 
 
 def _admitting_nobody(resource: dict[str, Any]) -> dict[str, Any]:
-    """Return an RBAC filter's configuration without any policy that allows something."""
+    """Return an RBAC filter configuration that allows nothing."""
     config = resource["typed_config"]
     kept = {name: config[name] for name in ("@type", "stat_prefix") if name in config}
     return {"name": resource["name"], "typed_config": {**kept, "rules": {"action": "ALLOW"}}}

@@ -25,8 +25,8 @@ def resources(
 ) -> Resources:
     """Compile all resources.
 
-    ``chains``: filter chains of the public listener. ``generations``: of the upstreams' listeners by name, 0 by
-    default; see :mod:`node.xds.listeners`.
+    ``chains`` are the mesh listener's filter chains. ``generations`` are those of the upstream listeners, by name,
+    and default to 0; see :mod:`node.xds.listeners`.
     """
     access = rbac.access(snapshot.in_force())
     http = is_http(snapshot.self.protocol) or access.http or bool(snapshot.trust and snapshot.trust.claim_headers)
@@ -58,5 +58,5 @@ def _text(value: object) -> str:
 
 
 def version_of(resource: Rule) -> str:
-    """Return a version by the content, which stays the same after a restart of the agent."""
+    """Return a content hash as the version, so that it is stable across agent restarts."""
     return hashlib.sha256(_text(resource).encode()).hexdigest()[:16]

@@ -1,8 +1,8 @@
-"""xDS server of an agent: incremental ADS over gRPC on loopback. Needs the ``envoy`` extra.
+"""The agent's xDS server: incremental ADS over gRPC on loopback. Needs the ``envoy`` extra.
 
-An Envoy's node id is its sidecar's id. The sidecar's registration is the agent's, or the one in the node's metadata
-(``lictor.definition``, JSON), so that an Envoy that outlives the agent registers again by itself. The sidecar's check
-passes while the stream lives.
+An Envoy's node ID is its sidecar's ID. The registration comes from the agent or from the node's metadata
+(``lictor.definition``, JSON), so that an Envoy that outlives the agent is registered again automatically. The
+sidecar's check passes while the stream is open.
 """
 
 from __future__ import annotations
@@ -50,30 +50,32 @@ LOGS_MAX = 256
 COUNTED_EVERY_S = 2.0
 FIRST_REQUEST_S = 10.0
 REQUEST_BYTES_MAX = 4 << 20
-"""A request has names, versions and, first, a registration: some 50 KB for an Envoy with 256 callers."""
+"""A request has names, versions and, initially, a registration: about 50 KB for an Envoy with 256 callers."""
 STREAMS_MAX = 1024
-"""Streams of all Envoys together; more are refused."""
+"""Maximum streams from all Envoys together."""
 STREAMS_OF_ONE_MAX = 16
 """Streams of one connection; an Envoy needs one."""
 SHOWN_MAX = 200
 """Length of a client's id in the log."""
-PING_S = ANSWER_S = 5.0
-"""Intervals of gRPC's keepalive: a stopped Envoy keeps its connection but answers no ping, so its stream ends after
-both."""
-SENDING_S = PING_S + ANSWER_S
-"""How long an ending stream waits until its last message has been sent; a peer that reads nothing is gone by then."""
+PING_S = PING_TIMEOUT_S = 5.0
+"""gRPC keepalive interval and timeout.
+
+A hung Envoy keeps its connection but ignores pings, so its stream ends after their sum.
+"""
+SENDING_S = PING_S + PING_TIMEOUT_S
+"""How long a closing stream waits for its last message to be sent. Keepalive drops a stalled peer by then."""
 _PINGS = [
     ("grpc.keepalive_time_ms", int(PING_S * 1000)),
-    ("grpc.keepalive_timeout_ms", int(ANSWER_S * 1000)),
-    ("grpc.http2.ping_timeout_ms", int(ANSWER_S * 1000)),  # what newer versions wait for
+    ("grpc.keepalive_timeout_ms", int(PING_TIMEOUT_S * 1000)),
+    ("grpc.http2.ping_timeout_ms", int(PING_TIMEOUT_S * 1000)),  # the timeout in newer gRPC versions
     ("grpc.http2.max_pings_without_data", 0),
-    # An Envoy without news pings every 30 s, which gRPC's defaults punish by ending the connection.
+    # An idle Envoy pings every 30 s. With its defaults, gRPC would close the connection for that.
     ("grpc.http2.min_ping_interval_without_data_ms", 1000),
     ("grpc.http2.max_ping_strikes", 0),
 ]
 
-Withdrawn = Callable[[], Awaitable[str]]
-"""Completes with the reason once an Envoy's token is no longer sufficient."""
+TokenRejected = Callable[[], Awaitable[str]]
+"""Completes with the reason once an Envoy's ACL token is no longer sufficient."""
 
 _CODES: tuple[tuple[type[Exception], str], ...] = (
     (StreamHeld, "ALREADY_EXISTS"),
@@ -87,16 +89,16 @@ class XdsServer:
     """xDS server for the Envoys of this node. ``await start(address, port)``, ``await stop()``."""
 
     def __init__(self, agent: LocalAgent, access: AccessControl | None = None, checks: Checks | None = None) -> None:
-        """``access``: checks tokens, if set. ``checks``: answers the Envoys' health checks."""
+        """``access``, if set, checks ACL tokens. ``checks`` serves the Envoys' health checks."""
         self._agent, self._access = agent, access
         self._checks = checks or Checks()
         self._server: grpc.aio.Server | None = None
         self._calls: dict[str, EnvoyCalls] = {}
-        """By sidecar: what its Envoy says of denied calls."""
+        """By sidecar: the denied calls that its Envoy has reported."""
         self._logs = 0
 
     async def start(self, address: str, port: int) -> int:
-        """Listen; return the port. Raises OSError when it is taken."""
+        """Listen and return the port. Raises OSError if it is in use."""
         # Without this a second agent would share the port unnoticed.
         options = [
             ("grpc.so_reuseport", 0),
@@ -140,7 +142,7 @@ class XdsServer:
             async with asyncio.timeout(FIRST_REQUEST_S):
                 first = await anext(aiter(requests))
         except TimeoutError:
-            await _abort(context, grpc.StatusCode.DEADLINE_EXCEEDED, "no request came")
+            await _abort(context, grpc.StatusCode.DEADLINE_EXCEEDED, "timed out waiting for the first request")
         except StopAsyncIteration:
             return
         try:
@@ -150,17 +152,17 @@ class XdsServer:
                 watch_token()
                 if not first.initial_resource_versions:
                     feed.start_anew(takes_over=False)
-                log.info("Envoy of %s follows its configuration", _shown(first))
+                log.info("Envoy of %s has connected", _log_id(first))
                 session = Session(first.node.id, self._checks, _checked(first))
                 if remark := unsupported_envoy(messages.envoy_version(first)):
-                    log.warning("Envoy of %s: %s", _shown(first), remark)
+                    log.warning("Envoy of %s: %s", _log_id(first), remark)
                 note = functools.partial(self._agent.streams.health.note_trouble, first.node.id, remark=remark)
                 gone = self._is_gone(first.node.id, feed)
                 stream = _Stream(first, requests, context, feed, session, gone, feed.until_suspended, note)
                 calls = self._calls[first.node.id] = EnvoyCalls(lambda: session.snapshot, time.time)
                 counting = asyncio.ensure_future(self._count(first.node.id, calls, stream))
-                known = KnownCallers(self._agent.views, stream.look_anew)
-                self._checks.follow(first.node.id, stream.look_anew)
+                known = KnownCallers(self._agent.views, stream.wake)
+                self._checks.follow(first.node.id, stream.wake)
                 try:
                     await stream.run(known)
                 finally:
@@ -169,13 +171,15 @@ class XdsServer:
                     known.close()
                     self._checks.forget(first.node.id)
         except (NodeError, BadDefinition, TooMuch) as error:
-            log.warning("Envoy of %s is turned away: %s", _shown(first), ascii(str(error)[:SHOWN_MAX])[1:-1])
+            log.warning(
+                "rejected the xDS stream of Envoy %s: %s", _log_id(first), ascii(str(error)[:SHOWN_MAX])[1:-1]
+            )
             code = next((name for kind, name in _CODES if isinstance(error, kind)), "UNAVAILABLE")
             if isinstance(error, Refused) and error.http_status == 403 and error.reason != TOKEN_UNVERIFIED:
                 code = "PERMISSION_DENIED"
                 await self._suspend(first, context, error)
             await _abort(context, grpc.StatusCode[code], str(error)[:1000])
-        log.info("the stream of Envoy %s has ended", _shown(first))
+        log.info("the stream of Envoy %s has ended", _log_id(first))
 
     async def _suspend(self, first: Any, context: Any, error: Refused) -> None:
         """If an Envoy's token was valid before, close its mesh listener and end the stream with an error that names
@@ -194,11 +198,11 @@ class XdsServer:
             answer = SidecarAck(traffic=calls.report(), version=stream.applied(), unknown_keys=calls.unknown_keys())
             self._agent.streams.answered(sidecar_id, ENVOY_HOLDER, answer)
             if self._agent.streams.traffic.mode(sidecar_id) != before:
-                stream.tell_anew()
+                stream.report_again()
             await asyncio.sleep(COUNTED_EVERY_S)
 
     async def _denied(self, requests: AsyncIterator[Any], context: Any) -> Any:
-        """Take the access log of one thread of an Envoy whose configuration stream lives."""
+        """Receive the access log of one worker thread of a connected Envoy."""
         if self._logs >= LOGS_MAX:
             await _abort(context, grpc.StatusCode.RESOURCE_EXHAUSTED, "too many access logs")
         self._logs += 1
@@ -213,10 +217,10 @@ class XdsServer:
         return messages.LogResponse()
 
     async def _calls_of(self, identifier: Any, context: Any) -> EnvoyCalls:
-        """Return the counts that a log adds to, if its sender may speak for the sidecar."""
+        """Return the counts that a log stream adds to, if its sender is authorized for the sidecar."""
         calls = self._calls.get(identifier.node.id)
         if calls is None:
-            await _abort(context, grpc.StatusCode.NOT_FOUND, "no Envoy of this sidecar follows its configuration")
+            await _abort(context, grpc.StatusCode.NOT_FOUND, "no Envoy is connected for this sidecar")
         try:
             await self._permit(_token(context), self._definition(identifier))
         except (NodeError, BadDefinition) as error:
@@ -224,7 +228,7 @@ class XdsServer:
         return calls
 
     async def _permit(self, token: str, definition: ServiceDefinition) -> Callable[[], None]:
-        """Return what starts to watch the token. Raises Refused (403) when it is not sufficient."""
+        """Authorize the ACL token, and return a function that starts watching it. Raises Refused (403)."""
         access = self._access
         if access is None:
             return lambda: None
@@ -251,7 +255,7 @@ class XdsServer:
                 raise BadDefinition(f"lictor.definition in the node's metadata: {error}") from error
             if definition.service_id() != sidecar_id:
                 raise BadDefinition(
-                    f"node.id {sidecar_id!r} contradicts the registration's {definition.service_id()!r}"
+                    f"node.id {sidecar_id!r} does not match the registration's ID {definition.service_id()!r}"
                 )
             return definition
         held = self._agent.local.services.get(sidecar_id)
@@ -271,13 +275,13 @@ class _Stream:
         feed: SidecarFeed,
         session: Session,
         deregistered: Callable[[], bool],
-        withdrawn: Withdrawn | None = None,
+        token_rejected: TokenRejected | None = None,
         on_trouble: Callable[[str], None] = lambda text: None,
     ) -> None:
         """``on_trouble`` is called with what Envoy rejects, at first and whenever that changes."""
         self._first, self._requests, self._context, self._feed = first, requests, context, feed
         self._deregistered = deregistered
-        self._withdrawn = withdrawn
+        self._token_rejected = token_rejected
         self._session = session
         self._trouble: str | None = None
         self._on_trouble = on_trouble
@@ -285,16 +289,16 @@ class _Stream:
         self._sending: asyncio.Future[None] | None = None
         """The message that gRPC is sending."""
 
-    def look_anew(self) -> None:
-        """Wake the writer: the known callers or the acknowledged withdrawals have changed."""
+    def wake(self) -> None:
+        """Wake the writer, because the known callers or the acknowledged endpoint removals have changed."""
         self._wake.set()
 
     async def run(self, known: KnownCallers) -> None:
         """Serve until either side ends the stream."""
         self._session.request(self._first)
         work = [self._read(), self._follow(), self._write(known)]
-        if self._withdrawn is not None:
-            work.append(self._until_withdrawn(self._withdrawn))
+        if self._token_rejected is not None:
+            work.append(self._until_rejected(self._token_rejected))
         parts = [asyncio.ensure_future(part) for part in work]
         try:
             done, _ = await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
@@ -310,25 +314,29 @@ class _Stream:
         if self._deregistered():
             for response in self._session.closed():
                 await self._send(response)
-            self._tell()
+            self._report()
 
     def applied(self) -> int:
-        """Return the version of the last line of the configuration if Envoy has all of it, else 0."""
+        """Return the latest configuration version if Envoy has applied all of it, else 0."""
         return self._feed.version if self._session.is_present else 0
 
-    def tell_anew(self) -> None:
-        """Tell the agent once more what is not in force, after its check has changed for another reason."""
+    def report_again(self) -> None:
+        """Report the unapplied configuration again, after the sidecar's check changed for another reason."""
         self._trouble = None
-        self._tell()
+        self._report()
 
-    def _tell(self) -> None:
-        """Tell the agent what is not in force here, whenever that changes."""
+    def _report(self) -> None:
+        """Report the configuration that this Envoy does not apply, whenever that changes."""
         mode = self._feed.mode
-        unserved = f"Meta[{MODE_KEY!r}] = {mode!r}: Envoys note no requests" if mode == RECORD else ""
+        unserved = f"Meta[{MODE_KEY!r}] = {mode!r}: Envoy cannot record requests" if mode == RECORD else ""
         if mode == AUDIT and not self._session.logs:
-            unserved = "audit mode reports nothing here: print the bootstrap anew (lictor connect envoy -bootstrap)"
+            unserved = (
+                "audit mode cannot report calls with this bootstrap; regenerate it (lictor connect envoy -bootstrap)"
+            )
         if ignored := self._feed.rules:
-            ignored = f"{ignored}: not in force, as only Lictor's own sidecars limit, delay and copy requests"
+            ignored = (
+                f"{ignored}: not applied, because rate limits, fault injection and mirroring require a Lictor sidecar"
+            )
         trouble = "; ".join(filter(None, (self._session.trouble, unserved, ignored)))
         if trouble != self._trouble:
             self._trouble = trouble
@@ -338,8 +346,8 @@ class _Stream:
         self._sending = asyncio.ensure_future(self._context.write(response))
         await asyncio.shield(self._sending)
 
-    async def _until_withdrawn(self, withdrawn: Withdrawn) -> None:
-        log.warning("Envoy of %s gets nothing more: %s", self._first.node.id, await withdrawn())
+    async def _until_rejected(self, token_rejected: TokenRejected) -> None:
+        log.warning("Envoy of %s gets no more configuration: %s", self._first.node.id, await token_rejected())
 
     async def _read(self) -> None:
         async for request in self._requests:
@@ -362,18 +370,18 @@ class _Stream:
             self._session.know(known.instances(), known.services())
             for response in self._session.responses():
                 await self._send(response)
-            self._tell()
+            self._report()
 
 
-def _shown(first: Any) -> str:
+def _log_id(first: Any) -> str:
     """Return a client's id as safe text for the log."""
     return ascii(first.node.id[:SHOWN_MAX])[1:-1] or "?"
 
 
 def _checked(first: Any) -> Checked | None:
     """Return where an Envoy can send health checks: the agent's address in its metadata; None without one."""
-    said = messages.metadata_of(first).get("lictor.agent")
-    host, _, port = said.rpartition(":") if isinstance(said, str) else ("", "", "")
+    agent = messages.metadata_of(first).get("lictor.agent")
+    host, _, port = agent.rpartition(":") if isinstance(agent, str) else ("", "", "")
     try:
         address = ipaddress.ip_address(host.strip("[]"))
         number = int(port)

@@ -1,4 +1,4 @@
-"""One Envoy's stream without gRPC: requests and configuration updates in, responses out."""
+"""One Envoy's xDS session, independent of gRPC: requests and configuration updates in, responses out."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ log = logging.getLogger("lictor.xds")
 
 _OF_UPSTREAMS = (types.CLUSTER, types.ENDPOINTS)
 AGAIN_S = 5.0
-"""When rejected resources are sent again."""
+"""Delay before rejected resources are resent."""
 READY_S = 0.5
-"""How long routes and listeners wait for a new cluster; withdrawals wait behind them."""
+"""How long routes and listeners wait for a new cluster to warm. Revocations queue behind them."""
 STATE_ENDS = "|"
 """Separator in a listener's version: before it the state for a later stream, after it the hash of the content."""
 
@@ -39,14 +39,14 @@ class Session:
         checked: Checked | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """``checked``: where Envoy sends health checks to ``checks``; None if it cannot."""
+        """``checked`` is where Envoy sends the health checks that ``checks`` serves; None if it cannot send any."""
         self._sidecar_id = sidecar_id
         self._checks, self._checked, self._clock = checks or Checks(), checked, clock
         self._withdrawn_endpoints = WithdrawnEndpoints()
         self._ready: set[str] = set()
-        """Clusters that can take calls."""
+        """Clusters that have finished warming."""
         self._awaited: dict[str, float] = {}
-        """Since when clusters have been waited for that cannot take calls yet."""
+        """When the wait began for each cluster that is still warming."""
         self._brought: dict[str, dict[str, str]] = {}
         """Versions of clusters and endpoints from an earlier stream of the Envoy, not compared yet."""
         self._merge = Merge()
@@ -60,10 +60,10 @@ class Session:
         self._refusals = Refusals(sidecar_id)
         self._again_at: float | None = None
         self._replaced = False
-        """Whether something was replaced that Envoy refuses, which is to be sent now."""
+        """Whether a rejected resource was replaced by a fallback, which must be sent now."""
 
     def request(self, request: Any) -> None:
-        """Take a ``DeltaDiscoveryRequest``."""
+        """Process a ``DeltaDiscoveryRequest``."""
         url = request.type_url
         if request.response_nonce:
             self._answered(request)
@@ -81,17 +81,17 @@ class Session:
         url, nonce, refused = request.type_url, request.response_nonce, request.HasField("error_detail")
         verdict = self._subscriber.answered(url, nonce, accepted=not refused)
         names = verdict.names if verdict else ("?",) if refused else ()
-        words = request.error_detail.message.strip()
-        # Envoy may have accepted the rest of the push: most of its texts name what it rejects.
-        named = ([one for one in names if one in words] or names) if refused else ()
+        message = request.error_detail.message.strip()
+        # Envoy may have accepted the rest of the push. Most of its errors name the rejected resource.
+        named = ([one for one in names if one in message] or names) if refused else ()
         if self._refusals.accept(url, nonce, set(names).difference(named)):
             self._make()
         if refused:
-            self._refuse(url, named, words)
+            self._refuse(url, named, message)
 
     def _refuse(self, url: str, names: Sequence[str], why: str) -> None:
         if url == types.EXTENSION:
-            # Beside one that it refuses, Envoy refuses a listener that uses it.
+            # Envoy also rejects a listener that uses a rejected filter.
             self._subscriber.again(types.LISTENER, [types.PUBLIC_LISTENER])
         self._refusals.refuse(url, names, why)
         self._again_at = self._clock() + AGAIN_S
@@ -112,7 +112,7 @@ class Session:
 
     @property
     def logs(self) -> bool:
-        """Whether Envoy's bootstrap says where it reaches the agent, so that it can report denied calls."""
+        """Whether Envoy's bootstrap has the agent's address, so that it can report denied calls."""
         return self._checked is not None
 
     @property
@@ -122,12 +122,12 @@ class Session:
 
     @property
     def is_present(self) -> bool:
-        """Whether Envoy has answered for all that it was sent, and accepts all of it."""
+        """Whether Envoy has ACKed everything that it was sent."""
         return bool(self._resources) and self._subscriber.has_all and not self.trouble
 
     @property
     def trouble(self) -> str:
-        """Resources that Envoy rejects, with its text; empty when it accepts everything."""
+        """The rejected resources with Envoy's error messages; empty if there are none."""
         return self._refusals.trouble
 
     @property
@@ -136,14 +136,14 @@ class Session:
         return self._refusals.count
 
     def update(self, update: SidecarUpdate) -> bool:
-        """Take an update of the sidecar's configuration; return whether there may be something to send."""
+        """Apply a configuration update. Return whether there may be something to send."""
         if not self._merge.apply(update):
             return False
         self._compile()
         return bool(self._resources)
 
     def know(self, instances: Mapping[str, Sequence[str]], services: Sequence[str]) -> bool:
-        """Take the known instances of callers, by service, and the names of all services.
+        """Update the callers' known instances, by service, and the names of all services.
 
         Returns whether there may be something to send.
         """
@@ -173,7 +173,7 @@ class Session:
         before = self._versions.get(types.CLUSTER, {})
         self._make()
         after = self._versions[types.CLUSTER]
-        # Calls through a replaced cluster go on, and health checks of the new one do not end them.
+        # Calls through a replaced cluster continue, and the new cluster's health checks do not close them.
         mixed |= {upstream_of(name) for name in before.keys() & after.keys() if before[name] != after[name]}
         self._mix(mixed)
         self._compare()
@@ -187,7 +187,7 @@ class Session:
             self._mix({upstream_of(name) for name, version in brought.items() if ours.get(name, version) != version})
 
     def _mix(self, upstreams: set[str]) -> None:
-        upstreams = upstreams & self._withdrawn_endpoints.checked  # others' calls are ended all together anyway
+        upstreams = upstreams & self._withdrawn_endpoints.checked  # the others always close all their calls together
         if not upstreams <= self._generations.mixed:
             self._generations.mixed |= upstreams
             self._make()
@@ -200,10 +200,9 @@ class Session:
         return min(times, default=None)
 
     def settle(self) -> None:
-        """Remove withdrawn instances from their clusters once their calls have ended, or all calls of the upstream
-        have.
+        """Remove withdrawn instances from their clusters once their calls, or all calls of the upstream, have ended.
 
-        Also send rejected resources once more: a port may have been in use by another process.
+        Also resend rejected resources, because the cause, such as a port in use, may be gone.
         """
         if self._again_at is not None and self._clock() >= self._again_at:
             self._again_at = None
@@ -215,7 +214,10 @@ class Session:
             return
         for name in sorted(late):
             log.warning(
-                "Envoy of %s has not ended the calls to an instance of %s: all are ended", self._sidecar_id, name
+                "Envoy of %s did not close its connections to a removed instance of %s; closing all "
+                "connections of that upstream",
+                self._sidecar_id,
+                name,
             )
             self._generations.end(name)
         self._make()
@@ -252,7 +254,7 @@ class Session:
         for url in types.PUSH_ORDER:
             hold = self._not_ready() if url in types.USERS else set()
             if hold and not self._subscriber.was_sent(types.LISTENER):
-                return found  # an Envoy that starts is to have all its listeners when it is ready
+                return found  # a starting Envoy must have all its listeners when it becomes ready
             push = self._subscriber.push(url, self._versions[url], hold=hold, removing=url in types.USERS)
             if push is None:
                 continue
@@ -267,14 +269,15 @@ class Session:
         return found
 
     def _sent(self, push: Push) -> list[Any]:
-        # Envoy does not say which of several configurations of filters it refuses.
+        # Envoy's NACK does not identify which of several filter configurations it rejected.
         parts = self._subscriber.divide(push) if push.type_url == types.EXTENSION else [push]
         return [self._response(part) for part in parts]
 
     def _not_ready(self) -> set[str]:
         """Return the listeners and routes that use a cluster which Envoy is still warming.
 
-        A new cluster can take calls once Envoy has its endpoints, and their first health checks where there are some.
+        A new cluster is ready once Envoy has its endpoints and, if they are checked, their first health check
+        results.
         """
         clusters, now = self._versions[types.ENDPOINTS].keys(), self._clock()
         sent = self._subscriber.was_sent(types.CLUSTER)
@@ -295,7 +298,7 @@ class Session:
                 awaited[name] = since
         self._awaited = awaited
         if not awaited:
-            unasked.clear()  # an instance may have gone before anybody asked about it
+            unasked.clear()  # an instance may have been removed before its first check
         return {upstream_of(name) for name in awaited}
 
     def closed(self) -> list[Any]:
@@ -307,8 +310,7 @@ class Session:
         return self.responses()
 
     def _response(self, push: Push) -> Any:
-        """Return the response. Resources that cannot be encoded are left out, so that withdrawals do not wait for
-        them."""
+        """Build the response. Resources that cannot be encoded are omitted, so that they do not delay revocations."""
         resources, versions = self._resources[push.type_url], self._versions[push.type_url]
         rows, bad = [], {}
         self._refusals.offer(push, resources, self._verdicts)
@@ -316,7 +318,7 @@ class Session:
             try:
                 rows.append((name, versions[name], messages.encode(push.type_url, resources[name])))
             except messages.BadResource as error:
-                bad[name] = f"it cannot be told: {error}"
+                bad[name] = f"cannot encode the resource: {error}"
         if bad:
             self._subscriber.leave_out(push, bad)
             for name, why in bad.items():

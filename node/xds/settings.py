@@ -17,15 +17,13 @@ from raftstate.model.plan import ResolverNode
 from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpstream
 
 UNBOUND = 1_000_000
-"""Replaces Envoy's defaults (1,024 connections and requests), which would fail calls that a Lictor sidecar
-carries."""
+"""Replaces Envoy's default limits (1,024 connections and requests), which a Lictor sidecar does not have."""
 ONLY_WHEN_NONE_IS_LEFT = 1_000_000
-"""Overprovisioning factor, percent: a priority gets all calls while one in ten thousand of its instances is
-healthy."""
+"""Overprovisioning factor in percent: a priority gets all calls while 0.01% of its instances are healthy."""
 YEAR_S = 366 * 86_400.0
-"""Longest duration that is passed on; Envoy rejects thousands of years."""
+"""Maximum duration sent to Envoy, which rejects durations of thousands of years."""
 NEAR_ENOUGH = 140
-"""Overprovisioning factor for near instances: below 1/1.4 of them usable, a share of the calls goes farther."""
+"""Overprovisioning factor for local instances: if fewer than 1/1.4 of them are healthy, some calls spill over."""
 _LB = {"random": "RANDOM", "round_robin": "ROUND_ROBIN", "ring_hash": "RING_HASH", "maglev": "MAGLEV"}
 
 
@@ -79,8 +77,7 @@ class ClusterSettings:
         )
 
     def _ejection(self) -> Rule:
-        """Return the outlier detection: ejects instances that cannot be reached and, with a passive health check,
-        those that answer 5xx."""
+        """Return the outlier detection. It ejects unreachable instances and, with a passive check, those with 5xx."""
         options = self._options
         failures = min(options.failures_to_eject, 2**32 - 1)
         enforced = round(options.enforced_share * 100)
@@ -97,17 +94,17 @@ class ClusterSettings:
             "max_ejection_time": seconds(max(options.max_ejection_s, options.base_ejection_s)),
             "interval": seconds(options.interval_s or 1.0),
             "max_ejection_percent": round(options.ejected_share_max * 100),
-            # One may always be ejected, as by Lictor's balancer: of two instances that is half of them.
+            # As in Lictor's balancer, one instance can always be ejected, even if it is one of two.
             "always_eject_one_host": True,
             # A passing check (node.xds.envoy_health_checks) does not show that the instance can be reached.
             "successful_active_health_check_uneject_host": False,
         }
 
     def nearest_first(self, groups: Sequence[Sequence[Endpoint]]) -> tuple[list[list[Endpoint]], int]:
-        """Return groups of falling priority, each divided by nearness, and Envoy's overprovisioning factor.
+        """Split each priority group by locality, and return the groups with Envoy's overprovisioning factor.
 
-        The factor is 0 with a single priority. It holds for a whole cluster: where there are failover targets, near
-        instances too are left only when none of them can be used.
+        The factor is 0 with a single priority. It applies to the whole cluster, so with failover targets, calls also
+        stay on local instances until none of them is usable.
         """
         levels = self._levels()
         found = [part for group in groups for part in _divided(group, levels)]
@@ -148,14 +145,14 @@ def bounds(
 
 
 def own_timeout(me: SidecarSelf, name: str, default_s: float = 0.0) -> str:
-    """Return a time that the configuration has in milliseconds, such as ``local_connect_timeout_ms``."""
+    """Return a duration that is configured in milliseconds, such as ``local_connect_timeout_ms``."""
     given = whole(me.config.get(name))
     return seconds(given / 1000 if given else default_s)
 
 
-def exact_balance(said: object) -> Rule:
-    """Return a listener's field for ``balance_…_connections``: each of Envoy's threads gets as many connections."""
-    return {"connection_balance_config": {"exact_balance": {}}} if said == "exact_balance" else {}
+def exact_balance(setting: object) -> Rule:
+    """Return a listener's field for ``balance_…_connections``, which spreads connections evenly over threads."""
+    return {"connection_balance_config": {"exact_balance": {}}} if setting == "exact_balance" else {}
 
 
 def own_bounds(me: SidecarSelf) -> Rule:
@@ -164,10 +161,10 @@ def own_bounds(me: SidecarSelf) -> Rule:
 
 
 def own_tracing(me: SidecarSelf) -> Rule:
-    """Return the fields of a connection manager with which Envoy makes spans; none where no tracer is configured.
+    """Return a connection manager's tracing fields; empty if no tracer is configured.
 
-    Without a listener's own settings, requests are traced whose headers ask for it, as in Consul. Envoy decides by
-    the request's id, so each needs one.
+    As in Consul, the default is to trace only requests whose headers ask for it. Envoy decides by request ID, so
+    every request needs one.
     """
     given = own_json(me, "envoy_listener_tracing_json")
     if given is None and not me.config.get("envoy_tracing_json"):
@@ -176,7 +173,7 @@ def own_tracing(me: SidecarSelf) -> Rule:
 
 
 def own_json(me: SidecarSelf, name: str) -> Rule | None:
-    """Return a message of Envoy's that the configuration has as JSON text; None without a valid one."""
+    """Return an Envoy message that is configured as JSON text; None if there is no valid one."""
     given = messages.given_message(name, str(me.config.get(name) or ""))
     return None if given is None else dict(given)
 

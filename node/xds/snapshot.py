@@ -23,19 +23,19 @@ class Snapshot(msgspec.Struct, frozen=True):
     revocations: tuple[Revocation, ...]
     upstreams: tuple[SidecarUpstream, ...]
     mode: str = ENFORCE
-    """How the intentions are taken, one of ``raftstate.model.intention.MODES``."""
+    """The intention mode, one of ``raftstate.model.intention.MODES``."""
     jwt_providers: tuple[SidecarJwtProvider, ...] = ()
-    """Those whose tokens the intentions ask for."""
+    """The JWT providers that the intentions require."""
     trust: CallerTrust | None = None
-    """None while the servers are of a release that does not name the gateways."""
+    """None while the servers run a release that does not report trusted gateways."""
 
     @property
     def audits(self) -> bool:
-        """Whether calls are let through that the intentions deny."""
+        """Whether calls that intentions deny are allowed and logged."""
         return self.mode == AUDIT
 
     def in_force(self) -> Snapshot:
-        """Return the snapshot with the intentions that decide: none in audit mode, where everyone may call."""
+        """Return the snapshot with the enforced intentions: none in audit mode, which allows every caller."""
         return msgspec.structs.replace(self, intentions=(), default_allow=True) if self.audits else self
 
 
@@ -47,7 +47,7 @@ class Merge:
         self._made: Snapshot | None = None
 
     def apply(self, update: SidecarUpdate) -> bool:
-        """Take one update; return whether it changed anything."""
+        """Apply one update, and return whether it changed anything."""
         changed = False
         for name in Snapshot.__struct_fields__:
             value = getattr(update, name)
@@ -60,7 +60,7 @@ class Merge:
         return changed
 
     def snapshot(self) -> Snapshot | None:
-        """Return the configuration; None while a section is missing, because nothing may be opened without it."""
+        """Return the configuration; None while a section is missing, because no listener may open without it."""
         if self._made is None and not self.missing():
             self._made = Snapshot(**self._sections)
         return self._made

@@ -1,6 +1,7 @@
-"""Tokens of callers at an Envoy: its filter ``jwt_authn`` verifies them, and permissions look at their claims. Pure.
+"""JWT authentication in Envoy: the ``jwt_authn`` filter verifies JWTs, and RBAC permissions test their claims. Pure.
 
-The filter refuses nothing itself. So while it, a provider or its keys are missing, what needs a token is refused.
+The filter rejects nothing itself; RBAC does. So if the filter, a provider or its keys are missing, requests that
+require a JWT are rejected.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from raftstate.model.jwt import JwtRequirement, ProviderUse, SidecarJwtProvider,
 
 FILTER = "envoy.filters.http.jwt_authn"
 FAILURE = ("failure", "message")
-"""Where the filter's metadata says why a token is not verified."""
+"""The metadata path at which the filter records why verification failed."""
 PRESENT = {"present_match": True}
 MISSING = {"string_match": {"exact": "Jwt is missing"}}
 """The failure that it records for a request without a JWT, if it has only one provider."""
 UNKNOWN_KEY = "Jwks doesn't have key"
-"""Begins what it says of a token that is signed by a key which is not known."""
+"""The start of its error message for a JWT that is signed by an unknown key."""
 KEPT = 1000
-"""Verified tokens that each thread of an Envoy keeps."""
+"""Size of the cache of verified JWTs in each Envoy worker thread."""
 _UNUSABLE_KEY = {
     "kty": "EC",
     "crv": "P-256",
@@ -36,7 +37,7 @@ provider it would treat a JWT as missing, which ``AllowMissing`` lets through.""
 
 
 def verification(providers: Iterable[SidecarJwtProvider]) -> Rule:
-    """Return the filter."""
+    """Return the ``jwt_authn`` filter's configuration."""
     known = {one.name: _provider(one) for one in providers}
     each = [
         {"requires_any": {"requirements": [{"provider_name": name}, {"allow_missing_or_failed": {}}]}}
@@ -72,7 +73,7 @@ def _provider(one: SidecarJwtProvider) -> Rule:
 
 
 def _public(key_set: str) -> str:
-    """Return a key set without shared secrets, with which callers could sign."""
+    """Return a JWKS without symmetric keys, which callers could use to sign JWTs."""
     keys = json.loads(key_set).get("keys", []) if key_set else []
     return json.dumps({"keys": [key for key in keys if key.get("kty") != "oct"] or [_UNUSABLE_KEY]})
 
@@ -85,11 +86,11 @@ def _header(provider: str) -> str:
     return f"header:{provider}"
 
 
-def has_token(asked: JwtRequirement) -> Rule:
-    """Return the permission for requests whose token is as asked for."""
-    verified = [_is([_header(use.name), "alg"], PRESENT) for use in asked.providers]
-    found = [all_of([one, *_as_claimed(use)]) for one, use in zip(verified, asked.providers, strict=True)]
-    if asked.allow_missing:
+def has_token(required: JwtRequirement) -> Rule:
+    """Return the permission for requests whose JWT meets the requirement."""
+    verified = [_is([_header(use.name), "alg"], PRESENT) for use in required.providers]
+    found = [all_of([one, *_as_claimed(use)]) for one, use in zip(verified, required.providers, strict=True)]
+    if required.allow_missing:
         invalid = all_of([_is(FAILURE, PRESENT), negated(_is(FAILURE, MISSING))])
         found.append(all_of([negated(one) for one in (invalid, *verified)]))
     return any_of(found)
@@ -103,7 +104,7 @@ def _as_claimed(use: ProviderUse) -> Iterator[Rule]:
 
 
 def _values(claim: VerifyClaim) -> list[Rule]:
-    """Return the matches of a claim's value: texts, and the numbers and truth values that read like them."""
+    """Return the matchers for a claim's value: as a string, and as the number or boolean that it spells."""
     values: list[Rule] = [{"string_match": {"exact": claim.value}}]
     if claim.path[-1] in SPACED:
         values.append({"string_match": {"safe_regex": {"regex": rf"(?:.* )?{re.escape(claim.value)}(?: .*)?"}}})
@@ -119,18 +120,18 @@ def _is(path: Sequence[str], value: Rule) -> Rule:
 
 
 def refusal() -> Rule:
-    """Return how refusals of requests without a valid token are answered."""
+    """Return the local reply mapper that turns a denial for an invalid JWT into a 401."""
     reason = f"%DYNAMIC_METADATA({FILTER}:{':'.join(FAILURE)})%"
-    told = {"matcher": metadata_matcher(FILTER, FAILURE, PRESENT), "match_if_key_not_found": False}
+    failed = {"matcher": metadata_matcher(FILTER, FAILURE, PRESENT), "match_if_key_not_found": False}
     return {
-        "filter": {"and_filter": {"filters": [DENIED, {"metadata_filter": told}]}},
+        "filter": {"and_filter": {"filters": [DENIED, {"metadata_filter": failed}]}},
         "status_code": 401,
         "body_format_override": {"json_format": {"error": f"this request needs a valid token: {reason}"}},
     }
 
 
 def failure(metadata: Any) -> str:
-    """Return why Envoy did not accept a request's token, from the metadata in its access log; empty if it did."""
+    """Return why Envoy rejected a request's JWT, from its access log metadata; empty if it did not."""
     fields = metadata.filter_metadata[FILTER].fields if FILTER in metadata.filter_metadata else {}
     if FAILURE[0] not in fields:
         return ""

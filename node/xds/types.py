@@ -21,14 +21,14 @@ USERS = (LISTENER, ROUTES)
 """Types that use the others. Resources of other types are removed after these have changed."""
 
 AGENT_CLUSTER = "lictor_agent"
-"""The agent in Envoy's bootstrap."""
+"""The agent's cluster in Envoy's bootstrap."""
 LEAF_SECRET, TRUST_SECRET, INBOUND_TRUST_SECRET = "leaf", "trust", "trust-inbound"
 PUBLIC_LISTENER, LOCAL_APP = "public", "local_app"
 EXPOSED = "exposed:"
-"""Begins the names of listeners for exposed paths, and of their clusters; the port follows."""
+"""Name prefix of the listeners and clusters for exposed paths. The port follows."""
 REVOKED_RBAC, NETWORK_RBAC, HTTP_RBAC = "revoked", "intentions", "intentions-http"
 JOINED_HEADERS, TOKENS = "joined-headers", "tokens"
-"""The filters that prepare what permissions on headers and on tokens look at."""
+"""The filters that prepare the metadata for header and JWT permissions."""
 REMOVE_CLAIMS, RESTORE_CLAIMS = "remove-claim-headers", "restore-claim-headers"
 
 NETWORK_RBAC_TYPE = _PREFIX + "envoy.extensions.filters.network.rbac.v3.RBAC"
@@ -46,7 +46,7 @@ def typed(name: str, **fields: Any) -> Rule:
 
 
 def extension(name: str, kind: str, **fields: Any) -> Rule:
-    """Return a part of Envoy's that is configured by a message, such as a filter; ``kind`` is the message's name."""
+    """Return a named Envoy extension, such as a filter. ``kind`` is the full name of its configuration message."""
     return {"name": name, "typed_config": typed(kind, **fields)}
 
 
@@ -65,7 +65,7 @@ DENIED: Rule = {
         "comparison": {"op": "EQ", "value": {"default_value": 403, "runtime_key": "lictor.denied"}}
     }
 }
-"""The condition on an answer that a request was refused."""
+"""The filter that matches 403 responses."""
 ANY: Rule = {"any": True}
 """The permission for every request."""
 
@@ -88,10 +88,10 @@ def negated(rule: Rule) -> Rule:
 
 
 def in_metadata(filter: str, path: Sequence[str], value: Rule) -> Rule:
-    """Return the permission for requests for which a filter has put such a value into their metadata."""
+    """Return the permission for requests in whose metadata a filter has stored a matching value."""
     return {"sourced_metadata": {"metadata_matcher": metadata_matcher(filter, path, value)}}
 
 
 def metadata_matcher(filter: str, path: Sequence[str], value: Rule) -> Rule:
-    """Return what finds a value that a filter has put into a request's metadata."""
+    """Return a matcher for a value that a filter has stored in a request's metadata."""
     return {"filter": filter, "path": [{"key": key} for key in path], "value": value}

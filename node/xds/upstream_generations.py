@@ -1,8 +1,9 @@
-"""Generations of the upstreams' filter chains: a new one ends all calls, because an instance was revoked. Pure.
+"""Generations of the upstreams' filter chains. A new one closes all connections after a revocation. Pure.
 
-Envoy can end the connections of a filter chain, and an upstream has one for all of its instances. So all calls end,
-and the app makes them again to other instances. This is used for HTTP, and for TCP where the calls to one instance
-cannot be ended alone (:mod:`node.xds.withdrawn_endpoints`). When an instance is deregistered, calls go on.
+Envoy can close the connections of a filter chain, but an upstream has one chain for all of its instances. All calls
+therefore end, and the app reconnects to other instances. This is used for HTTP, and for TCP where the connections to
+one instance cannot be closed separately (:mod:`node.xds.withdrawn_endpoints`). A deregistration does not start a new
+generation.
 """
 
 from __future__ import annotations
@@ -43,14 +44,15 @@ class UpstreamGenerations:
     def __init__(self) -> None:
         self.generations: dict[str, int] = {}
         self.mixed: set[str] = set()
-        """Upstreams with calls that no health check would end: those made before the cluster changed, or to an
-        instance that has left it."""
+        """Upstreams with calls that no health check would close: those that predate a cluster change, or that go to
+        an instance that has left the cluster.
+        """
         self._withdrawn: dict[str, Withdrawn] = {}
         self._digests: dict[str, str] = {}
         """Digests from an earlier stream of the Envoy, not compared yet."""
 
     def follow(self, snapshot: Snapshot, singly: Callable[[str], bool] = lambda name: False) -> None:
-        """Take a new snapshot. ``singly``: whether calls to one instance of an upstream can be ended alone."""
+        """Apply a new snapshot. ``singly`` returns whether an upstream's calls can be closed per instance."""
         for upstream in snapshot.upstreams:
             name, now = cluster_name(upstream), withdrawn(upstream, snapshot.revocations)
             if not now <= self._withdrawn.get(name, now) and (name in self.mixed or not singly(name)):
@@ -64,7 +66,7 @@ class UpstreamGenerations:
         return f"{self.generations.get(name, 0)}.{digest}.{'mixed' if name in self.mixed else 'clear'}"
 
     def resume(self, name: str, state: str) -> None:
-        """Resume from the state that an Envoy sends. Text that is no such state is ignored."""
+        """Resume from the state that an Envoy sends. Invalid state is ignored."""
         generation, _, rest = state.partition(".")
         digest, _, calls = rest.partition(".")
         if calls != "clear":

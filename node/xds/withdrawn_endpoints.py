@@ -1,11 +1,13 @@
-"""Instances of an Envoy's TCP upstreams that are being withdrawn, so that calls to them end and no others. Pure.
+"""Closes an Envoy's TCP connections to a withdrawn (deregistered or revoked) instance, and no others. Pure.
 
-Envoy closes no connection because its endpoint left a cluster. It does close those of its TCP proxy to an endpoint
-whose active health check fails (``close_connections_on_host_health_failure``). So each endpoint of a TCP upstream has
-a health check, which asks this agent instead of the instance; the agent delays its answer for as long as the instance
-is registered (:mod:`node.xds.envoy_health_checks`), so nobody polls. A withdrawn endpoint stays in its cluster until
-the check has failed and Envoy has sent the next one, which shows that it has closed the connections. If that takes
-too long, all calls through the upstream are ended (:mod:`node.xds.upstream_generations`).
+Envoy does not close a connection when its endpoint leaves a cluster. It does close TCP proxy connections to an
+endpoint whose active health check fails (``close_connections_on_host_health_failure``). Each endpoint of a TCP
+upstream therefore has a health check that goes to this agent instead of the instance. The agent holds the request
+open while the instance is registered (:mod:`node.xds.envoy_health_checks`), which avoids polling.
+
+A withdrawn endpoint stays in its cluster until the check has failed and Envoy has sent the next one, which shows that
+it has closed the connections. If that takes too long, all of the upstream's connections are closed
+(:mod:`node.xds.upstream_generations`).
 """
 
 from __future__ import annotations
@@ -22,10 +24,12 @@ from node.xds.types import is_http
 from raftstate.model.sidecar import Endpoint, Key, SidecarUpstream, key_of
 
 CHECKED_MAX = 256
-"""Instances that one Envoy checks; each takes a connection to the agent. Calls through further upstreams end all
-together."""
+"""Maximum instances that one Envoy checks, each over its own connection to the agent.
+
+For upstreams beyond this limit, all connections are closed together.
+"""
 PATIENCE_S = 1.0
-"""How long a withdrawn instance stays in its cluster at most."""
+"""Maximum time that a withdrawn instance stays in its cluster."""
 Groups = Sequence[Sequence[Endpoint]]
 """A cluster's instances: those of its target, then those of each failover target."""
 
@@ -58,7 +62,7 @@ def cluster_name(upstream: SidecarUpstream) -> str:
 
 
 def upstream_of(cluster: str) -> str:
-    """Return the name of the upstream's listener that leads to a cluster."""
+    """Return the name of the upstream listener that routes to a cluster."""
     return cluster.partition("|")[0]
 
 
@@ -74,7 +78,7 @@ def groups(upstream: SidecarUpstream) -> dict[str, list[tuple[Endpoint, ...]]]:
 
 
 def may_be_checked(upstream: SidecarUpstream) -> bool:
-    """Whether calls to a single instance can be ended: not those of HTTP, which Envoy continues."""
+    """Whether an upstream's calls can be closed per instance. Envoy does not do that for HTTP."""
     return not is_http(upstream.protocol) and not upstream.loopback_port
 
 
@@ -89,10 +93,10 @@ class WithdrawnEndpoints:
         self._too_many: set[str] = set()
 
     def follow(self, snapshot: Snapshot, now: float) -> set[str]:
-        """Take a new snapshot.
+        """Apply a new snapshot.
 
-        Returns the upstreams that an instance has left without being withdrawn: calls to it go on, and can no longer
-        be ended by themselves.
+        Returns the upstreams that lost an instance that was not withdrawn. Calls to it continue, and can no longer be
+        closed separately.
         """
         found = {name: rows for one in snapshot.upstreams for name, rows in groups(one).items()}
         self._choose(snapshot, found)
@@ -117,7 +121,7 @@ class WithdrawnEndpoints:
             name = cluster_name(upstream)
             total += (size := sum(sizes[one] for one in groups(upstream)))
             if may_be_checked(upstream) and name not in self._too_many:
-                if total > CHECKED_MAX:  # for good: a cluster that changes back and forth is worse than a coarse one
+                if total > CHECKED_MAX:  # permanent: a flapping cluster is worse than coarse revocation
                     self._too_many.add(name)
                 else:
                     self.checked.add(name)
@@ -158,9 +162,9 @@ class WithdrawnEndpoints:
         return {name for name, _, _ in self._each()}
 
     def settle(self, acknowledged: set[str], now: float) -> tuple[bool, set[str]]:
-        """Remove the withdrawn instances whose calls have ended, or whose time is over.
+        """Remove the withdrawn instances whose calls have ended or whose timeout has passed.
 
-        Returns whether there were any, and the upstreams where calls to one may still be under way.
+        Returns whether there were any, and the upstreams that may still have calls in flight to one.
         """
         done, late = False, set()
         for name, cluster, key in list(self._each()):

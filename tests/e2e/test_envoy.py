@@ -253,7 +253,7 @@ def test_a_revoked_certificate_is_refused_and_its_connection_ended(stage: Mesh) 
 def streaming(mesh: Mesh) -> set[str]:
     """Return the instances whose sidecars hold a stream to host A's agent."""
     checks = mesh.api().get("/v1/agent/checks").json().values()
-    held = [one["ServiceID"] for one in checks if "holds its stream" in one["Output"] and one["Status"] == "passing"]
+    held = [one["ServiceID"] for one in checks if "is connected" in one["Output"] and one["Status"] == "passing"]
     return {one.removesuffix("-sidecar-proxy") for one in held}
 
 

@@ -85,7 +85,7 @@ async def refused(node: Any, sidecar_id: str, body: dict[str, Any]) -> str:
 async def test_a_sidecar_takes_no_other_services_place(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await register(node)
-        assert "echo-client-1 is a service of its own" in await refused(node, "echo-client-1", SERVER_SIDECAR)
+        assert "echo-client-1 is already the ID of a service" in await refused(node, "echo-client-1", SERVER_SIDECAR)
         assert (await node.get("/v1/agent/service/echo-client-1"))["Service"] == "echo-client"
 
 

@@ -25,7 +25,7 @@ PAUSE_FACTOR = 20
 PAUSE_MIN_S, PAUSE_MAX_S = 0.2, 5.0
 
 Content = Callable[[], msgspec.Struct]
-"""Returns what a file is to hold. It is called on the event loop; the result is encoded in a thread."""
+"""Returns a file's content. It is called on the event loop; the result is encoded in a thread."""
 
 
 class CacheFiles:

@@ -117,7 +117,7 @@ class SavedView:
         if (stand_in := self._stand_in) is not None:
             if list(stand_in.rows) == list(live.rows):
                 stand_in.take(ViewEvent(live.index, False, *difference(stand_in.rows, live.rows)))
-            else:  # the order of rows counts
+            else:  # row order matters
                 stand_in.take(ViewEvent(live.index, True, live.rows))
 
     def _content(self) -> ViewFile:

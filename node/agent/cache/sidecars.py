@@ -29,7 +29,7 @@ from node.verbs import A, Verb
 FOLDER = "sidecars"
 RESTORING_POLL_S = 0.1
 SWEEPS = 10
-"""How many times deregistered sidecars are looked for within the time that their files are kept."""
+"""How many times to scan for deregistered sidecars during the retention period of their files."""
 
 
 class SidecarFile(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""The connections by which checks ask services."""
+"""TCP and TLS connections for health checks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from node.agent.definitions import CheckDefinition
 from proxy.net.tls_client import tls_client_context
 
 CLOSE_S = 0.1
-"""How long the other side has to close a TLS connection as well. Some hold it open, which is no failure."""
+"""How long to wait for the peer's TLS shutdown. Some peers keep the connection open, which is not a failure."""
 
 
 def tls_context(definition: CheckDefinition, *protocols: str) -> ssl.SSLContext:
@@ -23,7 +23,7 @@ def tls_context(definition: CheckDefinition, *protocols: str) -> ssl.SSLContext:
 
 @cache
 def _context(accepts_any: bool, protocols: tuple[str, ...]) -> ssl.SSLContext:
-    """Make a context once: reading the system's authorities takes the event loop tenths of a second."""
+    """Create a context only once: loading the system CAs blocks the event loop for tenths of a second."""
     if accepts_any:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -38,9 +38,9 @@ def _context(accepts_any: bool, protocols: tuple[str, ...]) -> ssl.SSLContext:
 async def connected(
     resolve: Resolve, host: str, port: int, tls: ssl.SSLContext | None, server_name: str, line_bytes_max: int = 65536
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-    """Yield a connection, which is closed in the end, if need be without the other side. Raises OSError.
+    """Yield a connection and close it afterwards, aborting it if the peer does not respond. Raises OSError.
 
-    ``server_name``: the name in the certificate, if it is not the host's.
+    ``server_name`` is the name to verify in the certificate, if it differs from the host.
     """
     name = (server_name or host) if tls else None
     reader, writer = await reach(

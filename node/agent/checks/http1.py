@@ -1,7 +1,7 @@
-"""The HTTP/1.1 client of health checks.
+"""The HTTP/1.1 client for health checks.
 
-A check needs an answer's status and the end of its body. So this client takes answers that stricter ones
-refuse, and Consul's takes as well: long, many and oddly spelt headers, repeated lengths, a body after HEAD.
+A check only needs the status and the end of the body. Like Consul's, this client therefore accepts responses that
+stricter ones reject: long, numerous or malformed headers, repeated Content-Length, and a body after HEAD.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from raftstate.model.address import host_port
 HEAD_BYTES_MAX = 10 * 1024 * 1024
 LINE_BYTES_MAX = 1024 * 1024
 BODY_WAIT_S = 1.0
-"""A body that has not arrived by then is cut: the status decides."""
+"""The body is truncated after this time. Only the status determines the result."""
 READ_BYTES = 65536
 REDIRECTS_MAX = 10
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
@@ -33,8 +33,8 @@ _OWN_HOST_ONLY = frozenset({"host", "authorization", "cookie"})
 """Headers that are not sent to another host after a redirect."""
 
 
-class Answer(NamedTuple):
-    """A response: what a check needs of it."""
+class Response(NamedTuple):
+    """The parts of a response that a check needs."""
 
     status: int
     reason: str
@@ -53,22 +53,22 @@ async def request(
     redirects: bool = True,
     body_max: int = 4096,
     resolve: Resolve = as_given,
-) -> Answer:
-    """Send a request, follow redirects, and return the last answer.
+) -> Response:
+    """Send a request, follow redirects, and return the final response.
 
-    ``context`` makes the TLS context for each https URL, a redirect's included, and ``resolve`` finds its host.
+    ``context`` creates the TLS context for each https URL, including redirects, and ``resolve`` resolves its host.
     Raises OSError, ValueError.
     """
     target, sent = parse_url(url), {name.lower(): (name, tuple(values)) for name, values in headers.items()}
     for _ in range(REDIRECTS_MAX + 1):
-        answer = await _exchange(method, target, sent, body, context, server_name, body_max, resolve)
-        if not (redirects and answer.location and answer.status in (301, 302, 303, 307, 308)):
-            return answer
+        response = await _exchange(method, target, sent, body, context, server_name, body_max, resolve)
+        if not (redirects and response.location and response.status in (301, 302, 303, 307, 308)):
+            return response
         base = f"{'https' if target.tls else 'http'}://{host_port(target.host, target.port)}{target.path}"
-        before, target = target, parse_url(urljoin(base, answer.location))
+        before, target = target, parse_url(urljoin(base, response.location))
         if target.host != before.host:
             sent = {key: value for key, value in sent.items() if key not in _OWN_HOST_ONLY}
-        if answer.status < 304 and method != "HEAD":
+        if response.status < 304 and method != "HEAD":
             method, body = "GET", b""
     raise ConnectionError(f"stopped after {REDIRECTS_MAX} redirects")
 
@@ -82,12 +82,12 @@ async def _exchange(
     server_name: str,
     body_max: int,
     resolve: Resolve,
-) -> Answer:
+) -> Response:
     head, tls = _head(method, target, headers, body), context() if target.tls else None
     async with connected(resolve, target.host, target.port, tls, server_name, LINE_BYTES_MAX) as (reader, writer):
         writer.write(head + body)
         await writer.drain()
-        return await _answer(reader, method, body_max)
+        return await _read_response(reader, method, body_max)
 
 
 def _head(method: str, target: Target, headers: Mapping[str, tuple[str, tuple[str, ...]]], body: bytes) -> bytes:
@@ -102,31 +102,31 @@ def _head(method: str, target: Target, headers: Mapping[str, tuple[str, tuple[st
     lines = [f"{method} {target.path} HTTP/1.1"]
     for name, values in fields.values():
         if not _NAME.fullmatch(name) or any(mark in value for value in values for mark in "\r\n\0"):
-            raise ValueError(f"{name[:80]!r} is not a header that can be sent")
+            raise ValueError(f"invalid name or value of header {name[:80]!r}")
         lines += [f"{name}: {value}" for value in values]
     return ("\r\n".join(lines) + "\r\n\r\n").encode()
 
 
-async def _answer(reader: asyncio.StreamReader, method: str, body_max: int) -> Answer:
+async def _read_response(reader: asyncio.StreamReader, method: str, body_max: int) -> Response:
     status = 100
     while status < 200:  # 1xx: another head follows
         version, _, rest = (await reader.readline()).decode("latin-1").strip().partition(" ")
         code, _, reason = rest.strip().partition(" ")
         if not version.upper().startswith("HTTP/") or not (code.isascii() and code.isdigit()):
-            raise ConnectionError(f"the answer is not HTTP: {version[:80]!r}")
+            raise ConnectionError(f"the response is not HTTP: {version[:80]!r}")
         status = int(code[:4])
-        fields = await _fields(reader)
+        fields = await _read_headers(reader)
     body = b"" if method == "HEAD" or status in (204, 304) else await _body(reader, fields, body_max)
-    return Answer(status, reason.strip(), fields.get("location", ""), body)
+    return Response(status, reason.strip(), fields.get("location", ""), body)
 
 
-async def _fields(reader: asyncio.StreamReader) -> dict[str, str]:
+async def _read_headers(reader: asyncio.StreamReader) -> dict[str, str]:
     fields: dict[str, str] = {}
     size = 0
     while (line := await reader.readline()).strip():
         size += len(line)
         if size > HEAD_BYTES_MAX:
-            raise ConnectionError(f"the answer's headers are longer than {HEAD_BYTES_MAX} bytes")
+            raise ConnectionError(f"the response headers exceed {HEAD_BYTES_MAX} bytes")
         name, _, value = line.decode("latin-1").partition(":")
         if (key := name.strip().lower()) in ("location", "transfer-encoding", "content-length"):
             fields[key] = value.strip()
@@ -134,7 +134,7 @@ async def _fields(reader: asyncio.StreamReader) -> dict[str, str]:
 
 
 async def _body(reader: asyncio.StreamReader, fields: Mapping[str, str], limit: int) -> bytes:
-    """Return the end of a body, as far as it arrives soon. It is read to its end, so that no app fails to send it."""
+    """Return the tail of the body. The whole body is read, within a timeout, so that the app's writes succeed."""
     length = fields.get("content-length", "")
     chunked = "chunked" in fields.get("transfer-encoding", "").lower()
     body = Tail(limit)
@@ -151,7 +151,7 @@ async def _body(reader: asyncio.StreamReader, fields: Mapping[str, str], limit: 
 
 
 async def _read(reader: asyncio.StreamReader, size: int, into: Tail) -> None:
-    """Read so many bytes, or to the end of the connection."""
+    """Read ``size`` bytes, or until the connection closes."""
     while size and (piece := await reader.read(min(size, READ_BYTES))):
         into.add(piece)
         size -= len(piece)

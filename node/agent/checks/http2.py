@@ -1,6 +1,6 @@
 """Probes over HTTP/2: the PING frame, and gRPC's health protocol (grpc.health.v1.Health/Check).
 
-They use h2, a protocol library without I/O. gRPC's request and answer are encoded here: each has a single field.
+They use h2, a protocol library without I/O. gRPC's request and response are encoded here: each has a single field.
 Source: gRPC "Health Checking Protocol" and "gRPC over HTTP2"; RFC 9113, section 6.7 for PING.
 """
 
@@ -25,7 +25,7 @@ from raftstate.model.catalog import CRITICAL, PASSING
 
 SERVING = 1
 _STATUS_NAMES = {0: "UNKNOWN", 1: "SERVING", 2: "NOT_SERVING", 3: "SERVICE_UNKNOWN"}
-_ANSWER_BYTES_MAX = 65536
+_RESPONSE_BYTES_MAX = 65536
 
 
 def http2_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Probe:
@@ -83,8 +83,8 @@ class _Session:
                     trailers.update({str(name): str(value) for name, value in event.headers or ()})
                 elif isinstance(event, h2.events.DataReceived):
                     body += event.data or b""
-                    if len(body) > _ANSWER_BYTES_MAX:
-                        return Verdict(CRITICAL, f"gRPC check {target}: the answer is too long")
+                    if len(body) > _RESPONSE_BYTES_MAX:
+                        return Verdict(CRITICAL, f"gRPC check {target}: the response is too large")
                 elif isinstance(event, h2.events.StreamReset):
                     return Verdict(CRITICAL, f"gRPC check {target}: the stream was reset")
                 elif isinstance(event, h2.events.StreamEnded):
@@ -95,7 +95,7 @@ class _Session:
         await self._writer.drain()
         data = await self._reader.read(65536)
         if not data:
-            raise ConnectionError("the peer closed the connection without an answer (is it HTTP/2?)")
+            raise ConnectionError("the peer closed the connection without responding; check that it supports HTTP/2")
         try:
             return list(self._h2.receive_data(data))
         except h2.exceptions.ProtocolError as error:
@@ -110,7 +110,7 @@ def pack_request(service: str) -> bytes:
 
 
 def judge(target: str, headers: dict[str, str], body: bytes) -> Verdict:
-    """Return the verdict of an answer: its ``grpc-status`` and the message's field 1, the serving status."""
+    """Return the check result for a response, from its ``grpc-status`` and the serving status (field 1)."""
     code = headers.get("grpc-status", "")
     if code not in ("", "0"):
         return Verdict(

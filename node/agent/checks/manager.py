@@ -22,7 +22,7 @@ from raftstate.model.catalog import CRITICAL, PASSING, Check
 log = logging.getLogger("lictor.agent.checks")
 
 REAP_AFTER_MIN_S = 60.0
-"""Consul's least DeregisterCriticalServiceAfter."""
+"""Consul's minimum for DeregisterCriticalServiceAfter."""
 REAP_PERIOD_S = 5.0
 
 
@@ -54,15 +54,15 @@ class CheckManager:
         self._aliased: dict[str, AliasedNode] = {}
         """Views of other nodes, by the alias check that follows them."""
         self._aliases: dict[str, set[str]] = {}
-        """Alias checks by the service of this node that they follow; empty: those that follow the node."""
+        """Alias checks by the local service that they follow. The empty key holds those that follow the node."""
         self._targets: dict[str, str] = {}
-        """The same by alias check."""
+        """The reverse mapping: the target of each alias check."""
         self._services: dict[str, str] = {}
-        """The service of each check: a check that was removed no longer tells it."""
+        """Each check's service, kept here because it cannot be looked up once the check is removed."""
         self._stop_listening: Callable[[], None] | None = None
 
     def start(self) -> None:
-        """Begin to follow the local state, and to look for services that are critical for too long."""
+        """Start watching the local state and deregistering services that stay critical for too long."""
         self._stop_listening = self._local.listen(self._changed)
         self._tasks.spawn(self._reap_loop())
 
@@ -75,28 +75,28 @@ class CheckManager:
         await self._tasks.close()
 
     def add(self, check: LocalCheck) -> None:
-        """Start a check, in place of one with the same id."""
+        """Start a check, replacing any with the same ID."""
         definition = check.definition
         check_id = definition.check_id
         self.remove(check_id)
         kind = definition.type()
         if kind == "script" and not self._options.may_run(definition.args):
-            self._verdict(check_id, CRITICAL, SCRIPTS_DISABLED)
+            self._set_status(check_id, CRITICAL, SCRIPTS_DISABLED)
         elif kind == "ttl":
             self._arm(check_id, definition.ttl)
         elif kind == "alias":
             if definition.alias_node and definition.alias_node != self._local.node:
                 self._aliased[check_id] = AliasedNode(
-                    self._views, definition.alias_node, lambda: self._judge_alias(check_id)
+                    self._views, definition.alias_node, lambda: self._update_alias(check_id)
                 )
             else:
                 self._targets[check_id] = definition.alias_service
                 self._aliases.setdefault(definition.alias_service, set()).add(check_id)
-            self._judge_alias(check_id)
+            self._update_alias(check_id)
         elif (probe := probe_for(definition)) is not None:
 
             def report(status: str, output: str) -> None:
-                self._verdict(check_id, status, output)
+                self._set_status(check_id, status, output)
 
             self._runners[check_id] = self._tasks.spawn(run_check(definition, probe, report))
 
@@ -117,19 +117,19 @@ class CheckManager:
         """Store a TTL check's update and restart its timer."""
         check = self._local.checks[check_id]
         output = captured(output, check.definition.output_max_size)
-        self._verdict(check_id, status, output)
+        self._set_status(check_id, status, output)
         self._ttl_states.put(check_id, status, output, check.definition.ttl)
         self._arm(check_id, check.definition.ttl)
 
     def restore_ttl(self, check_id: str) -> None:
-        """Give a TTL check the status of its last update before the agent was restarted, unless that has expired."""
+        """Restore a TTL check's last status from before the agent restarted, unless it has expired."""
         if (state := self._ttl_states.get(check_id)) is None:
             return
-        self._verdict(check_id, state.status, state.output)
+        self._set_status(check_id, state.status, state.output)
         if state.expires <= time.time():
             self._expired(check_id)
 
-    def _verdict(self, check_id: str, status: str, output: str) -> None:
+    def _set_status(self, check_id: str, status: str, output: str) -> None:
         if self._local.set_verdict(check_id, status, output, asyncio.get_running_loop().time()):
             log.info("check %s is now %s", check_id, status)
 
@@ -143,7 +143,7 @@ class CheckManager:
         check = self._local.checks.get(check_id)
         if check is not None:
             last = f" (last output before timeout follows): {check.row.output}" if check.row.output else ""
-            self._verdict(check_id, CRITICAL, bounded(f"TTL expired{last}"))
+            self._set_status(check_id, CRITICAL, bounded(f"TTL expired{last}"))
 
     def _changed(self, item: Item) -> None:
         """Update the alias checks that depend on a changed service or check."""
@@ -155,9 +155,9 @@ class CheckManager:
                 service_id = self._services[name] = check.row.service_id
         groups = [self._aliases.get(service_id, set())] if service_id else self._aliases.values()
         for check_id in [one for group in groups for one in group if one != name]:
-            self._judge_alias(check_id)
+            self._update_alias(check_id)
 
-    def _judge_alias(self, check_id: str) -> None:
+    def _update_alias(self, check_id: str) -> None:
         check = self._local.checks.get(check_id)
         if check is None:
             return
@@ -168,20 +168,22 @@ class CheckManager:
                 return
             rows = [row for row in aliased.checks.typed(Check) if row.service_id in ("", service_id)]
             if service_id not in aliased.rows.rows:  # with an empty id: the node itself
-                self._verdict(check_id, CRITICAL, f"Service {service_id} could not be found on node {node}")
+                self._set_status(check_id, CRITICAL, f"Service {service_id} could not be found on node {node}")
                 return
         elif service_id and service_id not in self._local.services:
-            self._verdict(check_id, CRITICAL, f"Service {service_id} could not be found on node {self._local.node}")
+            self._set_status(
+                check_id, CRITICAL, f"Service {service_id} could not be found on node {self._local.node}"
+            )
             return
         else:
             rows = [row for row in self._local.health(service_id)[1] if row.check_id != check_id]
         status = worst(row.status for row in rows)
         if status == PASSING:
-            # A node always has the check of its liveness, which its own agent does not keep.
-            self._verdict(check_id, PASSING, "All checks passing." if rows or node else "No checks found.")
+            # A node always has a liveness check, which is not part of its agent's local state.
+            self._set_status(check_id, PASSING, "All checks passing." if rows or node else "No checks found.")
         else:
             bad = next(row for row in rows if row.status == status)
-            self._verdict(check_id, status, bounded(f"Aliased check {bad.name!r} failing: {bad.output}"))
+            self._set_status(check_id, status, bounded(f"Aliased check {bad.name!r} failing: {bad.output}"))
 
     async def _reap_loop(self) -> None:
         while True:
@@ -194,5 +196,5 @@ class CheckManager:
                     continue
                 if now - since > max(after_s, REAP_AFTER_MIN_S):
                     why = f"check {check.row.check_id} has been critical for too long"
-                    log.warning("service %s is deregistered: %s", check.row.service_id, why)
+                    log.warning("deregistering service %s: %s", check.row.service_id, why)
                     self._tasks.spawn(self._reap(check.row.service_id))

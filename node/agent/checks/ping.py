@@ -1,6 +1,6 @@
-"""ICMP echo requests (RFC 792, RFC 4443): whether a host is there, by its address alone.
+"""ICMP echo requests (RFC 792, RFC 4443), which test whether a host is reachable.
 
-Linux lets programs without privileges send them where ``net.ipv4.ping_group_range`` has their group; others need
+On Linux, an unprivileged process can send them if its group is in ``net.ipv4.ping_group_range``. Otherwise it needs
 CAP_NET_RAW.
 """
 
@@ -18,9 +18,9 @@ from node.errors import reason_of
 from raftstate.model.catalog import CRITICAL, PASSING
 
 ALIVE, SILENT = "Node alive or reachable", "Node not live or unreachable"
-"""What consul-esm says."""
+"""The same output as consul-esm."""
 TRIES, ANSWER_S = 3, 1.5
-"""One lost packet is no dead host."""
+"""A single lost packet does not fail the check."""
 _HEAD = struct.Struct("!BBHHH")
 """Type, code, checksum, identifier, sequence number."""
 
@@ -36,7 +36,7 @@ def may_ping() -> bool:
 
 
 def ping_probe(address: str, resolve: Resolve) -> Probe:
-    """Return the probe of a host. It passes if the host answers one of a few requests."""
+    """Return a probe that passes if the host replies to any of a few pings."""
 
     async def probe() -> Verdict:
         try:
@@ -49,7 +49,7 @@ def ping_probe(address: str, resolve: Resolve) -> Probe:
 
 
 async def ping(host: str) -> None:
-    """Return when a host has answered. Raises OSError if it does not."""
+    """Return once the host replies. Raises OSError if it does not."""
     loop, token = asyncio.get_running_loop(), os.urandom(16)
     family, _, _, _, destination = (await loop.getaddrinfo(host, 0, type=socket.SOCK_DGRAM))[0]
     with _socket(family) as sock:
@@ -59,13 +59,13 @@ async def ping(host: str) -> None:
             await loop.sock_sendall(sock, _request(family, number, token))
             try:
                 async with asyncio.timeout(ANSWER_S):
-                    # A raw socket gets the requests as well, if this host has sent them to itself.
-                    while not _is_answer(family, await loop.sock_recv(sock, 2048), token):
+                    # A raw socket also receives the requests when this host pings itself.
+                    while not _is_reply(family, await loop.sock_recv(sock, 2048), token):
                         pass
             except TimeoutError:
                 continue
             return
-    raise OSError(f"{host} has not answered {TRIES} pings")
+    raise OSError(f"no reply from {host} after {TRIES} pings")
 
 
 def _socket(family: int) -> socket.socket:
@@ -79,11 +79,11 @@ def _socket(family: int) -> socket.socket:
 def _request(family: int, number: int, token: bytes) -> bytes:
     kind = 128 if family == socket.AF_INET6 else 8
     packet = _HEAD.pack(kind, 0, 0, os.getpid() & 0xFFFF, number) + token
-    # The kernel sets the checksum, but for raw sockets of IPv4.
+    # The kernel sets the checksum, except on raw IPv4 sockets.
     return _HEAD.pack(kind, 0, _checksum(packet), os.getpid() & 0xFFFF, number) + token
 
 
-def _is_answer(family: int, packet: bytes, token: bytes) -> bool:
+def _is_reply(family: int, packet: bytes, token: bytes) -> bool:
     before, found, _ = packet.partition(token)
     return (
         bool(found) and len(before) >= _HEAD.size and before[-_HEAD.size] == (129 if family == socket.AF_INET6 else 0)

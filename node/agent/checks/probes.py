@@ -41,7 +41,7 @@ def http_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Prob
     method = method.upper() if method.upper() in HTTPMethod.__members__ else method
 
     async def probe() -> Verdict:
-        answer = await request(
+        response = await request(
             method,
             definition.http,
             headers,
@@ -52,15 +52,17 @@ def http_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Prob
             body_max=min(definition.output_max_size, OUTPUT_BYTES_MAX),
             resolve=resolve,
         )
-        text = f"HTTP {method} {definition.target()}: {answer.status} {answer.reason} Output: "
-        status = PASSING if 200 <= answer.status < 300 else WARNING if answer.status == _WARNING_STATUS else CRITICAL
-        return Verdict(status, text + answer.body.decode(errors="replace"))
+        text = f"HTTP {method} {definition.target()}: {response.status} {response.reason} Output: "
+        status = (
+            PASSING if 200 <= response.status < 300 else WARNING if response.status == _WARNING_STATUS else CRITICAL
+        )
+        return Verdict(status, text + response.body.decode(errors="replace"))
 
     return probe
 
 
 def tcp_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Probe:
-    """Try whether the port takes connections; with TLS, open one and close it."""
+    """Test whether the port accepts connections. With TLS, also complete a handshake."""
     host, port = split_host_port(definition.tcp)
 
     async def probe() -> Verdict:
@@ -75,8 +77,11 @@ def tcp_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Probe
 
 
 UDP_SILENCE_S = 1.0
-"""A closed port answers by ICMP. A port that does not answer for this long counts as open, as Consul has it. The wait
-is at most half the check's timeout, so that on a busy host no answer is not reported as a timeout."""
+"""A closed port triggers an ICMP error.
+
+As in Consul, a port that stays silent for this long counts as open. The wait is at most half the check's timeout, so
+that a busy host does not report silence as a timeout.
+"""
 
 
 def udp_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Probe:
@@ -96,7 +101,7 @@ def udp_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Probe
 
 
 def script_probe(definition: CheckDefinition) -> Probe:
-    """Run a program. At the deadline its whole process group is killed. What it leaves running else goes on."""
+    """Run a program, and kill its process group on timeout. After a normal exit, its children keep running."""
     timeout_s = definition.timeout or SCRIPT_TIMEOUT_S
 
     async def probe() -> Verdict:
@@ -109,9 +114,9 @@ def script_probe(definition: CheckDefinition) -> Probe:
                 start_new_session=True,
             )
             end.close()
-            return await judged(process, written)
+            return await result_of(process, written)
 
-    async def judged(process: asyncio.subprocess.Process, written: asyncio.StreamReader) -> Verdict:
+    async def result_of(process: asyncio.subprocess.Process, written: asyncio.StreamReader) -> Verdict:
         output, code = Tail(min(definition.output_max_size, OUTPUT_BYTES_MAX)), None
         try:
             async with asyncio.timeout(timeout_s):
@@ -133,10 +138,10 @@ def script_probe(definition: CheckDefinition) -> Probe:
 
 @contextlib.asynccontextmanager
 async def _pipe() -> AsyncIterator[tuple[asyncio.StreamReader, BinaryIO]]:
-    """Yield a pipe's ends.
+    """Yield both ends of a pipe.
 
-    One of asyncio's own would stay open until the last program that holds it has ended, also one that the script has
-    left behind, and so long would the script be waited for.
+    With asyncio's own subprocess pipes, waiting for the script would also wait for any background process that
+    inherited the pipe.
     """
     near, far = os.pipe()
     with os.fdopen(far, "wb") as end:
@@ -151,9 +156,9 @@ async def _pipe() -> AsyncIterator[tuple[asyncio.StreamReader, BinaryIO]]:
 
 
 def probe_for(definition: CheckDefinition, resolve: Resolve = as_given) -> Probe | None:
-    """Return the probe of a check that is run at intervals; None for one that is not (TTL, alias, sidecar).
+    """Return the probe of a periodic check, or None for other types (TTL, alias, sidecar).
 
-    ``resolve`` finds the addresses of what is checked. Raises ValueError when the target is malformed.
+    ``resolve`` resolves the target's host. Raises ValueError if the target is malformed.
     """
     match definition.type():
         case "http":
@@ -165,7 +170,7 @@ def probe_for(definition: CheckDefinition, resolve: Resolve = as_given) -> Probe
         case "script":
             return script_probe(definition)
         case "grpc" | "h2ping":
-            from node.agent.checks.http2 import http2_probe  # the package h2 takes memory that few agents need
+            from node.agent.checks.http2 import http2_probe  # imported lazily to save memory
 
             return http2_probe(definition, resolve)
     return None

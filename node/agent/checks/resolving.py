@@ -1,4 +1,4 @@
-"""Where a check dials: the host as given, or for external nodes those of its addresses that do not lead inside."""
+"""Resolves check targets. Checks of external nodes may not connect to internal addresses (SSRF protection)."""
 
 from __future__ import annotations
 
@@ -14,41 +14,42 @@ T = TypeVar("T")
 
 
 class LeadsInside(OSError):
-    """A host that may not be asked. Its text says why."""
+    """The host resolves only to internal addresses. The message gives details."""
 
 
 Resolve = Callable[[str], Awaitable[list[str]]]
-"""Returns the hosts to dial for one host, the first that answers counts. Raises OSError."""
+"""Returns the addresses to try for a host, in order. Raises OSError."""
 
 
 async def as_given(host: str) -> list[str]:
-    """Leave it to the connection to resolve a name."""
+    """Return the host unchanged, so that it is resolved on connect."""
     return [host]
 
 
 async def addresses_outside(host: str) -> list[str]:
-    """Return the addresses of a host that do not lead inside. Raises LeadsInside if all do, OSError."""
+    """Return a host's non-internal addresses. Raises InternalAddressError if it has none, or OSError."""
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except ValueError as error:  # empty or overlong labels, for example
-        raise OSError(errno.EINVAL, f"{host[:300]!r} is no host name: {error}") from error
+        raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
     addresses = list(dict.fromkeys(str(address[0]) for *_, address in found))
-    outside = [address for address in addresses if not internal_address_kind(address)]
-    if addresses and not outside:
-        leads = "" if host == addresses[0] else f"{host[:300]} leads to "
+    allowed = [address for address in addresses if not internal_address_kind(address)]
+    if addresses and not allowed:
+        prefix = "" if host == addresses[0] else f"{host[:300]} resolves to "
         raise LeadsInside(
-            f"{leads}{addresses[0]}, {internal_address_kind(addresses[0])}: "
-            'agents ask there with external_checks = "local" alone'
+            f"{prefix}{addresses[0]}, {internal_address_kind(addresses[0])}: "
+            'agents only check such addresses with "
+            'external_checks = "local"'
         )
-    return outside
+    return allowed
 
 
 async def reach(resolve: Resolve, host: str, connect: Callable[[str], Awaitable[T]]) -> T:
-    """Return what ``connect`` returns for the first of the resolved hosts that answers. Raises OSError."""
+    """Call ``connect`` on each resolved address, and return the first success. Raises OSError."""
     failure: OSError | None = None
     for one in await resolve(host):
         try:
             return await connect(one)
         except OSError as error:
             failure = failure or error
-    raise failure or OSError(errno.EADDRNOTAVAIL, f"{host[:300]} leads to no address")
+    raise failure or OSError(errno.EADDRNOTAVAIL, f"{host[:300]} does not resolve to any address")

@@ -13,9 +13,9 @@ from raftstate.metrics import counter
 from raftstate.model.catalog import CRITICAL, WARNING
 
 OUTPUT_BYTES_MAX = 4096
-"""Of what a program or an app says."""
+"""Limit on the output of a script or an app."""
 RESULT_BYTES_MAX = 2 * OUTPUT_BYTES_MAX
-"""The same with what is told beside it, such as an URL."""
+"""Limit on the whole result, including details such as the URL."""
 DEFAULT_TIMEOUT_S, SCRIPT_TIMEOUT_S = 10.0, 30.0
 JITTER = 0.1
 FIRST_RUN_MAX_S = 1.0
@@ -44,7 +44,7 @@ def bounded(text: str, limit: int = OUTPUT_BYTES_MAX) -> str:
 
 
 def captured(text: str, limit: int) -> str:
-    """Return the first ``limit`` bytes of a client's text, and in Consul's words how many there were."""
+    """Truncate a client's text to ``limit`` bytes, and append the total size in Consul's format."""
     limit = min(limit, OUTPUT_BYTES_MAX)
     kept = bounded(text, limit)
     total = len(text.encode(errors="replace"))
@@ -58,14 +58,14 @@ class Thresholds:
     """
 
     def __init__(self, definition: CheckDefinition, *, is_known: bool = False) -> None:
-        """``is_known``: the check has a status already, which another agent found."""
+        """``is_known`` means that the check already has a status, set by another agent."""
         self._to_passing = definition.success_before_passing
         self._to_critical = definition.failures_before_critical
         self._to_warning = definition.failures_before_warning or definition.failures_before_critical
         self._successes, self._failures = (0, 0) if is_known else (self._to_passing, self._to_critical)
 
     def take(self, status: str) -> str | None:
-        """Count one result. Return the check's status now, or None: it keeps the one that it has."""
+        """Count one result. Return the check's new status, or None to leave it unchanged."""
         if status != CRITICAL:
             self._successes, self._failures = self._successes + 1, 0
             return status if self._successes >= self._to_passing else None
@@ -78,14 +78,14 @@ class Thresholds:
 async def run_probe(probe: Probe, definition: CheckDefinition) -> Verdict:
     """Run a probe once, within the check's timeout. An exception is a critical result.
 
-    A script's own probe ends it at its timeout, and keeps what it has written.
+    A script probe enforces the timeout itself, so that it can keep the script's output.
     """
     timeout_s = definition.timeout or DEFAULT_TIMEOUT_S
     try:
         async with asyncio.timeout(None if definition.args else timeout_s):
             verdict = await probe()
     except TimeoutError:
-        return Verdict(CRITICAL, bounded(f"{definition.target()}: no answer within {timeout_s:g} s"))
+        return Verdict(CRITICAL, bounded(f"{definition.target()}: timed out after {timeout_s:g} s"))
     except Exception as error:  # noqa: BLE001 - a probe that fails in any way is a critical check, not a dead runner
         return Verdict(CRITICAL, bounded(f"{definition.target()}: {reason_of(error)}"))
     return Verdict(verdict.status, bounded(verdict.output, RESULT_BYTES_MAX))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class Tail:
-    """Keeps the last ``limit`` bytes of what is added, and counts all."""
+    """Keeps the last ``limit`` bytes of a stream, and counts the total."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -12,12 +12,12 @@ class Tail:
         self.total = 0
 
     def add(self, data: bytes) -> None:
-        """Take the next bytes."""
+        """Append data."""
         self.total += len(data)
         self.kept = (self.kept + data)[-self._limit :]
 
     def text(self) -> str:
-        """Return what is kept, and in Consul's words how much there was if that is not all."""
+        """Return the kept text. If it was truncated, prefix the total size in Consul's format."""
         kept = self.kept.decode(errors="replace")
         if self.total == len(self.kept):
             return kept

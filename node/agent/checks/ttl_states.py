@@ -1,4 +1,4 @@
-"""The latest update of each TTL check, on disk: a restart of the agent forgets none, nor what expired meanwhile."""
+"""Saves the latest update of each TTL check, so that statuses and expiry times survive an agent restart."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from node.tasks import Tasks
 log = logging.getLogger("lictor.agent.checks")
 
 SAVE_EVERY_S = 1.0
-"""Applications may report many times a second; a crash of the agent loses this much of it at most."""
+"""Applications may report many times a second. An agent crash loses at most this many seconds of updates."""
 
 
 class TtlState(msgspec.Struct, frozen=True, rename="pascal"):
@@ -51,7 +51,7 @@ class TtlStates:
         return self._states.get(check_id)
 
     def put(self, check_id: str, status: str, output: str, ttl_s: float) -> None:
-        """Store an update that holds for ``ttl_s``."""
+        """Store an update that is valid for ``ttl_s``."""
         self._states[check_id] = TtlState(status, output, time.time() + ttl_s)
         self._changed.set()
 
@@ -71,7 +71,7 @@ class TtlStates:
         try:
             write_private(self._path, msgspec.json.encode(states))
         except OSError as error:
-            log.warning("the state of TTL checks cannot be saved in %s: %s", self._path, error)
+            log.warning("cannot save the state of TTL checks in %s: %s", self._path, error)
 
     def _load(self) -> dict[str, TtlState]:
         return read_kept(self._path, dict[str, TtlState]) or {}

@@ -19,10 +19,10 @@ from raftstate.model.sidecar import SidecarAck
 
 log = logging.getLogger("lictor.agent")
 
-HOLDS = "the sidecar holds its stream"
-AUDITS = "audit mode: calls that intentions deny are let through"
+HOLDS = "the sidecar is connected"
+AUDITS = "audit mode: calls that intentions deny are allowed"
 SILENCE_CHECKS = 5
-"""How many times acknowledgements are checked within the time that a sidecar may be silent."""
+"""How many times acknowledgements are checked within the silence timeout."""
 
 
 def stream_check(sidecar_id: str) -> str:
@@ -48,7 +48,7 @@ class StreamHealth:
     def ended(self, sidecar_id: str) -> None:
         """Record that a sidecar's stream has ended."""
         if not self._closed:
-            self._set(sidecar_id, CRITICAL, "the sidecar's stream has ended")
+            self._set(sidecar_id, CRITICAL, "the sidecar has disconnected")
 
     def token_rejected(self, sidecar_id: str, error: str) -> None:
         """Make a sidecar critical until it opens a stream again, with a check that names its ACL token."""
@@ -66,7 +66,7 @@ class StreamHealth:
         """Update the check from an acknowledgement."""
         if sidecar.silent:
             sidecar.silent = False
-            log.info("sidecar %s answers again", sidecar.id)
+            log.info("sidecar %s is responding again", sidecar.id)
             self.note_trouble(sidecar.id, sidecar.trouble)
         if answer.traffic is not None and answer.traffic.mode != sidecar.mode:
             sidecar.mode = answer.traffic.mode
@@ -74,20 +74,19 @@ class StreamHealth:
             self._publish(sidecar.id)
         trouble = answer.trouble
         if sidecar.feed.is_older and (text := sidecar.feed.older_trouble):
-            trouble = f"{text}, as this sidecar is of an older release: restart it"
+            trouble = f"{text}, because this sidecar runs an older release; restart it"
         if trouble != sidecar.trouble:
             sidecar.trouble = trouble
             self.note_trouble(sidecar.id, trouble)
             self._publish(sidecar.id)
         if answer.draining:
             sidecar.draining = True
-            self._set(sidecar.id, CRITICAL, "the sidecar is ending, and takes no new calls")
+            self._set(sidecar.id, CRITICAL, "the sidecar is shutting down and accepts no new calls")
 
     def note_trouble(self, sidecar_id: str, trouble: str, remark: str = "") -> None:
-        """Show in a sidecar's check which configuration it rejects; empty: none. ``remark`` is appended, also while
-        the check is passing."""
+        """Report in a sidecar's check which configuration it rejects, if any. ``remark`` is always appended."""
         if (sidecar := self._connected.get(sidecar_id)) is not None:
-            text = f"{HOLDS} and does not take all that it is sent: {trouble}"
+            text = f"{HOLDS} but rejected part of its configuration: {trouble}"
             output = "; ".join(filter(None, (text if trouble else _healthy_output(sidecar), remark)))
             self._set(sidecar_id, WARNING if trouble else PASSING, output)
 
@@ -100,22 +99,26 @@ class StreamHealth:
         while True:
             await asyncio.sleep(pause_s)
             now = loop.time()
-            # While this process itself was stopped or starved, answers may have arrived that are not read yet.
+            # If this process was stopped or starved, acknowledgements may be waiting unread.
             sidecar.answered_at += max(0.0, now - checked_at - 2 * pause_s)
             checked_at = now
             silent_s = now - sidecar.answered_at
             if not sidecar.silent and silent_s > allowed_s:
                 sidecar.silent = True
-                log.warning("sidecar %s (%s) has not answered for %.0f s", sidecar.id, sidecar.holder, silent_s)
-                self._set(sidecar.id, CRITICAL, f"{HOLDS} and has not answered for {silent_s:.0f} s: it is stopped")
+                log.warning("sidecar %s (%s) has not responded for %.0f s", sidecar.id, sidecar.holder, silent_s)
+                self._set(
+                    sidecar.id,
+                    CRITICAL,
+                    f"{HOLDS} but has not responded for {silent_s:.0f} s; its process is stopped or hung",
+                )
 
     def start_grace(self, check_id: str) -> None:
         """After the agent starts, give a sidecar time to reconnect before its check turns critical."""
-        self._set_check(check_id, PASSING, "the agent has started; awaiting the sidecar's stream")
+        self._set_check(check_id, PASSING, "the agent has started and is waiting for the sidecar to reconnect")
 
         def expire() -> None:
             self._grace.pop(check_id, None)
-            self._set_check(check_id, CRITICAL, "the sidecar has not streamed since the agent started")
+            self._set_check(check_id, CRITICAL, "the sidecar has not connected since the agent started")
 
         self._grace[check_id] = asyncio.get_running_loop().call_later(self._options.sidecar_grace_s, expire)
 

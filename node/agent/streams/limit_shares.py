@@ -1,5 +1,4 @@
-"""The agent's part in rate limits that several sidecars or gateways share: it reports the demand at each of its own
-to the leader, and sends each of them its share."""
+"""Shared rate limits: reports each local proxy's demand to the leader, and sends each proxy its share."""
 
 from __future__ import annotations
 
@@ -20,7 +19,7 @@ log = logging.getLogger("lictor.agent")
 
 EVERY_S = 0.5
 UNKNOWN_RETRY_S = 60.0
-"""Pause after a server has rejected a report: servers of older releases share nothing."""
+"""Delay after a server rejects a report. Servers of older releases do not support shared limits."""
 
 
 class LimitShares:
@@ -42,10 +41,10 @@ class LimitShares:
                 try:
                     answer = await ask(backend, ShareLimits(node, demands))
                 except (BadRequest, Refused) as error:
-                    log.debug("agent: the servers share no limits: %s", error)
+                    log.debug("agent: the servers do not support shared rate limits: %s", error)
                     pause_s = UNKNOWN_RETRY_S
                 except NodeError as error:
-                    log.debug("agent: rate limits keep their last shares: %s", error)
+                    log.debug("agent: cannot update shared rate limits, keeping the last shares: %s", error)
                 else:
                     self._distribute(msgspec.convert(answer["shares"], Shares))
                     pause_s = answer["every_s"]

@@ -24,7 +24,7 @@ from raftstate.model.sidecar import SidecarAck
 
 
 class StreamHeld(NodeError):
-    """This sidecar, or another one of the same instance, is connected already; the text names its process."""
+    """This sidecar, or another one for the same instance, is already connected. The message names its process."""
 
     http_status = 409
     reason = STREAM_HELD
@@ -46,7 +46,7 @@ class SidecarStreams:
         self._local, self._new_feed, self._register = local, new_feed, register
         self._connected: dict[str, ConnectedSidecar] = {}
         self._lent: list[tuple[str, SidecarFeed]] = []
-        """Feeds of replaced processes that still have calls, with the sidecar's id."""
+        """Feeds of replaced processes that are still draining, with their sidecar IDs."""
         self._tasks = Tasks("sidecar streams")
         self.definitions = SidecarDefinitions(local, self._connected)
         self.health = StreamHealth(options, local, self._connected)
@@ -63,9 +63,9 @@ class SidecarStreams:
     ) -> AsyncIterator[SidecarFeed]:
         """Register a sidecar and hold its configuration stream.
 
-        Its check is passing within the context, and critical as soon as that ends. ``answers``: the sidecar will
-        acknowledge each line (:meth:`answered`), and its check is critical while it does not. ``replaces``: the
-        process that the sidecar takes the place of, whose stream ends; so does that of one that is draining. Raises
+        Its check is passing inside the context, and critical as soon as the context exits. With ``answers``, the
+        sidecar acknowledges each line (:meth:`answered`), and its check is critical while it does not. ``replaces``
+        is the process being replaced, whose stream is closed. The stream of a draining process is closed too. Raises
         StreamHeld, BadDefinition, UnknownTarget, Refused.
         """
         sidecar_id = definition.service_id()
@@ -106,8 +106,10 @@ class SidecarStreams:
 
     @asynccontextmanager
     async def lend(self, sidecar_id: str) -> AsyncIterator[SidecarFeed]:
-        """Give a sidecar's configuration to a process that was replaced and still has calls: what is withdrawn ends
-        them too. Raises UnknownTarget."""
+        """Stream the configuration to a replaced process that is still draining, so that revocations reach it.
+
+        Raises UnknownTarget.
+        """
         known = self._local.services.get(sidecar_id)
         if known is None or known.definition.proxy is None:
             raise UnknownTarget(f'unknown service ID: "{sidecar_id}"')
@@ -121,24 +123,22 @@ class SidecarStreams:
 
     def _require_free(self, sidecar_id: str, definition: ServiceDefinition) -> None:
         if (held := self._connected.get(sidecar_id)) is not None:
-            raise StreamHeld(
-                f"sidecar {sidecar_id} has a live stream already (held by {held.holder}); stop that process first"
-            )
+            raise StreamHeld(f"sidecar {sidecar_id} is already connected ({held.holder}); stop that process first")
         instance = definition.proxy.destination_service_id if definition.proxy is not None else ""
         if (other := of_instance(self._connected, instance)) is not None:
             raise StreamHeld(
-                f"instance {instance} has a sidecar already: {other.id} (held by {other.holder}); stop that process"
-                f" before {sidecar_id} takes its place"
+                f"instance {instance} already has a sidecar: {other.id} ({other.holder}); stop that process before "
+                f"starting {sidecar_id}"
             )
 
     def require_ended(self, service_id: str, pid: str) -> None:
-        """Raise StreamHeld if another process than ``pid`` runs this sidecar, or the sidecar of this instance."""
+        """Raise StreamHeld if a process other than ``pid`` runs this sidecar, or this instance's sidecar."""
         for one in self._connected.values():
             if service_id in (one.id, one.instance) and one.holder.pid != pid:
                 raise StreamHeld(f"{service_id} stays registered: another sidecar has taken over ({one.holder})")
 
     def answered(self, sidecar_id: str, pid: str, answer: SidecarAck = SidecarAck()) -> bool:  # noqa: B008 - frozen
-        """Take a sidecar's acknowledgement of a line; return whether it comes from the process with the stream."""
+        """Process a sidecar's acknowledgement. Return whether it came from the process that holds the stream."""
         sidecar = self._connected.get(sidecar_id)
         if sidecar is None or sidecar.holder.pid != pid:
             return False
@@ -179,13 +179,13 @@ class SidecarStreams:
                 feed.close(deregistered=True)
 
     def suspend(self, sidecar_id: str, token_error: str) -> None:
-        """End a sidecar's stream because its ACL token is no longer valid, and say so in its health checks."""
+        """End a sidecar's stream because its ACL token is no longer valid, and report that in its health checks."""
         self.health.token_rejected(sidecar_id, token_error)
         if (sidecar := self._connected.get(sidecar_id)) is not None:
             sidecar.feed.suspend(token_error)
 
     def end_all(self) -> None:
-        """End all streams because the agent shuts down. The sidecars keep running, and their checks their status."""
+        """End all streams for an agent shutdown. The sidecars keep running, and their checks keep their status."""
         self.health.close()
         for feed in (*(one.feed for one in self._connected.values()), *(feed for _, feed in self._lent)):
             feed.close()

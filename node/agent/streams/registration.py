@@ -1,4 +1,4 @@
-"""What a sidecar that opens its stream is registered as."""
+"""Builds the registration of a sidecar that opens its stream."""
 
 from __future__ import annotations
 
@@ -35,24 +35,26 @@ class SidecarDefinitions:
             return definition, Brought(digest, declared=known is not None and known.brought.is_declared)
         if known.brought.overruled:
             return known.definition, known.brought
-        port = known.definition.proxy.local_service_port  # its app may have another one than the process knows
+        port = known.definition.proxy.local_service_port  # the app's port may have changed since the process started
         return _with_app_port(definition, port), known.brought
 
     def complete(self, definition: ServiceDefinition, *, is_envoy: bool = False) -> ServiceDefinition:
         """Return the registration with its kind and two checks: the stream's, and an alias of the app's."""
         sidecar_id, proxy = definition.service_id(), definition.proxy
         if proxy is None or not proxy.destination_service_id:
-            raise BadDefinition("Proxy.DestinationServiceID must say which instance the sidecar stands for")
+            raise BadDefinition("Proxy.DestinationServiceID must be set to the ID of the sidecar's service instance")
         target = proxy.destination_service_id
         if target not in self._local.services:
             raise UnknownTarget(
-                f'unknown service ID: "{target}": the sidecar {sidecar_id} stands for a service that is not '
-                f"registered with this agent; first: lictor services register -name NAME -id {target}"
+                f'unknown service ID: "{target}": the service of sidecar {sidecar_id} is not registered with this '
+                f"agent; register it first: lictor services register -name NAME -id {target}"
             )
         if (own := self._local.services.get(sidecar_id)) is not None and own.row.kind != KIND_CONNECT_PROXY:
-            raise BadDefinition(f"{sidecar_id} is a service of its own here: give the sidecar another ID")
+            raise BadDefinition(
+                f"{sidecar_id} is already the ID of a service on this agent; give the sidecar another ID"
+            )
         if own is not None and own.definition.proxy is not None and not proxy.expose.paths:
-            # Only Envoy's command sends back what its owner has registered.
+            # Only the Envoy command sends the registered paths back, so keep them here.
             proxy = msgspec.structs.replace(proxy, expose=own.definition.proxy.expose)
         app = self._local.services[target].row
         service = app.service
@@ -94,7 +96,7 @@ class SidecarDefinitions:
         try:
             now = msgspec.structs.replace(self.complete(requested), checks=())
         except BadDefinition:
-            return None  # the instance belongs to another service now: this sidecar is not its own
+            return None  # the instance now belongs to another service, so this is not its sidecar
         if sidecar is not None:
             sidecar.requested = requested
         changed = now.to_row(self._local.node) != known.definition.to_row(self._local.node)
@@ -102,7 +104,7 @@ class SidecarDefinitions:
 
 
 def _with_app_port(definition: ServiceDefinition, port: int) -> ServiceDefinition:
-    """Return a sidecar's registration with another port of its app."""
+    """Return a sidecar's registration with a different app port."""
     proxy = definition.proxy
     if proxy is None or proxy.local_service_port == port:
         return definition

@@ -116,7 +116,10 @@ REFUSED = {
         "Port: it is given twice",
     ),
     "an unclear number": (CLEAN.replace('"10s"', "5000"), 'Check.Interval: 5000 has no unit: write "5000s"'),
-    "a check with a scheme": (CLEAN.replace('"tcp": "', '"tcp": "tcp://'), "TCP: 'tcp://10.0.0.1:80' has a scheme"),
+    "a check with a scheme": (
+        CLEAN.replace('"tcp": "', '"tcp": "tcp://'),
+        "TCP: 'tcp://10.0.0.1:80' must not have a scheme",
+    ),
     "a text for a number": (CLEAN.replace("80,", '"80",'), "Port: expected a number: write 80 without quotes"),
     "a comma too many": (CLEAN.replace("80,", "80,,"), "line 1, column"),
 }

@@ -148,7 +148,7 @@ async def test_loopback_is_asked_only_where_the_agent_allows_it(server: Server) 
         await server.register("db", tcp(port))
         await eventually(lambda: server.beat() and server.check("db", "tcp").output)
         said = server.check("db", "tcp").output
-        assert 'a loopback address: agents ask there with external_checks = "local" alone' in said
+        assert 'a loopback address: agents only check such addresses with external_checks = "local"' in said
         await server.join("two")  # which does
         await server.until("db", "tcp", PASSING)
         assert (await server.checks())["tcp"].checked_by == "two"
@@ -211,7 +211,7 @@ async def test_a_host_that_has_never_answered_a_ping_is_not_called_dead(server: 
 
 async def test_it_is_said_why_nobody_makes_a_check(server: Server) -> None:
     await server.register("db", tcp(1), meta={"external-node": "True", "external-probe": "true"})
-    assert "external_checks is off" in (await server.checks())["tcp"].why
+    assert "external_checks off" in (await server.checks())["tcp"].why
     await server.join("one", "checks", "on")
     checks = await server.checks()
     assert (checks["tcp"].checked_by, checks[NODE_HEALTH].checked_by) == ("one", "")

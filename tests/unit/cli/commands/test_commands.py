@@ -474,7 +474,7 @@ def test_an_instance_is_as_well_as_its_sidecar(capsys: pytest.CaptureFixture[str
 
     node = {"Node": "n1", "Address": "10.0.0.1"}
     well = {"Name": "app", "Status": "passing", "Output": ""}
-    ended = {"Name": "Sidecar Stream", "Status": "critical", "Output": "the sidecar's stream has ended"}
+    ended = {"Name": "Sidecar Stream", "Status": "critical", "Output": "the sidecar has disconnected"}
     paths = {
         "/v1/health/service/db": [{"Node": node, "Service": row("db-1"), "Checks": [well]}],
         "/v1/health/connect/db": [
@@ -483,7 +483,7 @@ def test_an_instance_is_as_well_as_its_sidecar(capsys: pytest.CaptureFixture[str
     }
     with agent(answers(paths)) as fake:
         assert run(fake, "health", "db") == 0
-        assert re.search(r"db-1 .* critical +Sidecar Stream: the sidecar's stream has ended", capsys.readouterr().out)
+        assert re.search(r"db-1 .* critical +Sidecar Stream: the sidecar has disconnected", capsys.readouterr().out)
         assert run(fake, "health", "-passing", "db") == 0
         assert "No instance of 'db' passes its checks" in capsys.readouterr().err
 

@@ -22,7 +22,7 @@ UPSTREAM = '{"destination_name": "db", "local_bind_port": 9001, %s}'
 SIDECAR = '"connect": {"sidecar_service": {"proxy": {"upstreams": [%s]}}}'
 MISTAKES = {
     "left out of DNS": '"address": "https://status.example/health", "connect": {"sidecar_service": {}}',
-    "has a scheme": '"check": {"tcp": "tcp://127.0.0.1:1", "interval": "1h"}',
+    "must not have a scheme": '"check": {"tcp": "tcp://127.0.0.1:1", "interval": "1h"}',
     "is not a URL": '"check": {"http": "/health", "interval": "1h"}',
     "has no unit": '"check": {"ttl": 30000}',
     "given twice": '"port": 81',

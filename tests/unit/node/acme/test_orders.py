@@ -99,7 +99,7 @@ async def leader(pebble: LocalPebble, monkeypatch: pytest.MonkeyPatch) -> AsyncI
     server = await asyncio.start_server(answer, "127.0.0.1", 0)
     monkeypatch.setattr(reach, "HTTP_PORT", server.sockets[0].getsockname()[1])
     monkeypatch.setattr(reach, "addresses_of", loopback)
-    monkeypatch.setattr(orders, "LOOK_S", 0.02)
+    monkeypatch.setattr(orders, "POLL_S", 0.02)
     async with server:
         yield made
 
@@ -125,7 +125,7 @@ async def test_an_issued_certificate_is_not_ordered_again_because_its_write_fail
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Authorities issue the same certificate a few times a week only."""
-    monkeypatch.setattr(orders, "BROKEN_S", 0.02)
+    monkeypatch.setattr(orders, "WRITE_RETRY_S", 0.02)
     leader.writes_fail = True
     leader.want("shop.example")
     async with leader.leading():
@@ -151,7 +151,7 @@ async def test_a_failure_leaves_the_old_one_and_a_changed_entry_is_tried_at_once
 async def test_hosts_that_lead_nowhere_are_told_of_and_awaited(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(orders, "SPREAD_S", 0.0)
+    monkeypatch.setattr(orders, "PROPAGATION_S", 0.0)
     found = reach.addresses_of
 
     async def nowhere(host: str) -> None:
@@ -179,7 +179,7 @@ async def test_an_authority_is_asked_all_the_same_after_a_while(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It may see gateways that a server does not."""
-    monkeypatch.setattr(orders, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(orders, "SELF_CHECK_TIMEOUT_S", 0.0)
     leader.want("nowhere.example")
     async with leader.leading():
         await eventually(lambda: bool(leader.row.certificate))

@@ -31,11 +31,11 @@ async def test_a_gateway_is_seen_to_answer_once_it_knows_the_challenge(
     name = "HTTP_PORT" if kind == HTTP_01 else "HTTPS_PORT"
     async with Mesh() as mesh, gateway(mesh, secure=kind == TLS_ALPN_01) as edge:
         monkeypatch.setattr(reach, name, edge.port)
-        assert "nobody answers for shop.example at 127.0.0.1" in await reach.why_unanswered([ASKED], kind)
+        assert "no response from shop.example at 127.0.0.1" in await reach.why_unanswered([ASKED], kind)
         tls = ListenerTls() if kind == TLS_ALPN_01 else None
         await edge.serve({}, {}, GatewayListener(tls, challenges=(ASKED,)))
         assert await reach.why_unanswered([ASKED], kind) == ""
-        assert "where no gateway of this cluster answers" in await reach.why_unanswered([ASKED, LATER], kind)
+        assert "not a gateway of this cluster" in await reach.why_unanswered([ASKED, LATER], kind)
 
 
 async def test_addresses_that_lead_inside_are_not_dialled(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -220,4 +220,4 @@ async def test_a_method_may_be_in_small_letters_and_must_be_one() -> None:
         await check(f"http://127.0.0.1:{port}/", method="head")
     assert requests[0].startswith("HEAD / HTTP/1.1")
     wrong = CheckDefinition(http="http://web/", interval=10.0, method="GET /")
-    assert wrong.problem(scripts_enabled=True) == "Method: 'GET /' is no method of HTTP"
+    assert wrong.problem(scripts_enabled=True) == "Method: 'GET /' is not a valid HTTP method"

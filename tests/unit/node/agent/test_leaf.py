@@ -16,5 +16,5 @@ async def test_an_id_that_others_may_refuse_is_named_in_the_log(
         for service in ("web-1.api_x", "my service", "a~b"):
             leaf = await node.get(f"/v1/agent/connect/ca/leaf/{service}")
             assert leaf["Service"] == service
-    told = [line for line in caplog.messages if "SPIFFE id of" in line]
+    told = [line for line in caplog.messages if "SPIFFE ID of" in line]
     assert ["'my service'" in told[0], "'a~b'" in told[1], len(told)] == [True, True, 2]

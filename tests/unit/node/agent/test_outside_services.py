@@ -35,9 +35,9 @@ def test_a_subset_of_a_service_outside_is_refused_as_no_gateway_can_tell_it_apar
     (found,) = _instances(view, Target("db", "db"))
     assert found.endpoint.gateway == "egress"
     subset = Target("v2.db", "db", filter="Service.Meta.version == v2")
-    with pytest.raises(BadFilter, match="the gateway egress tells no subsets apart"):
+    with pytest.raises(BadFilter, match="gateway egress does not support subsets"):
         _instances(view, subset)
-    with pytest.raises(BadFilter, match="the gateway egress tells no subsets apart"):
+    with pytest.raises(BadFilter, match="gateway egress does not support subsets"):
         endpoints_of(view.typed(InstanceHealth), subset)  # for `lictor why`
 
 
@@ -51,4 +51,4 @@ def test_a_sidecar_that_knows_no_gateways_is_told_so_in_place_of_a_call_to_them(
         without_gateways(SidecarUpstream("db", "db", "127.0.0.1", 5432, targets={"db": (outside,)})),
     ):
         assert (found.endpoints, found.targets) == ((), {})
-        assert "by the gateway egress: restart the sidecar" in found.error
+        assert "terminating gateway egress; restart an older sidecar" in found.error

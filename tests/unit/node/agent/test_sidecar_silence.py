@@ -36,7 +36,7 @@ async def test_a_sidecar_that_does_not_acknowledge_its_lines_is_critical_until_i
         answer = f"/v1/agent/connect/answer/{SIDECAR}"
         assert status(node)[0] == "passing"
         await eventually(lambda: status(node)[0] == "critical")
-        assert "has not answered" in status(node)[1]
+        assert "has not responded" in status(node)[1]
         await node.put(answer, headers={"X-Lictor-Pid": "8"}, status=404)
         assert status(node)[0] == "critical"
         await node.put(answer, headers={"X-Lictor-Pid": "7"})
@@ -201,4 +201,6 @@ async def test_a_sidecar_of_an_older_release_is_said_to_limit_nothing(tmp_path: 
             pass
         await node.put(f"/v1/agent/connect/answer/{SIDECAR}", headers={"X-Lictor-Pid": "7"})
         assert status(node)[0] == "warning"
-        assert f"request-limits '{service}': not in force, as this sidecar is of an older release" in status(node)[1]
+        assert (
+            f"request-limits '{service}': not applied, because this sidecar runs an older release" in status(node)[1]
+        )

@@ -73,6 +73,6 @@ async def test_what_is_not_in_force_stands_in_the_check(tmp_path: Path) -> None:
         while b"allow-jwt" not in await stream.content.readline():
             pass
         await node.put(ANSWER, headers={"X-Lictor-Pid": "1"})
-        assert "requests that need a token are refused, as this sidecar is of an older release" in status(node)[1]
+        assert "require a JWT are rejected, because this sidecar runs an older release" in status(node)[1]
         stream.close()
         await eventually(lambda: status(node)[0] == "critical")

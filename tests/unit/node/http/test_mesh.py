@@ -73,7 +73,7 @@ async def test_what_a_sidecar_reports_is_shown(tmp_path: Path) -> None:
         assert (sidecar["Instance"], sidecar["Intentions"]) == ("echo-server-1", "audit")
         async with asyncio.timeout(PATIENCE_S):
             while not any(  # noqa: ASYNC110 - it is on its way through the catalog
-                check["Output"] == "audit mode: calls that intentions deny are let through"
+                check["Output"] == "audit mode: calls that intentions deny are allowed"
                 for check in await node.get("/v1/health/state/passing")
             ):
                 await asyncio.sleep(0.05)

@@ -155,11 +155,11 @@ def test_services_that_fail_in_a_circle_are_named() -> None:
 
 
 def test_a_sidecar_that_is_down_is_told_from_a_dead_app() -> None:
-    (one,) = found((), [app("db"), sidecar("db", output="the sidecar's stream has ended")])
+    (one,) = found((), [app("db"), sidecar("db", output="the sidecar has disconnected")])
     assert (one.cause, one.level) == ("sidecar", STOPPED)
     assert one.text.startswith("nobody can call db: the sidecar of db-1 on n1 is down")
     assert "lictor connect" in one.remedy
-    (one,) = found((), [app("web", port=0), sidecar("web", output="the sidecar's stream has ended")])
+    (one,) = found((), [app("web", port=0), sidecar("web", output="the sidecar has disconnected")])
     assert one.text.startswith("web cannot reach its upstreams: the sidecar of web-1 on n1 is down")
 
 

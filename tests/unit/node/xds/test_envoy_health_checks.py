@@ -298,7 +298,7 @@ async def test_checks_beyond_those_that_are_taken_do_not_fill_the_log(
                 await hang_up(envoy.writer)
     finally:
         await listener.stop()
-    assert caplog.text.count("one is dropped") == 1
+    assert caplog.text.count(": the limit of") == 1
 
 
 async def no_grpc() -> Any:

@@ -153,4 +153,4 @@ async def test_visitors_beyond_those_that_are_taken_do_not_fill_the_log(
             with contextlib.suppress(ConnectionError):
                 assert await reader.read() == b""
             await hang_up(writer)
-    assert caplog.text.count("one is dropped") == 1
+    assert caplog.text.count(": the limit of") == 1

@@ -117,6 +117,6 @@ async def test_an_envoy_is_said_to_note_and_to_limit_no_requests() -> None:
         over.set()
         await running
     assert told == [
-        "Meta['lictor-intentions'] = 'record': Envoys note no requests; request-limits 'web': not in force, as only "
-        "Lictor's own sidecars limit, delay and copy requests"
+        "Meta['lictor-intentions'] = 'record': Envoy cannot record requests; request-limits 'web': not applied, "
+        "because rate limits, fault injection and mirroring require a Lictor sidecar"
     ]
