@@ -17,7 +17,7 @@ from weakref import WeakValueDictionary
 import msgspec
 from msgspec.structs import replace
 
-from node.acme import reach, schedule
+from node.acme import schedule, self_check
 from node.errors import NodeError
 from node.tasks import Tasks
 from node.tls.served_certificates import key_problem
@@ -218,7 +218,7 @@ class CertificateOrders:
     async def _wait_for_gateways(self, name: str, challenges: Iterable[AcmeChallenge], kind: str) -> None:
         """Wait until the hosts resolve to gateways that serve the challenges, and report any problem meanwhile."""
         begun = time.time()
-        while why := await reach.why_unanswered(challenges, kind):
+        while why := await self_check.challenge_problems(challenges, kind):
             waited_s = time.time() - begun
             if waited_s > SELF_CHECK_TIMEOUT_S:
                 return

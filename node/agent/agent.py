@@ -178,7 +178,7 @@ class LocalAgent:
             if check_id not in self.local.checks:
                 definition = CheckDefinition(check_id=check_id, name=f"Node Warning: {name}", status=WARNING)
                 self.local.put_check(definition)
-            self.local.set_verdict(check_id, WARNING, text, now)
+            self.local.set_result(check_id, WARNING, text, now)
         elif check_id in self.local.checks:
             self.local.drop_check(check_id)
 

@@ -15,8 +15,8 @@ import msgspec
 from node.agent.checks.manager import REAP_AFTER_MIN_S
 from node.agent.checks.ping import may_ping, ping_probe
 from node.agent.checks.probes import probe_for
-from node.agent.checks.resolving import LeadsInside, addresses_outside, as_given
-from node.agent.checks.runner import Probe, Verdict, run_check
+from node.agent.checks.resolving import InternalAddressError, as_given, external_addresses
+from node.agent.checks.runner import CheckResult, Probe, run_check
 from node.agent.definitions import CheckDefinition
 from node.agent.options import AgentOptions
 from node.backend import Backend
@@ -65,7 +65,7 @@ class _Running:
     def __init__(self, assigned: AssignedCheck) -> None:
         self.assigned = assigned
         self.task: asyncio.Task[None] | None = None
-        self.result: Verdict | None = None
+        self.result: CheckResult | None = None
         """The latest result."""
         self.writing = False
         self.written_at = float("-inf")
@@ -78,8 +78,8 @@ class _Running:
     async def addresses(self, host: str) -> list[str]:
         """Resolve a host to the addresses that may be probed. Raises OSError."""
         try:
-            found = await addresses_outside(host)
-        except LeadsInside:
+            found = await external_addresses(host)
+        except InternalAddressError:
             self.blocked = True
             raise
         self.blocked = False
@@ -153,7 +153,7 @@ class ExternalChecker:
         running = self._running[key] = _Running(assigned)
 
         def report(status: str, output: str) -> None:
-            self._record_result(key, running, Verdict(status, output))
+            self._record_result(key, running, CheckResult(status, output))
 
         try:
             definition, probe = self._probe(running)
@@ -177,7 +177,7 @@ class ExternalChecker:
         assert probe is not None, "servers only assign periodic checks"
         return definition, probe
 
-    def _record_result(self, key: tuple[str, str], running: _Running, result: Verdict) -> None:
+    def _record_result(self, key: tuple[str, str], running: _Running, result: CheckResult) -> None:
         running.result = result
         now = asyncio.get_running_loop().time()
         if result.status != CRITICAL or running.blocked:

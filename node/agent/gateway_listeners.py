@@ -21,7 +21,7 @@ from raftstate.model.sidecar import GatewayListener, ListenerCertificate, Listen
 from raftstate.model.sidecar_changes import certificates_of
 
 
-def public_side(
+def ingress_listener(
     listener: Listener, certificates: tuple[ListenerCertificate, ...], challenges: tuple[AcmeChallenge, ...] = ()
 ) -> GatewayListener:
     """Return the configuration that a gateway needs to serve a listener with these certificates."""
@@ -80,7 +80,7 @@ class GatewayListeners:
             served = self._certificates.of(listener)
             if served is None:  # keep serving the current certificates until the new keys arrive
                 served = certificates_of(held[1].listener)
-            held[1].listener = public_side(listener, served, self._challenges.open())
+            held[1].listener = ingress_listener(listener, served, self._challenges.open())
             self._feeds[listener.name] = listener, held[1]
         for _, feed in before.values():
             feed.close()

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 from yarl import URL
 
-from node.agent.followed import Followed
+from node.agent.observable import Observable
 from node.errors import Refused
 from node.host.files import file_name, write_public
 from node.login.fetch import TIMEOUT_S, Allowance, checked_url, fetch_json, trusting
@@ -38,7 +38,7 @@ FILE_BYTES_MAX = 1024 * 1024
 BACKOFF_S = 1.0
 
 
-class KeySet(Followed):
+class KeySet(Observable):
     """One key set, kept current while it has a holder.
 
     ``text`` is JSON that contains only the public signing keys. If it is empty, ``problem`` gives the reason.

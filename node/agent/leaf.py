@@ -19,7 +19,7 @@ from types import ModuleType
 
 import msgspec
 
-from node.agent.followed import Followed
+from node.agent.observable import Observable
 from node.agent.views import HeldViews, View, Views
 from node.backend import Backend
 from node.errors import Busy, NodeError, Refused
@@ -47,7 +47,7 @@ IDLE_S = 3 * 24 * 3600.0
 """A leaf that has not been requested for this long is no longer renewed."""
 
 
-class LeafEntry(Followed):
+class LeafEntry(Observable):
     """One leaf certificate, kept current by its own task."""
 
     def __init__(self, service: str, instance: str) -> None:

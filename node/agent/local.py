@@ -144,7 +144,7 @@ class LocalState:
             self.changed(("check", check_id))
         return dropped
 
-    def set_verdict(self, check_id: str, status: str, output: str, now: float) -> bool:
+    def set_result(self, check_id: str, status: str, output: str, now: float) -> bool:
         """Store a check's result; return whether the status changed. Unknown checks are ignored."""
         check = self.checks.get(check_id)
         if check is None:

@@ -15,11 +15,11 @@ from collections.abc import Sequence
 
 import msgspec
 
+from node.agent.connectivity_probes import run_probes
 from node.agent.leaf import LeafManager
 from node.agent.local import LocalState, worst
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.traffic import REPORT_EVERY_S, TrafficReports
-from node.agent.trials import make_trials
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
 from node.mesh.reports import (
@@ -97,14 +97,14 @@ class MeshReports:
         if self._watched and (self._extra is None or self._extra.done()):
             self._extra = self._tasks.spawn(report())
 
-    async def make_trials(self, request: TrialRequest) -> tuple[ProbeResult, ...]:
+    async def run_probes(self, request: TrialRequest) -> tuple[ProbeResult, ...]:
         """Probe other instances from an instance on this host, and return the results. Raises NodeError."""
-        return await make_trials(self._backend, self._leaves, self._probes, request)
+        return await run_probes(self._backend, self._leaves, self._probes, request)
 
     async def _try(self, request: TrialRequest) -> None:
         """Run the probes that `lictor why` requested, and report the results."""
         try:
-            tried = await self.make_trials(request)
+            tried = await self.run_probes(request)
             await self._backend.operator(TRIED, {"reply": to_msgpack(TrialReply(request.id, tried))})
         except NodeError as error:
             log.debug("agent: cannot report probe results: %s", error)

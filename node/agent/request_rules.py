@@ -45,7 +45,7 @@ class RequestRules:
         """Return the faults and mirrors for a service's requests."""
         return tuple(tests_of(service, msgspec.convert(one, TestsEntry)) for one in _named(self._tests, service))
 
-    def copied_to(self, service: str, now: float) -> list[str]:
+    def mirror_targets(self, service: str, now: float) -> list[str]:
         """Return the services that a service's requests are mirrored to. ``now`` is in seconds since the epoch."""
         tests = [one for one in self.tests(service) if now < one.until] if self._tests.known else []
         return sorted({mirror.service for one in tests for mirror in one.mirrors})

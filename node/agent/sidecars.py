@@ -16,14 +16,14 @@ import msgspec
 
 from node.agent.cache.sidecars import SidecarViews
 from node.agent.caller_trust import CallerTrustFeed
+from node.agent.external_services import ExternalServices, without_gateways
 from node.agent.gateway_certificates import GatewayCertificates
 from node.agent.gateway_listeners import GatewayListeners
+from node.agent.jwt_providers import JwtProviders, required_by_intentions, required_by_routes
 from node.agent.key_sets import KeySets
 from node.agent.leaf import LeafEntry, LeafManager
 from node.agent.options import AgentOptions
-from node.agent.outside_services import OutsideServices, without_gateways
 from node.agent.request_rules import RequestRules
-from node.agent.token_providers import TokenProviders, asked_at, asked_by
 from node.agent.traffic import default_protocol, exposed_paths, mode_of, own_config, plain_config, protocol_of
 from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
 from node.agent.views import HeldViews, View
@@ -100,10 +100,10 @@ class SidecarFeed:
         self._exposed, self._gateway = exposed, gateway
         self._listeners: GatewayListeners | None = None
         self._certificates: GatewayCertificates | None = None
-        self._external: OutsideServices | None = None
+        self._external: ExternalServices | None = None
         self.watch: Watch | None = None
         """What the sidecar is asked to report; None for one that reports nothing."""
-        self.takes_gateways = False
+        self.supports_gateways = False
         """Whether the sidecar supports terminating gateways. Older releases do not."""
         self.is_older = False
         """Whether the sidecar runs an older release."""
@@ -127,7 +127,7 @@ class SidecarFeed:
         self._sent: dict[str, Any] = {}
         self._upstreams: list[UpstreamFeed] = []
         self._views, self._held = views, HeldViews(views, self._wake.set)
-        self._providers = TokenProviders(key_sets, self._held, self._wake.set)
+        self._providers = JwtProviders(key_sets, self._held, self._wake.set)
 
         def feed_of(upstream: Upstream) -> UpstreamFeed:
             return UpstreamFeed(upstream, self._identity, self._proxy.local_service_port, options, self._held)
@@ -174,7 +174,7 @@ class SidecarFeed:
         return " and ".join([*(one.named for one in self.limits), *tests])
 
     @property
-    def older_trouble(self) -> str:
+    def unsupported_configuration(self) -> str:
         """The configuration that a sidecar of an older release cannot apply; empty if there is none."""
         intentions: tuple[Intention, ...] = self._sent.get("intentions", ())
         asked = any(ALLOW_JWT in (one.action, *(each.action for each in one.permissions)) for one in intentions)
@@ -193,7 +193,7 @@ class SidecarFeed:
         """Version of the last line."""
         return self._version
 
-    def is_present(self, applied: int) -> bool:
+    def is_current(self, applied: int) -> bool:
         """Whether a sidecar that has applied this version has the current configuration."""
         return applied >= self._configured
 
@@ -269,7 +269,7 @@ class SidecarFeed:
             self._revocations = self._held.hold("connect.revocations")
             self._trust = CallerTrustFeed(service, self._options.datacenter, self._held)
             if self._gateway == KIND_TERMINATING_GATEWAY:
-                self._external = OutsideServices(service, self._held)
+                self._external = ExternalServices(service, self._held)
             elif self._gateway:
                 address = str(settings_of(self._proxy.config).get("bind_address") or EVERY_HOST)
                 certificates = self._certificates = GatewayCertificates(
@@ -359,7 +359,10 @@ class SidecarFeed:
             # A sidecar admits nothing without intentions, and must not before it knows which headers to remove.
             "intentions": decided if self._trust.known else None,
             "jwt_providers": self._providers.of(
-                (*asked_by((*decided, *egress_intentions)), *(asked_at(found) if self._listeners else ()))
+                (
+                    *required_by_intentions((*decided, *egress_intentions)),
+                    *(required_by_routes(found) if self._listeners else ()),
+                )
             )
             if decided is not None
             else None,
@@ -403,7 +406,7 @@ class SidecarFeed:
         services = [self._proxy.destination_service_name]
         if self._external is not None:
             services += filter(self._external.includes, self._rules.tested_services())
-        targets = sorted({one for service in services for one in self._rules.copied_to(service, time.time())})
+        targets = sorted({one for service in services for one in self._rules.mirror_targets(service, time.time())})
         upstreams = [Upstream(one, upstream_name=f"copies for {one}") for one in targets]
         return self._mirrors.follow(upstreams, self._proxy.local_service_port)
 
@@ -440,7 +443,7 @@ class SidecarFeed:
         if not upstream.resolve(self._sources) or not self._entries_known:
             return None
         found = upstream.configuration(self._defaults.row, flat=self.accepts < Accepts.ALL)
-        if found is not None and not self.takes_gateways:
+        if found is not None and not self.supports_gateways:
             found = without_gateways(found)
         if found is None or upstream not in self._mirrors.feeds:
             return found

@@ -14,7 +14,7 @@ from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
-from node.agent.followed import Followed
+from node.agent.observable import Observable
 from node.backend import Backend, ViewEvent
 from node.errors import BadRequest, NodeError
 from node.reads.views import Rows, canonical, merge
@@ -35,7 +35,7 @@ OLDER_QUERY_S = 60.0
 T = TypeVar("T")
 
 
-class View(Followed):
+class View(Observable):
     """One watched query. Only the view's own task changes ``rows`` and ``index``."""
 
     def __init__(self, name: str, params: Mapping[str, Any]) -> None:

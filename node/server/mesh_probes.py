@@ -1,7 +1,7 @@
 """Probes that a server sends to its agents in the response to their traffic report, and their results.
 
-The agent runs them (`node.agent.trials`). It resolves the destinations itself, so that it cannot be pointed at
-arbitrary addresses.
+The agent runs them (`node.agent.connectivity_probes`). It resolves the destinations itself, so that it cannot be
+pointed at arbitrary addresses.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ def connections_log(me: SidecarSelf) -> list[Rule]:
     return _log(me, {"filter": {"log_type_filter": {"types": ["TcpConnectionEnd"]}}})
 
 
-def refusals_log(me: SidecarSelf) -> list[Rule]:
+def listener_log(me: SidecarSelf) -> list[Rule]:
     """Return the access log of a listener: one line per connection that matches no filter chain."""
     if _settings(me).get("DisableListenerLogs"):
         return []

@@ -51,7 +51,7 @@ class Chain(NamedTuple):
     """Incremented when the caller loses access, which drains the previous chain."""
 
 
-class Verdicts:
+class CallerAccess:
     """Each caller's permissions, as sets: more access is a superset."""
 
     def __init__(self, snapshot: Snapshot) -> None:
@@ -76,7 +76,7 @@ class Verdicts:
         sources = ((service, instance), (service, ""), rbac.ANYONE)
         return min((self._rules[one] for one in sources if one in self._rules), default=(0, frozenset()))[1]
 
-    def within(self, caller: Caller, before: Verdicts | None = None) -> Iterable[rbac.Source]:
+    def within(self, caller: Caller, before: CallerAccess | None = None) -> Iterable[rbac.Source]:
         """Return a caller's identities that intentions or revocations may treat differently, here or in ``before``.
 
         An instance ID that one of the two names without a service also applies to services that only the other names.
@@ -109,7 +109,7 @@ class Verdicts:
         """Whether some instance of a service is allowed."""
         return any(self.may(*one) for one in self.within(Caller(service, "")))
 
-    def takes_from(self, before: Verdicts, caller: Caller) -> bool:
+    def revokes_from(self, before: CallerAccess, caller: Caller) -> bool:
         """Whether the caller has lost any access since ``before``. If in doubt, return True."""
         if not self.serials <= before.serials or not before.roots <= self.roots:
             return True  # a serial number cannot be mapped to a caller here
@@ -131,7 +131,7 @@ class Chains:
     def __init__(self) -> None:
         self._counter = 0
         self._chains: dict[Caller, int] = {}
-        self._verdicts: Verdicts | None = None
+        self._access: CallerAccess | None = None
         self._digests: dict[Caller, str] = {}
         """Digests from an earlier stream of the Envoy, not compared yet."""
         self.alike = False
@@ -143,17 +143,17 @@ class Chains:
         return [*named, Chain(EVERYONE_ELSE, self._chains.get(EVERYONE_ELSE, self._counter))]
 
     def follow(
-        self, verdicts: Verdicts, instances: Mapping[str, Sequence[str]], services: Iterable[str] = ()
+        self, access: CallerAccess, instances: Mapping[str, Sequence[str]], services: Iterable[str] = ()
     ) -> None:
         """Update the chains from the callers' current permissions.
 
         ``instances`` holds the known instances by service. ``services`` lists all services, for wildcard intentions.
         """
-        before, self._verdicts = self._verdicts, verdicts
+        before, self._access = self._access, access
         if before is not None:
-            self._end(one for one in self._chains if verdicts.takes_from(before, one))
+            self._end(one for one in self._chains if access.revokes_from(before, one))
         self._compare()
-        wanted = self._wanted(verdicts, instances, services)
+        wanted = self._wanted(access, instances, services)
         if gone := self._chains.keys() - wanted:
             for one in gone:
                 del self._chains[one]
@@ -162,22 +162,22 @@ class Chains:
             self._chains.setdefault(one, self._counter)
 
     def _wanted(
-        self, verdicts: Verdicts, instances: Mapping[str, Sequence[str]], services: Iterable[str]
+        self, access: CallerAccess, instances: Mapping[str, Sequence[str]], services: Iterable[str]
     ) -> dict[Caller, None]:
         """Return the callers that get a chain.
 
         An existing chain stays while any instance of its service is allowed. That includes instances that are no
         longer known: their agent may be down while their calls continue.
         """
-        everyone = sorted(services) if verdicts.anyone else ()
-        admitted = dict.fromkeys([*verdicts.services(), *(one for one in everyone if verdicts.admits(one))])
+        everyone = sorted(services) if access.anyone else ()
+        admitted = dict.fromkeys([*access.services(), *(one for one in everyone if access.admits(one))])
         here = dict.fromkeys(Caller(one, "") for one in admitted)
         here |= dict.fromkeys(Caller(one, name) for one in admitted for name in sorted(instances.get(one, ())))
         kept, gone = [], []
         for one in self._chains:
-            if one in here or (one.service and one.service not in instances and verdicts.admits(one.service)):
+            if one in here or (one.service and one.service not in instances and access.admits(one.service)):
                 kept.append(one)
-            elif one.service and verdicts.admits(one.service):
+            elif one.service and access.admits(one.service):
                 gone.append(one)
         found = dict.fromkeys([EVERYONE_ELSE, *kept, *here, *gone[-GONE_MAX:]])
         return dict.fromkeys(list(found)[:CHAINS_MAX])
@@ -191,8 +191,8 @@ class Chains:
 
     def state(self) -> str:
         """Return the state that a later stream of this Envoy resumes from, as text."""
-        verdicts = self._verdicts
-        rows = [] if verdicts is None else [[*one, n, verdicts.digest(one)] for one, n in self._chains.items()]
+        access = self._access
+        rows = [] if access is None else [[*one, n, access.digest(one)] for one, n in self._chains.items()]
         packed = zlib.compress(json.dumps([self._counter, rows], separators=(",", ":")).encode(), 9)
         return base64.urlsafe_b64encode(packed).decode()
 
@@ -216,10 +216,10 @@ class Chains:
         return True
 
     def _compare(self) -> None:
-        verdicts = self._verdicts
-        if verdicts is None or not self._digests:
+        access = self._access
+        if access is None or not self._digests:
             return
-        changed = [one for one, digest in self._digests.items() if verdicts.digest(one) != digest]
+        changed = [one for one, digest in self._digests.items() if access.digest(one) != digest]
         self._end(changed)
         self.alike, self._digests = not changed, {}
 

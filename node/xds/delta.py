@@ -31,7 +31,7 @@ PENDING_MAX = 1024
 """Maximum unacknowledged responses. Beyond it, the oldest are forgotten."""
 
 
-class TooMuch(Exception):
+class SubscriptionLimitError(Exception):
     """A subscriber exceeds the limits of its subscriptions."""
 
 
@@ -50,7 +50,7 @@ class _Type:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class Ack:
     """A subscriber's ACK or NACK of a push. ``names`` are the resources in that push."""
 
     accepted: bool
@@ -72,17 +72,17 @@ class Subscriber:
         unsubscribe: Iterable[str],
         initial: Mapping[str, str],
     ) -> None:
-        """Apply a request's subscription changes. Raises TooMuch.
+        """Apply a request's subscription changes. Raises SubscriptionLimitError.
 
         ``initial`` holds the versions that the subscriber has from an earlier stream.
         """
         subscribe = list(subscribe)
         one = self._types.get(type_url)
         if len(self._types) >= TYPES_MAX and one is None:
-            raise TooMuch(f"subscribed to more than {TYPES_MAX} resource types")
+            raise SubscriptionLimitError(f"subscribed to more than {TYPES_MAX} resource types")
         known = 0 if one is None else len(one.names)
         if max(known + len(subscribe), len(initial)) > NAMES_MAX:
-            raise TooMuch(f"subscribed to more than {NAMES_MAX} resources of one type")
+            raise SubscriptionLimitError(f"subscribed to more than {NAMES_MAX} resources of one type")
         if one is None:
             # A first request without names is a wildcard subscription.
             one = self._types[type_url] = _Type(wildcard=not subscribe, asked=True)
@@ -102,10 +102,10 @@ class Subscriber:
             one.sent.pop(name, None)
             one.absent.discard(name)
 
-    def answered(self, type_url: str, nonce: str, *, accepted: bool) -> Verdict | None:
+    def answered(self, type_url: str, nonce: str, *, accepted: bool) -> Ack | None:
         """Process an ACK or NACK. Return None for an unknown nonce."""
         names = self._pending.pop((type_url, nonce), None)
-        return None if names is None else Verdict(accepted, names)
+        return None if names is None else Ack(accepted, names)
 
     def leave_out(self, push: Push, names: Collection[str]) -> None:
         """Remove names from a push before it is sent, so that its ACK or NACK does not apply to them."""

@@ -14,7 +14,7 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 from envoy.config.core.v3.base_pb2 import RequestMethod
 
-from node.xds import rbac, tokens
+from node.xds import jwt, rbac
 from node.xds.snapshot import Snapshot
 from proxy.authz import Decision, Policy, Request, Tokens, compile_policy, refusal_of
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
@@ -74,9 +74,9 @@ class EnvoyCalls:
 
     def _add(self, common: Any, request: Request | None, *, refused: bool) -> None:
         caller, snapshot = _caller(common), self._snapshot()
-        failure = tokens.failure(common.metadata)
+        failure = jwt.failure(common.metadata)
         self._tokens.unable = failure or UNKNOWN_JWT_FAILURE
-        self._unknown_keys |= failure.startswith(tokens.UNKNOWN_KEY)
+        self._unknown_keys |= failure.startswith(jwt.UNKNOWN_KEY)
         if caller is None or snapshot is None:
             return
         counts = self._counts.get(caller.service)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 
-from node.xds import access_logs, claim_headers, denied_calls, http1, rbac, tokens, types
+from node.xds import access_logs, claim_headers, denied_calls, http1, jwt, rbac, types
 from node.xds.callers import Chain
 from node.xds.clusters import common_tls, exposed_cluster, peer_of, secret
 from node.xds.logins import OWN_CONNECTION
 from node.xds.permissions import joined_headers
-from node.xds.plan import DEFAULT_RETRY, http_routes, tcp_way
+from node.xds.plan import DEFAULT_RETRY, http_routes, tcp_destination
 from node.xds.settings import exact_balance, own_json, own_timeout, own_tracing
 from node.xds.snapshot import Snapshot
 from node.xds.types import Rule, address, extension, is_http
@@ -40,7 +40,7 @@ _PROTECTED = frozenset(
 """Fields of the inbound connection manager that ``envoy_public_listener_json`` does not change."""
 
 
-def public_listener(
+def mesh_listener(
     snapshot: Snapshot, access: rbac.Access, chains: Sequence[Chain], *, http: bool, logs: bool = False
 ) -> Rule:
     """Return the mesh listener, with a filter chain for each known caller.
@@ -53,7 +53,7 @@ def public_listener(
     listener = {
         **{name: value for name, value in given.items() if name not in ("name", "filter_chains")},
         **exact_balance(own.config.get("balance_inbound_connections")),
-        "name": types.PUBLIC_LISTENER,
+        "name": types.MESH_LISTENER,
         "address": address(
             own.listen_address or own.public_address, port if isinstance(port, int) and port else own.public_port
         ),
@@ -62,7 +62,7 @@ def public_listener(
         **(denied_calls.handshake_log() if logs else {}),
         "filter_chains": [_chain(one, snapshot, access, http=http, logs=logs) for one in chains],
     }
-    return _logged(listener, access_logs.refusals_log(own))
+    return _logged(listener, access_logs.listener_log(own))
 
 
 def _chain(chain: Chain, snapshot: Snapshot, access: rbac.Access, *, http: bool, logs: bool) -> Rule:
@@ -218,7 +218,9 @@ def upstream_listener(upstream: SidecarUpstream, me: SidecarSelf, generation: in
         http = _http(name, routes, [OWN_CONNECTION], {"http_protocol_options": options, **own_tracing(me)})
         _logged(http["typed_config"], access_logs.requests_log(me))
     else:
-        destination = None if upstream.plan is None or upstream.loopback_port else tcp_way(upstream.plan, name)
+        destination = (
+            None if upstream.plan is None or upstream.loopback_port else tcp_destination(upstream.plan, name)
+        )
         http = _tcp_proxy(name, name, destination)
         _logged(http["typed_config"], access_logs.connections_log(me))
     return {
@@ -258,10 +260,10 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
         if not access.http:
             config = {"@type": network, "stat_prefix": "intentions", **allow}
             found[_of(types.NETWORK_RBAC, service)] = config
-    if headers := rbac.headers_looked_at(snapshot):
+    if headers := rbac.matched_headers(snapshot):
         found[types.JOINED_HEADERS] = joined_headers(headers)
     if snapshot.jwt_providers:
-        found[types.TOKENS] = tokens.verification(snapshot.jwt_providers)
+        found[types.TOKENS] = jwt.verification(snapshot.jwt_providers)
     found |= claim_headers.filters(snapshot)
     return {name: {"name": name, "typed_config": config} for name, config in found.items()}
 
@@ -338,7 +340,7 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
         "set_current_client_cert_details": {"uri": True},
         "local_reply_config": {
             "mappers": [
-                *([tokens.refusal()] if snapshot.jwt_providers else []),
+                *([jwt.unauthorized_reply()] if snapshot.jwt_providers else []),
                 {
                     "filter": types.DENIED,
                     "body_format_override": {
@@ -360,7 +362,7 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
         more["http1_safe_max_connection_duration"] = True
     more["common_http_protocol_options"] = options
     filters = [_discovered(_of(_http_rbac(access), service), types.HTTP_RBAC_TYPE), OWN_CONNECTION]
-    if rbac.headers_looked_at(snapshot):
+    if rbac.matched_headers(snapshot):
         filters.insert(0, _discovered(types.JOINED_HEADERS, types.JOINED_HEADERS_TYPE))
     if claim_headers.verified_here(snapshot):
         filters.insert(0, _discovered(types.RESTORE_CLAIMS, types.LUA_TYPE))

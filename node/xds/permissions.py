@@ -20,7 +20,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 from urllib.parse import quote
 
-from node.xds.tokens import has_token
+from node.xds.jwt import has_token
 from node.xds.types import ANY, JOINED_HEADERS_TYPE, Rule, all_of, any_of, in_metadata, negated
 from proxy.authz.permission import compile_permission
 from raftstate.model.intention import DENY, HeaderMatch, HTTPMatch, Permission

@@ -44,7 +44,7 @@ def services(plan: Plan, node: ResolverNode) -> list[str]:
     return list(dict.fromkeys(plan.targets[one].service for one in ids if one in plan.targets))
 
 
-def tcp_way(plan: Plan, upstream: str) -> Rule:
+def tcp_destination(plan: Plan, upstream: str) -> Rule:
     """Return the cluster or the weighted clusters of a TCP proxy."""
     node = plan.nodes.get(plan.start)
     if plan.error or node is None or isinstance(node, RouterNode):

@@ -18,9 +18,9 @@ import msgspec
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
+from node.xds.jwt import has_token
 from node.xds.permissions import headers_used, permission_rules
 from node.xds.snapshot import Snapshot
-from node.xds.tokens import has_token
 from node.xds.types import ANY
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import SpiffeId
@@ -123,7 +123,7 @@ def access(snapshot: Snapshot) -> Access:
     return Access(policies, http, headers, None if sources is None else tuple(sorted(sources)), tuple(decided))
 
 
-def headers_looked_at(snapshot: Snapshot) -> set[str]:
+def matched_headers(snapshot: Snapshot) -> set[str]:
     """Return the names of the headers that this instance's intentions depend on, whether enforced or audited."""
     return headers_used(permission for one in _applying(snapshot) for permission in one.permissions)
 

@@ -28,7 +28,7 @@ def resources(
     ``chains`` are the mesh listener's filter chains. ``generations`` are those of the upstream listeners, by name,
     and default to 0; see :mod:`node.xds.listeners`.
     """
-    access = rbac.access(snapshot.in_force())
+    access = rbac.access(snapshot.enforced())
     http = is_http(snapshot.self.protocol) or access.http or bool(snapshot.trust and snapshot.trust.claim_headers)
     found: Resources = {url: {} for url in types.PUSH_ORDER}
     found[types.CLUSTER][types.LOCAL_APP] = clusters.local_app(snapshot)
@@ -36,7 +36,7 @@ def resources(
     found[types.EXTENSION] = listeners.rbac_filters(
         snapshot, access, dict.fromkeys(one.caller.service for one in chains)
     )
-    found[types.LISTENER][types.PUBLIC_LISTENER] = listeners.public_listener(
+    found[types.LISTENER][types.MESH_LISTENER] = listeners.mesh_listener(
         snapshot, access, chains, http=http, logs=checked is not None
     )
     found[types.CLUSTER] |= clusters.exposed_clusters(snapshot)

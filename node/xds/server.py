@@ -31,7 +31,7 @@ from node.tasks import set_in_time
 from node.tokens import AccessControl
 from node.version import unsupported_envoy
 from node.xds import messages, types
-from node.xds.delta import TooMuch
+from node.xds.delta import SubscriptionLimitError
 from node.xds.envoy_calls import EnvoyCalls
 from node.xds.envoy_health_checks import Checks
 from node.xds.known_callers import KnownCallers
@@ -81,7 +81,7 @@ _CODES: tuple[tuple[type[Exception], str], ...] = (
     (StreamHeld, "ALREADY_EXISTS"),
     (UnknownTarget, "NOT_FOUND"),
     (BadDefinition, "INVALID_ARGUMENT"),
-    (TooMuch, "RESOURCE_EXHAUSTED"),
+    (SubscriptionLimitError, "RESOURCE_EXHAUSTED"),
 )
 
 
@@ -156,7 +156,7 @@ class XdsServer:
                 session = Session(first.node.id, self._checks, _checked(first))
                 if remark := unsupported_envoy(messages.envoy_version(first)):
                     log.warning("Envoy of %s: %s", _log_id(first), remark)
-                note = functools.partial(self._agent.streams.health.note_trouble, first.node.id, remark=remark)
+                note = functools.partial(self._agent.streams.health.report_unapplied, first.node.id, remark=remark)
                 gone = self._is_gone(first.node.id, feed)
                 stream = _Stream(first, requests, context, feed, session, gone, feed.until_suspended, note)
                 calls = self._calls[first.node.id] = EnvoyCalls(lambda: session.snapshot, time.time)
@@ -170,7 +170,7 @@ class XdsServer:
                     del self._calls[first.node.id]
                     known.close()
                     self._checks.forget(first.node.id)
-        except (NodeError, BadDefinition, TooMuch) as error:
+        except (NodeError, BadDefinition, SubscriptionLimitError) as error:
             log.warning(
                 "rejected the xDS stream of Envoy %s: %s", _log_id(first), ascii(str(error)[:SHOWN_MAX])[1:-1]
             )
@@ -186,7 +186,7 @@ class XdsServer:
         the token. It may have been revoked while this agent was down."""
         hashed = self._access.hash_for(_token(context)) if self._access is not None else ""
         if token_error := self._agent.sidecar_tokens.error(first.node.id, hashed):
-            removal = messages.DeltaResponse(type_url=types.LISTENER, removed_resources=[types.PUBLIC_LISTENER])
+            removal = messages.DeltaResponse(type_url=types.LISTENER, removed_resources=[types.MESH_LISTENER])
             await context.write(removal)
             advice = "incoming calls are rejected; restart this sidecar with a valid token"
             await _abort(context, grpc.StatusCode.PERMISSION_DENIED, f"{error}: {token_error}; {advice}")
@@ -276,15 +276,15 @@ class _Stream:
         session: Session,
         deregistered: Callable[[], bool],
         token_rejected: TokenRejected | None = None,
-        on_trouble: Callable[[str], None] = lambda text: None,
+        on_unapplied: Callable[[str], None] = lambda text: None,
     ) -> None:
-        """``on_trouble`` is called with what Envoy rejects, at first and whenever that changes."""
+        """``on_unapplied`` is called with what Envoy rejects, at first and whenever that changes."""
         self._first, self._requests, self._context, self._feed = first, requests, context, feed
         self._deregistered = deregistered
         self._token_rejected = token_rejected
         self._session = session
         self._trouble: str | None = None
-        self._on_trouble = on_trouble
+        self._on_unapplied = on_unapplied
         self._wake = asyncio.Event()
         self._sending: asyncio.Future[None] | None = None
         """The message that gRPC is sending."""
@@ -318,7 +318,7 @@ class _Stream:
 
     def applied(self) -> int:
         """Return the latest configuration version if Envoy has applied all of it, else 0."""
-        return self._feed.version if self._session.is_present else 0
+        return self._feed.version if self._session.is_current else 0
 
     def report_again(self) -> None:
         """Report the unapplied configuration again, after the sidecar's check changed for another reason."""
@@ -340,7 +340,7 @@ class _Stream:
         trouble = "; ".join(filter(None, (self._session.trouble, unserved, ignored)))
         if trouble != self._trouble:
             self._trouble = trouble
-            self._on_trouble(trouble)
+            self._on_unapplied(trouble)
 
     async def _send(self, response: Any) -> None:
         self._sending = asyncio.ensure_future(self._context.write(response))

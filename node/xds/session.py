@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from node.xds import messages, types
-from node.xds.callers import Chains, Verdicts
+from node.xds.callers import CallerAccess, Chains
 from node.xds.delta import Push, Subscriber
 from node.xds.envoy_health_checks import Checks
-from node.xds.refusals import Refusals
+from node.xds.rejections import Rejections
 from node.xds.resources import Resources, resources, version_of
 from node.xds.snapshot import Merge, Snapshot
 from node.xds.upstream_generations import UpstreamGenerations
@@ -54,10 +54,10 @@ class Session:
         self._resources: Resources = {}
         self._versions: dict[str, dict[str, str]] = {}
         self._chains, self._generations = Chains(), UpstreamGenerations()
-        self._verdicts: Verdicts | None = None
+        self._access: CallerAccess | None = None
         self._instances: Mapping[str, Sequence[str]] = {}
         self._services: Sequence[str] = ()
-        self._refusals = Refusals(sidecar_id)
+        self._rejections = Rejections(sidecar_id)
         self._again_at: float | None = None
         self._replaced = False
         """Whether a rejected resource was replaced by a fallback, which must be sent now."""
@@ -79,24 +79,24 @@ class Session:
 
     def _answered(self, request: Any) -> None:
         url, nonce, refused = request.type_url, request.response_nonce, request.HasField("error_detail")
-        verdict = self._subscriber.answered(url, nonce, accepted=not refused)
-        names = verdict.names if verdict else ("?",) if refused else ()
+        ack = self._subscriber.answered(url, nonce, accepted=not refused)
+        names = ack.names if ack else ("?",) if refused else ()
         message = request.error_detail.message.strip()
         # Envoy may have accepted the rest of the push. Most of its errors name the rejected resource.
         named = ([one for one in names if one in message] or names) if refused else ()
-        if self._refusals.accept(url, nonce, set(names).difference(named)):
+        if self._rejections.accept(url, nonce, set(names).difference(named)):
             self._make()
         if refused:
-            self._refuse(url, named, message)
+            self._reject(url, named, message)
 
-    def _refuse(self, url: str, names: Sequence[str], why: str) -> None:
+    def _reject(self, url: str, names: Sequence[str], why: str) -> None:
         if url == types.EXTENSION:
             # Envoy also rejects a listener that uses a rejected filter.
-            self._subscriber.again(types.LISTENER, [types.PUBLIC_LISTENER])
-        self._refusals.refuse(url, names, why)
+            self._subscriber.again(types.LISTENER, [types.MESH_LISTENER])
+        self._rejections.reject(url, names, why)
         self._again_at = self._clock() + AGAIN_S
         last = [name for name in names if self._subscriber.is_settled(url, name)]
-        if self._refusals.withdraw(url, last, self._resources, self._verdicts):
+        if self._rejections.withdraw(url, last, self._resources, self._access):
             self._replaced = True
             self._make()
 
@@ -104,7 +104,7 @@ class Session:
         """Resume from the filter chains that Envoy has from an earlier stream."""
         for name, version in versions.items():
             state, _, _ = version.rpartition(STATE_ENDS)
-            if name == types.PUBLIC_LISTENER:
+            if name == types.MESH_LISTENER:
                 self._chains.resume(state)
             elif state:
                 self._generations.resume(name, state)
@@ -121,19 +121,19 @@ class Session:
         return self._merge.snapshot()
 
     @property
-    def is_present(self) -> bool:
+    def is_current(self) -> bool:
         """Whether Envoy has ACKed everything that it was sent."""
         return bool(self._resources) and self._subscriber.has_all and not self.trouble
 
     @property
     def trouble(self) -> str:
         """The rejected resources with Envoy's error messages; empty if there are none."""
-        return self._refusals.trouble
+        return self._rejections.trouble
 
     @property
     def refused(self) -> int:
         """Number of resources that Envoy rejected."""
-        return self._refusals.count
+        return self._rejections.count
 
     def update(self, update: SidecarUpdate) -> bool:
         """Apply a configuration update. Return whether there may be something to send."""
@@ -156,16 +156,16 @@ class Session:
     @property
     def callers(self) -> tuple[list[str], bool]:
         """Services that intentions allow by name, and whether others are allowed too."""
-        return ([], False) if self._verdicts is None else (self._verdicts.services(), self._verdicts.anyone)
+        return ([], False) if self._access is None else (self._access.services(), self._access.anyone)
 
     def _compile(self) -> None:
         snapshot = self._merge.snapshot()
         if snapshot is None:
             return
-        self._verdicts = Verdicts(snapshot.in_force())
-        self._chains.follow(self._verdicts, self._instances, self._services)
+        self._access = CallerAccess(snapshot.enforced())
+        self._chains.follow(self._access, self._instances, self._services)
         if self._chains.alike:
-            self._refusals.before, self._chains.alike = self._verdicts, False
+            self._rejections.before, self._chains.alike = self._access, False
         mixed: set[str] = set()
         if self._checked is not None:
             mixed = self._withdrawn_endpoints.follow(snapshot, self._clock())
@@ -206,7 +206,7 @@ class Session:
         """
         if self._again_at is not None and self._clock() >= self._again_at:
             self._again_at = None
-            for url, name in self._refusals.again():
+            for url, name in self._rejections.again():
                 self._subscriber.again(url, [name])
             self._make()
         done, late = self._withdrawn_endpoints.settle(self._checks.acknowledged(self._sidecar_id), self._clock())
@@ -230,13 +230,13 @@ class Session:
         self._resources = resources(
             snapshot, self._chains.all(), self._generations.generations, self._checked, self._withdrawn_endpoints
         )
-        self._refusals.amend(self._resources)
+        self._rejections.amend(self._resources)
         self._versions = {
             url: {name: version_of(one) for name, one in rows.items()} for url, rows in self._resources.items()
         }
         listeners = self._versions[types.LISTENER]
         for name, version in listeners.items():
-            state = self._chains.state() if name == types.PUBLIC_LISTENER else self._generations.state(name)
+            state = self._chains.state() if name == types.MESH_LISTENER else self._generations.state(name)
             listeners[name] = f"{state}{STATE_ENDS}{version}"
 
     def responses(self) -> list[Any]:
@@ -305,7 +305,7 @@ class Session:
         """Return the messages that end all calls to the instance, because it was deregistered."""
         for rows in (self._resources, self._versions):
             listeners = rows.get(types.LISTENER, {})
-            for name in [one for one in listeners if one == types.PUBLIC_LISTENER or one.startswith(types.EXPOSED)]:
+            for name in [one for one in listeners if one == types.MESH_LISTENER or one.startswith(types.EXPOSED)]:
                 del listeners[name]
         return self.responses()
 
@@ -313,7 +313,7 @@ class Session:
         """Build the response. Resources that cannot be encoded are omitted, so that they do not delay revocations."""
         resources, versions = self._resources[push.type_url], self._versions[push.type_url]
         rows, bad = [], {}
-        self._refusals.offer(push, resources, self._verdicts)
+        self._rejections.offer(push, resources, self._access)
         for name in push.send:
             try:
                 rows.append((name, versions[name], messages.encode(push.type_url, resources[name])))
@@ -322,5 +322,5 @@ class Session:
         if bad:
             self._subscriber.leave_out(push, bad)
             for name, why in bad.items():
-                self._refuse(push.type_url, [name], why)
+                self._reject(push.type_url, [name], why)
         return messages.delta_response(push.type_url, push.nonce, rows, list(push.removed))

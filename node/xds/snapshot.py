@@ -34,7 +34,7 @@ class Snapshot(msgspec.Struct, frozen=True):
         """Whether calls that intentions deny are allowed and logged."""
         return self.mode == AUDIT
 
-    def in_force(self) -> Snapshot:
+    def enforced(self) -> Snapshot:
         """Return the snapshot with the enforced intentions: none in audit mode, which allows every caller."""
         return msgspec.structs.replace(self, intentions=(), default_allow=True) if self.audits else self
 

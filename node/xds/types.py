@@ -23,7 +23,7 @@ USERS = (LISTENER, ROUTES)
 AGENT_CLUSTER = "lictor_agent"
 """The agent's cluster in Envoy's bootstrap."""
 LEAF_SECRET, TRUST_SECRET, INBOUND_TRUST_SECRET = "leaf", "trust", "trust-inbound"
-PUBLIC_LISTENER, LOCAL_APP = "public", "local_app"
+MESH_LISTENER, LOCAL_APP = "public", "local_app"
 EXPOSED = "exposed:"
 """Name prefix of the listeners and clusters for exposed paths. The port follows."""
 REVOKED_RBAC, NETWORK_RBAC, HTTP_RBAC = "revoked", "intentions", "intentions-http"

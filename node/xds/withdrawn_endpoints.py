@@ -28,7 +28,7 @@ CHECKED_MAX = 256
 
 For upstreams beyond this limit, all connections are closed together.
 """
-PATIENCE_S = 1.0
+REMOVAL_TIMEOUT_S = 1.0
 """Maximum time that a withdrawn instance stays in its cluster."""
 Groups = Sequence[Sequence[Endpoint]]
 """A cluster's instances: those of its target, then those of each failover target."""
@@ -168,7 +168,7 @@ class WithdrawnEndpoints:
         """
         done, late = False, set()
         for name, cluster, key in list(self._each()):
-            overdue = now - self._gone[cluster][key].since >= PATIENCE_S
+            overdue = now - self._gone[cluster][key].since >= REMOVAL_TIMEOUT_S
             if name in acknowledged or overdue:
                 del self._gone[cluster][key]
                 done = True
@@ -178,7 +178,9 @@ class WithdrawnEndpoints:
 
     def next_at(self) -> float | None:
         """Return when :meth:`settle` is due at the latest; None while no instance is withdrawn."""
-        return min((one.since + PATIENCE_S for rows in self._gone.values() for one in rows.values()), default=None)
+        return min(
+            (one.since + REMOVAL_TIMEOUT_S for rows in self._gone.values() for one in rows.values()), default=None
+        )
 
     def _each(self) -> Iterator[tuple[str, str, Key]]:
         for cluster, rows in self._gone.items():

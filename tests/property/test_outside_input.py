@@ -227,8 +227,8 @@ REQUESTS: st.SearchStrategy[dict[str, Any]] = st.builds(
 
 
 @given(st.lists(REQUESTS, max_size=6))
-@example([{"type_url": types.LISTENER, "initial_resource_versions": {types.PUBLIC_LISTENER: "9" * 5000 + ".a"}}])
-@example([{"type_url": types.LISTENER, "initial_resource_versions": {types.PUBLIC_LISTENER: "\u0661.a.b"}}])
+@example([{"type_url": types.LISTENER, "initial_resource_versions": {types.MESH_LISTENER: "9" * 5000 + ".a"}}])
+@example([{"type_url": types.LISTENER, "initial_resource_versions": {types.MESH_LISTENER: "\u0661.a.b"}}])
 @settings(max_examples=150, deadline=None)
 def test_any_requests_of_an_envoy_leave_its_stream_in_order(requests: list[dict[str, Any]]) -> None:
     session = Session("web-1-sidecar-proxy")

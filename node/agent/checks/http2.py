@@ -18,7 +18,7 @@ import h2.exceptions
 from node.agent.check_targets import split_host_port
 from node.agent.checks.connections import connected, tls_context
 from node.agent.checks.resolving import Resolve, as_given
-from node.agent.checks.runner import Probe, Verdict
+from node.agent.checks.runner import CheckResult, Probe
 from node.agent.definitions import CheckDefinition
 from raftstate.model.address import host_port
 from raftstate.model.catalog import CRITICAL, PASSING
@@ -36,7 +36,7 @@ def http2_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Pro
     else:
         target, service, use_tls = definition.h2ping, "", definition.h2ping_use_tls
 
-    async def probe() -> Verdict:
+    async def probe() -> CheckResult:
         host, port = split_host_port(target)
         tls = tls_context(definition, "h2") if use_tls else None
         async with connected(resolve, host, port, tls, definition.tls_server_name) as connection:
@@ -56,15 +56,15 @@ class _Session:
         self._h2 = h2.connection.H2Connection(h2.config.H2Configuration(client_side=True, header_encoding="utf-8"))
         self._h2.initiate_connection()
 
-    async def ping(self, target: str) -> Verdict:
+    async def ping(self, target: str) -> CheckResult:
         payload = os.urandom(8)
         self._h2.ping(payload)
         while True:
             for event in await self._exchange():
                 if isinstance(event, h2.events.PingAckReceived) and event.ping_data == payload:
-                    return Verdict(PASSING, f"HTTP2 ping {target}: Success")
+                    return CheckResult(PASSING, f"HTTP2 ping {target}: Success")
 
-    async def grpc_health(self, authority: str, service: str, use_tls: bool, target: str) -> Verdict:
+    async def grpc_health(self, authority: str, service: str, use_tls: bool, target: str) -> CheckResult:
         stream = self._h2.get_next_available_stream_id()
         headers = [
             (":method", "POST"),
@@ -84,11 +84,11 @@ class _Session:
                 elif isinstance(event, h2.events.DataReceived):
                     body += event.data or b""
                     if len(body) > _RESPONSE_BYTES_MAX:
-                        return Verdict(CRITICAL, f"gRPC check {target}: the response is too large")
+                        return CheckResult(CRITICAL, f"gRPC check {target}: the response is too large")
                 elif isinstance(event, h2.events.StreamReset):
-                    return Verdict(CRITICAL, f"gRPC check {target}: the stream was reset")
+                    return CheckResult(CRITICAL, f"gRPC check {target}: the stream was reset")
                 elif isinstance(event, h2.events.StreamEnded):
-                    return judge(target, trailers, body)
+                    return grpc_result(target, trailers, body)
 
     async def _exchange(self) -> list[h2.events.Event]:
         self._writer.write(self._h2.data_to_send())
@@ -109,18 +109,18 @@ def pack_request(service: str) -> bytes:
     return b"\x00" + len(message).to_bytes(4, "big") + message
 
 
-def judge(target: str, headers: dict[str, str], body: bytes) -> Verdict:
+def grpc_result(target: str, headers: dict[str, str], body: bytes) -> CheckResult:
     """Return the check result for a response, from its ``grpc-status`` and the serving status (field 1)."""
     code = headers.get("grpc-status", "")
     if code not in ("", "0"):
-        return Verdict(
+        return CheckResult(
             CRITICAL, f"gRPC check {target}: status {code} {unquote(headers.get('grpc-message', ''))}".rstrip()
         )
     status = 0
     if len(body) >= 7 and body[5] == 0x08:
         status = body[6]
     name = _STATUS_NAMES.get(status, str(status))
-    return Verdict(PASSING if status == SERVING else CRITICAL, f"gRPC check {target}: {name}")
+    return CheckResult(PASSING if status == SERVING else CRITICAL, f"gRPC check {target}: {name}")
 
 
 def _varint(number: int) -> bytes:

@@ -130,7 +130,7 @@ class CheckManager:
             self._expired(check_id)
 
     def _set_status(self, check_id: str, status: str, output: str) -> None:
-        if self._local.set_verdict(check_id, status, output, asyncio.get_running_loop().time()):
+        if self._local.set_result(check_id, status, output, asyncio.get_running_loop().time()):
             log.info("check %s is now %s", check_id, status)
 
     def _arm(self, check_id: str, ttl_s: float) -> None:

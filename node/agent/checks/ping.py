@@ -13,7 +13,7 @@ import struct
 from functools import cache
 
 from node.agent.checks.resolving import Resolve, reach
-from node.agent.checks.runner import Probe, Verdict
+from node.agent.checks.runner import CheckResult, Probe
 from node.errors import reason_of
 from raftstate.model.catalog import CRITICAL, PASSING
 
@@ -38,12 +38,12 @@ def may_ping() -> bool:
 def ping_probe(address: str, resolve: Resolve) -> Probe:
     """Return a probe that passes if the host replies to any of a few pings."""
 
-    async def probe() -> Verdict:
+    async def probe() -> CheckResult:
         try:
             await reach(resolve, address, ping)
         except OSError as error:
-            return Verdict(CRITICAL, f"{SILENT}: {reason_of(error)}")
-        return Verdict(PASSING, ALIVE)
+            return CheckResult(CRITICAL, f"{SILENT}: {reason_of(error)}")
+        return CheckResult(PASSING, ALIVE)
 
     return probe
 

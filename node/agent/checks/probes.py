@@ -18,7 +18,7 @@ from node.agent.check_targets import split_host_port
 from node.agent.checks.connections import connected, tls_context
 from node.agent.checks.http1 import request
 from node.agent.checks.resolving import Resolve, as_given, reach
-from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, Probe, Verdict
+from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, CheckResult, Probe
 from node.agent.checks.tail import Tail
 from node.agent.definitions import CheckDefinition
 from node.host.datagrams import connected_datagrams
@@ -40,7 +40,7 @@ def http_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Prob
     method = definition.method or "GET"
     method = method.upper() if method.upper() in HTTPMethod.__members__ else method
 
-    async def probe() -> Verdict:
+    async def probe() -> CheckResult:
         response = await request(
             method,
             definition.http,
@@ -56,7 +56,7 @@ def http_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Prob
         status = (
             PASSING if 200 <= response.status < 300 else WARNING if response.status == _WARNING_STATUS else CRITICAL
         )
-        return Verdict(status, text + response.body.decode(errors="replace"))
+        return CheckResult(status, text + response.body.decode(errors="replace"))
 
     return probe
 
@@ -65,13 +65,13 @@ def tcp_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Probe
     """Test whether the port accepts connections. With TLS, also complete a handshake."""
     host, port = split_host_port(definition.tcp)
 
-    async def probe() -> Verdict:
+    async def probe() -> CheckResult:
         if definition.tcp_use_tls:
             async with connected(resolve, host, port, tls_context(definition), definition.tls_server_name):
                 pass
         else:
             await reach(resolve, host, lambda one: try_port(one, port))
-        return Verdict(PASSING, f"TCP connect {definition.tcp}: Success")
+        return CheckResult(PASSING, f"TCP connect {definition.tcp}: Success")
 
     return probe
 
@@ -88,14 +88,14 @@ def udp_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Probe
     """Send a datagram; only an ICMP error fails the check."""
     host, port = split_host_port(definition.udp)
 
-    async def probe() -> Verdict:
+    async def probe() -> CheckResult:
         loop = asyncio.get_running_loop()
         with await connected_datagrams((await resolve(host))[0], port) as sock:
             await loop.sock_sendall(sock, b"lictor health check")
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(UDP_SILENCE_S, (definition.timeout or 2 * UDP_SILENCE_S) / 2)):
                     await loop.sock_recv(sock, 1)
-        return Verdict(PASSING, f"UDP connect {definition.udp}: Success")
+        return CheckResult(PASSING, f"UDP connect {definition.udp}: Success")
 
     return probe
 
@@ -104,7 +104,7 @@ def script_probe(definition: CheckDefinition) -> Probe:
     """Run a program, and kill its process group on timeout. After a normal exit, its children keep running."""
     timeout_s = definition.timeout or SCRIPT_TIMEOUT_S
 
-    async def probe() -> Verdict:
+    async def probe() -> CheckResult:
         async with _pipe() as (written, end):
             process = await asyncio.create_subprocess_exec(
                 *definition.args,
@@ -116,7 +116,7 @@ def script_probe(definition: CheckDefinition) -> Probe:
             end.close()
             return await result_of(process, written)
 
-    async def result_of(process: asyncio.subprocess.Process, written: asyncio.StreamReader) -> Verdict:
+    async def result_of(process: asyncio.subprocess.Process, written: asyncio.StreamReader) -> CheckResult:
         output, code = Tail(min(definition.output_max_size, OUTPUT_BYTES_MAX)), None
         try:
             async with asyncio.timeout(timeout_s):
@@ -125,13 +125,13 @@ def script_probe(definition: CheckDefinition) -> Probe:
                 code = await process.wait()
         except TimeoutError:
             text = f"Timed out ({format_duration(timeout_s)}) running check"
-            return Verdict(CRITICAL, f"{text}\n\n{output.text()}" if output.total else text)
+            return CheckResult(CRITICAL, f"{text}\n\n{output.text()}" if output.total else text)
         finally:
             if code is None:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
                 await asyncio.shield(process.wait())
-        return Verdict(PASSING if code == 0 else WARNING if code == 1 else CRITICAL, output.text())
+        return CheckResult(PASSING if code == 0 else WARNING if code == 1 else CRITICAL, output.text())
 
     return probe
 

@@ -13,7 +13,7 @@ from raftstate.model.internal_address import internal_address_kind
 T = TypeVar("T")
 
 
-class LeadsInside(OSError):
+class InternalAddressError(OSError):
     """The host resolves only to internal addresses. The message gives details."""
 
 
@@ -26,7 +26,7 @@ async def as_given(host: str) -> list[str]:
     return [host]
 
 
-async def addresses_outside(host: str) -> list[str]:
+async def external_addresses(host: str) -> list[str]:
     """Return a host's non-internal addresses. Raises InternalAddressError if it has none, or OSError."""
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
@@ -36,10 +36,9 @@ async def addresses_outside(host: str) -> list[str]:
     allowed = [address for address in addresses if not internal_address_kind(address)]
     if addresses and not allowed:
         prefix = "" if host == addresses[0] else f"{host[:300]} resolves to "
-        raise LeadsInside(
+        raise InternalAddressError(
             f"{prefix}{addresses[0]}, {internal_address_kind(addresses[0])}: "
-            'agents only check such addresses with "
-            'external_checks = "local"'
+            'agents only check such addresses with external_checks = "local"'
         )
     return allowed
 

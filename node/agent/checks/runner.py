@@ -25,14 +25,14 @@ _RUNS = counter("lictor_check_runs_total", "Runs of health checks, by type and r
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class CheckResult:
     """The result of one run of a probe."""
 
     status: str
     output: str
 
 
-Probe = Callable[[], Awaitable[Verdict]]
+Probe = Callable[[], Awaitable[CheckResult]]
 Report = Callable[[str, str], None]
 """Called with a status and its output after each run that reaches a threshold."""
 
@@ -75,7 +75,7 @@ class Thresholds:
         return WARNING if self._failures >= self._to_warning else None
 
 
-async def run_probe(probe: Probe, definition: CheckDefinition) -> Verdict:
+async def run_probe(probe: Probe, definition: CheckDefinition) -> CheckResult:
     """Run a probe once, within the check's timeout. An exception is a critical result.
 
     A script probe enforces the timeout itself, so that it can keep the script's output.
@@ -83,12 +83,12 @@ async def run_probe(probe: Probe, definition: CheckDefinition) -> Verdict:
     timeout_s = definition.timeout or DEFAULT_TIMEOUT_S
     try:
         async with asyncio.timeout(None if definition.args else timeout_s):
-            verdict = await probe()
+            result = await probe()
     except TimeoutError:
-        return Verdict(CRITICAL, bounded(f"{definition.target()}: timed out after {timeout_s:g} s"))
+        return CheckResult(CRITICAL, bounded(f"{definition.target()}: timed out after {timeout_s:g} s"))
     except Exception as error:  # noqa: BLE001 - a probe that fails in any way is a critical check, not a dead runner
-        return Verdict(CRITICAL, bounded(f"{definition.target()}: {reason_of(error)}"))
-    return Verdict(verdict.status, bounded(verdict.output, RESULT_BYTES_MAX))
+        return CheckResult(CRITICAL, bounded(f"{definition.target()}: {reason_of(error)}"))
+    return CheckResult(result.status, bounded(result.output, RESULT_BYTES_MAX))
 
 
 async def run_check(definition: CheckDefinition, probe: Probe, report: Report, *, is_known: bool = False) -> None:
@@ -100,8 +100,8 @@ async def run_check(definition: CheckDefinition, probe: Probe, report: Report, *
     await asyncio.sleep(random.uniform(0.0, min(FIRST_RUN_MAX_S, interval_s)))
     thresholds = Thresholds(definition, is_known=is_known)
     while True:
-        verdict = await run_probe(probe, definition)
-        _RUNS.labels(definition.type() or "ping", verdict.status).add()
-        if (status := thresholds.take(verdict.status)) is not None:
-            report(status, verdict.output)
+        result = await run_probe(probe, definition)
+        _RUNS.labels(definition.type() or "ping", result.status).add()
+        if (status := thresholds.take(result.status)) is not None:
+            report(status, result.output)
         await asyncio.sleep(interval_s * random.uniform(1.0 - JITTER, 1.0 + JITTER))

@@ -67,23 +67,23 @@ class StreamHealth:
         if sidecar.silent:
             sidecar.silent = False
             log.info("sidecar %s is responding again", sidecar.id)
-            self.note_trouble(sidecar.id, sidecar.trouble)
+            self.report_unapplied(sidecar.id, sidecar.trouble)
         if answer.traffic is not None and answer.traffic.mode != sidecar.mode:
             sidecar.mode = answer.traffic.mode
             self._set(sidecar.id, PASSING, _healthy_output(sidecar))
             self._publish(sidecar.id)
         trouble = answer.trouble
-        if sidecar.feed.is_older and (text := sidecar.feed.older_trouble):
+        if sidecar.feed.is_older and (text := sidecar.feed.unsupported_configuration):
             trouble = f"{text}, because this sidecar runs an older release; restart it"
         if trouble != sidecar.trouble:
             sidecar.trouble = trouble
-            self.note_trouble(sidecar.id, trouble)
+            self.report_unapplied(sidecar.id, trouble)
             self._publish(sidecar.id)
         if answer.draining:
             sidecar.draining = True
             self._set(sidecar.id, CRITICAL, "the sidecar is shutting down and accepts no new calls")
 
-    def note_trouble(self, sidecar_id: str, trouble: str, remark: str = "") -> None:
+    def report_unapplied(self, sidecar_id: str, trouble: str, remark: str = "") -> None:
         """Report in a sidecar's check which configuration it rejects, if any. ``remark`` is always appended."""
         if (sidecar := self._connected.get(sidecar_id)) is not None:
             text = f"{HOLDS} but rejected part of its configuration: {trouble}"
@@ -139,7 +139,7 @@ class StreamHealth:
             self._set_check(stream_check(sidecar_id), status, output)
 
     def _set_check(self, check_id: str, status: str, output: str) -> None:
-        self._local.set_verdict(check_id, status, output, asyncio.get_running_loop().time())
+        self._local.set_result(check_id, status, output, asyncio.get_running_loop().time())
 
     def _publish(self, sidecar_id: str) -> None:
         """Sync the check to the catalog: a new output without a new status would wait for minutes."""

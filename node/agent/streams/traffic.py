@@ -81,11 +81,11 @@ class TrafficReports:
         state = msgspec.structs.replace(state, counts=sidecar_id in self._complete)
         if (sidecar := self._connected.get(sidecar_id)) is None:
             return state
-        is_present = sidecar.feed.is_present(sidecar.applied)
+        is_current = sidecar.feed.is_current(sidecar.applied)
         return msgspec.structs.replace(
             state,
             mode=sidecar.mode,
-            configuration="" if not sidecar.applied else "present" if is_present else "old",
+            configuration="" if not sidecar.applied else "present" if is_current else "old",
             left_out=sidecar.left_out[:LEFT_OUT_MAX],
             tested=sidecar.feed.tested(time.time())[:TROUBLE_MAX],
             copied=sidecar.copied,

@@ -134,8 +134,8 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         holding = streams.hold(definition, _pid(request), answers=answers, replaces=replaces)
     async with holding as feed:
         feed.accepts = _accepts(request)
-        feed.takes_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
-        feed.is_older = not feed.takes_gateways
+        feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
+        feed.is_older = not feed.supports_gateways
         if request.headers.get(STARTING_HEADER, "") == "1":
             feed.start_anew(takes_over=bool(replaces))
         if ctx.access is not None and not is_replaced:

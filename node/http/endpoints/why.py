@@ -361,7 +361,7 @@ class _FactCollector:
         agent, backend = self._ctx.agent, self._ctx.backend
         request = TrialRequest(caller.node, self._source[0], caller.id, tuple(callees))
         if caller.node == agent.options.node:
-            return await agent.mesh_reports.make_trials(request)
+            return await agent.mesh_reports.run_probes(request)
         try:
             reply = await backend.operator(TRY, {"request": to_msgpack(request)})
         except BadRequestFromServer:

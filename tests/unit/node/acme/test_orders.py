@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from node.acme import directory, orders, reach
+from node.acme import directory, orders, self_check
 from node.acme.orders import CertificateOrders
 from node.acme.schedule import seconds_of
 from node.server.gateway_keys import key_problem
@@ -97,8 +97,8 @@ async def leader(pebble: LocalPebble, monkeypatch: pytest.MonkeyPatch) -> AsyncI
 
     made = Leader(pebble)
     server = await asyncio.start_server(answer, "127.0.0.1", 0)
-    monkeypatch.setattr(reach, "HTTP_PORT", server.sockets[0].getsockname()[1])
-    monkeypatch.setattr(reach, "addresses_of", loopback)
+    monkeypatch.setattr(self_check, "HTTP_PORT", server.sockets[0].getsockname()[1])
+    monkeypatch.setattr(self_check, "addresses_of", loopback)
     monkeypatch.setattr(orders, "POLL_S", 0.02)
     async with server:
         yield made
@@ -152,17 +152,17 @@ async def test_hosts_that_lead_nowhere_are_told_of_and_awaited(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(orders, "PROPAGATION_S", 0.0)
-    found = reach.addresses_of
+    found = self_check.addresses_of
 
     async def nowhere(host: str) -> None:
         return None
 
-    monkeypatch.setattr(reach, "addresses_of", nowhere)
+    monkeypatch.setattr(self_check, "addresses_of", nowhere)
     leader.want("later.example")
     async with leader.leading():
         await eventually(lambda: leader.row.problem == "later.example has no address in DNS")
         assert leader.row.failures == 0
-        monkeypatch.setattr(reach, "addresses_of", found)
+        monkeypatch.setattr(self_check, "addresses_of", found)
         await eventually(lambda: bool(leader.row.certificate))
         assert leader.row.problem == ""
 

@@ -21,9 +21,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.agent.checks import manager
-from node.agent.checks.http2 import judge, pack_request
+from node.agent.checks.http2 import grpc_result, pack_request
 from node.agent.checks.probes import probe_for
-from node.agent.checks.runner import Thresholds, Verdict, run_check, run_probe
+from node.agent.checks.runner import CheckResult, Thresholds, run_check, run_probe
 from node.agent.definitions import CheckDefinition
 from raftstate.model.catalog import CRITICAL, PASSING, WARNING, Node, ServiceInstance
 from raftstate.state import commands
@@ -31,7 +31,7 @@ from tests.support.http_api import eventually, serving
 from tests.support.promises import PATIENCE_S
 
 
-async def once(definition: CheckDefinition) -> Verdict:
+async def once(definition: CheckDefinition) -> CheckResult:
     probe = probe_for(definition)
     assert probe is not None
     return await run_probe(probe, definition)
@@ -86,9 +86,11 @@ async def test_tcp_and_udp() -> None:
     async with web_app(200) as address:
         assert (await once(CheckDefinition(tcp=address, interval=1))).status == PASSING
     closed = f"127.0.0.1:{closed_port()}"
-    assert await once(CheckDefinition(tcp=closed, interval=1)) == Verdict(CRITICAL, f"{closed}: Connection refused")
+    assert await once(CheckDefinition(tcp=closed, interval=1)) == CheckResult(
+        CRITICAL, f"{closed}: Connection refused"
+    )
     missing = CheckDefinition(args=("/no/such/program",), interval=1)
-    assert await once(missing) == Verdict(CRITICAL, "/no/such/program: No such file or directory")
+    assert await once(missing) == CheckResult(CRITICAL, "/no/such/program: No such file or directory")
     assert (await once(CheckDefinition(udp=closed, interval=1, timeout=0.5))).status == CRITICAL
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as quiet:
         quiet.bind(("127.0.0.1", 0))
@@ -189,8 +191,10 @@ async def test_a_grpc_check_without_a_port_is_taken_and_fails() -> None:
 def test_grpc_messages() -> None:
     assert pack_request("") == b"\x00\x00\x00\x00\x00"
     assert pack_request("ab") == b"\x00\x00\x00\x00\x04\x0a\x02ab"
-    assert judge("t", {"grpc-status": "5"}, b"").status == CRITICAL
-    assert judge("t", {"grpc-status": "7", "grpc-message": "caf%C3%A9"}, b"").output.endswith("status 7 caf\u00e9")
+    assert grpc_result("t", {"grpc-status": "5"}, b"").status == CRITICAL
+    assert grpc_result("t", {"grpc-status": "7", "grpc-message": "caf%C3%A9"}, b"").output.endswith(
+        "status 7 caf\u00e9"
+    )
 
 
 @given(
@@ -217,7 +221,7 @@ async def test_runs_never_overlap() -> None:
     running = most = runs = 0
     done = asyncio.Event()
 
-    async def probe() -> Verdict:
+    async def probe() -> CheckResult:
         nonlocal running, most, runs
         running += 1
         runs += 1
@@ -226,7 +230,7 @@ async def test_runs_never_overlap() -> None:
         running -= 1
         if runs >= 2:
             done.set()
-        return Verdict(PASSING, "")
+        return CheckResult(PASSING, "")
 
     seen: list[str] = []
     definition = CheckDefinition(tcp="x:1", interval=0.001)

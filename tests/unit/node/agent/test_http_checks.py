@@ -16,8 +16,8 @@ import pytest
 from node.agent.check_targets import parse_url
 from node.agent.checks.connections import tls_context
 from node.agent.checks.probes import probe_for
-from node.agent.checks.resolving import addresses_outside
-from node.agent.checks.runner import Verdict, run_probe
+from node.agent.checks.resolving import external_addresses
+from node.agent.checks.runner import CheckResult, run_probe
 from node.agent.definitions import CheckDefinition
 from raftstate.model.catalog import CRITICAL, PASSING
 from tests.support.certs import TestCA
@@ -44,7 +44,7 @@ async def server(
         yield int(listening.sockets[0].getsockname()[1])
 
 
-async def check(url: str, **more: Any) -> Verdict:
+async def check(url: str, **more: Any) -> CheckResult:
     definition = CheckDefinition(http=url, interval=1.0, timeout=20.0, **more)
     probe = probe_for(definition)
     assert probe is not None
@@ -55,7 +55,7 @@ async def test_a_redirect_of_an_external_service_leads_nowhere_inside() -> None:
     """A name stands for an address outside; the redirect names the one that it has here."""
 
     async def outside_but_loopback(host: str) -> list[str]:
-        return ["127.0.0.1"] if host == "api.example" else await addresses_outside(host)
+        return ["127.0.0.1"] if host == "api.example" else await external_addresses(host)
 
     inside: list[str] = []
     async with server(OK, requests=inside) as hidden:
@@ -74,7 +74,7 @@ async def test_of_a_names_addresses_only_those_outside_are_asked(monkeypatch: py
         return [(0, 0, 0, "", (address, 0)) for address in ("::1", "192.0.2.7", "127.0.0.1", "192.0.2.8")]
 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
-    assert await addresses_outside("db.example") == ["192.0.2.7", "192.0.2.8"]
+    assert await external_addresses("db.example") == ["192.0.2.7", "192.0.2.8"]
 
 
 @pytest.mark.parametrize(
@@ -182,7 +182,7 @@ async def test_a_server_that_holds_its_tls_connection_open_passes(tmp_path: Path
         thread.start()
         port = listening.getsockname()[1]
         try:
-            assert await check(f"https://127.0.0.1:{port}/", tls_skip_verify=True) == Verdict(
+            assert await check(f"https://127.0.0.1:{port}/", tls_skip_verify=True) == CheckResult(
                 PASSING, f"HTTP GET https://127.0.0.1:{port}/: 200 OK Output: ok"
             )
         finally:

@@ -1,4 +1,4 @@
-"""A sidecar that is stopped holds its stream and says nothing; its check says so. One instance has one sidecar."""
+"""A hung sidecar stays connected but does not respond, which its check reports. An instance has one sidecar."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def test_a_sidecar_that_does_not_acknowledge_its_lines_is_critical_until_i
         assert CHECK not in seen
         await eventually(lambda: status(node)[0] == "critical")
         stream.close()
-        await eventually(lambda: "ended" in status(node)[1])
+        await eventually(lambda: "disconnected" in status(node)[1])
         await node.put(answer, headers={"X-Lictor-Pid": "7"}, status=404)
 
 
@@ -112,7 +112,7 @@ async def test_a_connected_sidecar_stays_healthy_when_its_service_is_registered_
         await node.put(f"/v1/agent/service/register{replace}", again)
         assert set(seen) == {"passing"}
         stream.close()
-        await eventually(lambda: "ended" in status(node)[1])
+        await eventually(lambda: "disconnected" in status(node)[1])
         await node.put("/v1/agent/service/register?replace-existing-checks=true", again)
         assert node.agent.local.health(SIDECAR)[0] == "critical"
 

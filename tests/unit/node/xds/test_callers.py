@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.xds import messages, types
-from node.xds.callers import CHAINS_MAX, EVERYONE_ELSE, GONE_MAX, Caller, Chains, Verdicts
+from node.xds.callers import CHAINS_MAX, EVERYONE_ELSE, GONE_MAX, Caller, CallerAccess, Chains
 from node.xds.resources import resources
 from node.xds.session import Session
 from node.xds.snapshot import Snapshot
@@ -45,7 +45,7 @@ class Told:
         """Take what holds now; return the callers of the chains that were renamed or have gone."""
         before = dict(self.chains.all())
         known = {"instances": more.pop("instances", KNOWN), "services": more.pop("services", ())}
-        self.chains.follow(Verdicts(make_snapshot(*intentions, **more)), **known)
+        self.chains.follow(CallerAccess(make_snapshot(*intentions, **more)), **known)
         after = dict(self.chains.all())
         return {":".join(one) for one, generation in before.items() if after.get(one) != generation}
 
@@ -197,7 +197,7 @@ def listeners(session: Session, initial: dict[str, str] | None = None) -> tuple[
     sent = [one for push in session.responses() if push.type_url == types.LISTENER for one in push.resources]
     chains: list[str] = []
     for one in sent:
-        if one.name == types.PUBLIC_LISTENER:
+        if one.name == types.MESH_LISTENER:
             listener = messages.listener_pb2.Listener.FromString(one.resource.value)
             chains = [chain.name for chain in listener.filter_chains]
     return {one.name: one.version for one in sent}, chains
@@ -222,15 +222,15 @@ def test_a_new_stream_goes_on_from_the_chains_that_envoy_has() -> None:
 @pytest.mark.parametrize("state", ["", "0", "7.abc", "AAAA", "é", "eJwDAAAAAAE=", "=" * 5000])
 def test_a_state_that_is_none_of_ours_is_ignored(state: str) -> None:
     session, _ = stream(WEB)
-    sent, chains = listeners(session, {types.PUBLIC_LISTENER: f"{state}|x", "upstream:db": f"{state}|x"})
-    assert types.PUBLIC_LISTENER in sent
+    sent, chains = listeners(session, {types.MESH_LISTENER: f"{state}|x", "upstream:db": f"{state}|x"})
+    assert types.MESH_LISTENER in sent
     assert "web #0" in chains
 
 
 def test_each_chain_is_found_by_its_callers_name_and_demands_its_certificate() -> None:
     told = Told(WEB)
     found = resources(make_snapshot(WEB), told.chains.all())
-    listener = found[types.LISTENER][types.PUBLIC_LISTENER]
+    listener = found[types.LISTENER][types.MESH_LISTENER]
     messages.encode(types.LISTENER, listener)
     chains = {one["name"]: one for one in listener["filter_chains"]}
     one = chains["web:web-1 #0"]

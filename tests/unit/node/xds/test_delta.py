@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from node.xds import messages, types
-from node.xds.delta import NAMES_MAX, PENDING_MAX, TYPES_MAX, Subscriber, TooMuch
-from node.xds.refusals import TROUBLE_MAX
+from node.xds.delta import NAMES_MAX, PENDING_MAX, TYPES_MAX, Subscriber, SubscriptionLimitError
+from node.xds.rejections import TROUBLE_MAX
 from node.xds.session import AGAIN_S, READY_S, Session
 from node.xds.snapshot import Snapshot
 from raftstate.model.certificates import Revocation
@@ -106,7 +106,7 @@ def public(session: Session, initial: dict[str, str] | None = None) -> tuple[str
 
 
 def sent_public(session: Session) -> tuple[str, set[str]]:
-    rows = [row for one in session.responses() for row in one.resources if row.name == types.PUBLIC_LISTENER]
+    rows = [row for one in session.responses() for row in one.resources if row.name == types.MESH_LISTENER]
     if not rows:
         return "", set()
     listener = messages.listener_pb2.Listener.FromString(rows[0].resource.value)
@@ -138,7 +138,7 @@ def test_an_agents_restart_disturbs_nothing_unless_something_was_withdrawn_meanw
             again = Session("x")
             if early:
                 again.update(whole(make_snapshot(*intentions)))
-            again.request(request(types.LISTENER, initial_resource_versions={types.PUBLIC_LISTENER: version}))
+            again.request(request(types.LISTENER, initial_resource_versions={types.MESH_LISTENER: version}))
             if not early:
                 again.update(whole(make_snapshot(*intentions)))
             _, now = sent_public(again)
@@ -149,7 +149,7 @@ def test_an_agents_restart_disturbs_nothing_unless_something_was_withdrawn_meanw
                 assert not now & chains
 
 
-def test_a_refusal_is_logged_with_envoys_words(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_rejection_is_logged_with_envoys_message(caplog: pytest.LogCaptureFixture) -> None:
     session = Session("backend-1-sidecar-proxy")
     session.request(request(types.CLUSTER))
     session.update(whole(make_snapshot()))
@@ -158,7 +158,7 @@ def test_a_refusal_is_logged_with_envoys_words(caplog: pytest.LogCaptureFixture)
     refusal.error_detail.message = "no such thing"
     with caplog.at_level(logging.ERROR, "lictor.xds"):
         session.request(refusal)
-    assert "refuses Cluster local_app, upstream:db" in caplog.text
+    assert "rejected Cluster local_app, upstream:db" in caplog.text
     assert "no such thing" in caplog.text
     assert session.responses() == []
     assert session.refused == 2
@@ -188,7 +188,7 @@ def test_what_cannot_be_told_holds_nothing_else_up(caplog: pytest.LogCaptureFixt
     with caplog.at_level(logging.ERROR, "lictor.xds"):
         names = taken(session)
     assert names[types.ENDPOINTS] == ["upstream:api"]
-    assert types.PUBLIC_LISTENER in names[types.LISTENER]
+    assert types.MESH_LISTENER in names[types.LISTENER]
     assert "ClusterLoadAssignment upstream:db" in caplog.text
     assert session.refused == 1
     assert session.responses() == []
@@ -304,16 +304,16 @@ def test_what_one_subscriber_may_ask_for_is_bound() -> None:
     subscriber = Subscriber()
     names = [str(n) for n in range(NAMES_MAX)]
     subscriber.request(URL, names, [], {})
-    with pytest.raises(TooMuch):
+    with pytest.raises(SubscriptionLimitError):
         subscriber.request(URL, ["one more"], [], {})
-    with pytest.raises(TooMuch):
+    with pytest.raises(SubscriptionLimitError):
         Subscriber().request(URL, [*names, "one more"], [], {})
-    with pytest.raises(TooMuch):
+    with pytest.raises(SubscriptionLimitError):
         Subscriber().request(URL, [], [], {**dict.fromkeys(names, ""), "one more": ""})
     many = Subscriber()
     for n in range(TYPES_MAX):
         many.request(f"type-{n}", [], [], {})
-    with pytest.raises(TooMuch):
+    with pytest.raises(SubscriptionLimitError):
         many.request("one more", [], [], {})
     silent = Subscriber()
     silent.request(URL, [], [], {})

@@ -13,7 +13,7 @@ from node.xds import messages, types
 from node.xds.clusters import EJECTED_AFTER
 from node.xds.envoy_health_checks import HEAD_BYTES_MAX, Checks
 from node.xds.lazy_listener import LazyXdsListener
-from node.xds.withdrawn_endpoints import CHECKED_MAX, PATIENCE_S, WithdrawnEndpoints, label
+from node.xds.withdrawn_endpoints import CHECKED_MAX, REMOVAL_TIMEOUT_S, WithdrawnEndpoints, label
 from raftstate.chain import check_entry, compile_plan
 from raftstate.model.certificates import Revocation
 from raftstate.model.sidecar import Endpoint, SidecarUpstream, key_of
@@ -73,7 +73,7 @@ def test_the_calls_to_an_instance_that_came_back_at_once_end_though_no_check_was
     stay, gone = asking.without(ONE)
     asking.put(endpoints=stay, deregistered=gone)
     asking.put(endpoints=(*gone, *stay), deregistered=())
-    asking.now += PATIENCE_S
+    asking.now += REMOVAL_TIMEOUT_S
     asking.session.settle()
     assert asking.instances() == {ONE: "service", TWO: "service"}
     assert asking.generation() == 1, "all calls of the upstream are ended"
@@ -82,8 +82,8 @@ def test_the_calls_to_an_instance_that_came_back_at_once_end_though_no_check_was
 def test_where_no_check_comes_all_calls_of_the_upstream_are_ended_in_time() -> None:
     asking = Asking()
     asking.revoke(Revocation("instance", ONE))
-    assert asking.session.settle_at == asking.now + PATIENCE_S
-    asking.now += PATIENCE_S
+    assert asking.session.settle_at == asking.now + REMOVAL_TIMEOUT_S
+    asking.now += REMOVAL_TIMEOUT_S
     asking.session.settle()
     assert asking.instances() == {TWO: "service"}
     assert asking.generation() == 1
@@ -207,7 +207,7 @@ async def test_nobody_can_acknowledge_a_withdrawal_in_an_envoys_place() -> None:
             await hang_up(envoy.writer)
             await until(lambda: checks.acknowledged("e") == {"one"})
             checks.forget("e")
-            assert not checks._told
+            assert not checks._failed_on
             assert not checks._owing
             await hang_up(other.writer)
     finally:

@@ -19,7 +19,7 @@ ALLOWED = Intention(source_name="web", destination_name="backend", action="allow
 def filters(given: dict[str, Any], protocol: str) -> list[dict[str, Any]]:
     snapshot = make_snapshot(ALLOWED, protocol=protocol)
     own = msgspec.structs.replace(snapshot.self, config={"envoy_public_listener_json": json.dumps(given)})
-    listener = resources(msgspec.structs.replace(snapshot, self=own))[types.LISTENER][types.PUBLIC_LISTENER]
+    listener = resources(msgspec.structs.replace(snapshot, self=own))[types.LISTENER][types.MESH_LISTENER]
     (chain,) = listener["filter_chains"]
     assert chain["transport_socket"]["typed_config"]["require_client_certificate"]
     found: list[dict[str, Any]] = chain["filters"]
@@ -98,7 +98,7 @@ def test_fields_may_be_spelled_as_protobufs_json_has_them() -> None:
     chains = [{"filters": [{"name": "http", "typedConfig": theirs}]}]
     given = {"perConnectionBufferLimitBytes": 9000, "filterChains": chains, "address": {"pipe": {"path": "/nowhere"}}}
     found = made({"envoy_public_listener_json": given, "envoy_local_cluster_json": CLUSTER})
-    listener = found[types.LISTENER][types.PUBLIC_LISTENER]
+    listener = found[types.LISTENER][types.MESH_LISTENER]
     assert listener["per_connection_buffer_limit_bytes"] == 9000
     assert "socket_address" in listener["address"]
     config = listener["filter_chains"][0]["filters"][-1]["typed_config"]

@@ -94,10 +94,10 @@ def test_the_apps_own_limits_are_those_of_its_cluster_and_route() -> None:
     app = found[types.CLUSTER][types.LOCAL_APP]
     assert app["circuit_breakers"]["thresholds"][0]["max_connections"] == 2
     assert app["connect_timeout"] == "1.5s"
-    assert "'timeout': '2.5s'" in str(found[types.LISTENER][types.PUBLIC_LISTENER])
+    assert "'timeout': '2.5s'" in str(found[types.LISTENER][types.MESH_LISTENER])
     plain = made(protocol="http")
     assert plain[types.CLUSTER][types.LOCAL_APP]["circuit_breakers"]["thresholds"][0]["max_connections"] == 1_000_000
-    assert "'timeout': '0s'" in str(plain[types.LISTENER][types.PUBLIC_LISTENER])
+    assert "'timeout': '0s'" in str(plain[types.LISTENER][types.MESH_LISTENER])
 
 
 def test_what_the_registration_says_goes_before_the_plan() -> None:
@@ -170,7 +170,7 @@ def test_settings_need_no_plan() -> None:
     [("tcp", None), ("http", ["http/1.1"]), ("http2", ["h2", "http/1.1"]), ("grpc", ["h2", "http/1.1"])],
 )
 def test_the_public_listener_agrees_on_what_the_app_speaks(protocol: str, offered: list[str] | None) -> None:
-    listener = resources(make_snapshot(protocol=protocol))[types.LISTENER][types.PUBLIC_LISTENER]
+    listener = resources(make_snapshot(protocol=protocol))[types.LISTENER][types.MESH_LISTENER]
     (chain,) = listener["filter_chains"]
     assert chain["transport_socket"]["typed_config"]["common_tls_context"].get("alpn_protocols") == offered
 
@@ -186,5 +186,5 @@ def test_threads_and_handshakes_as_the_entries_say() -> None:
     ]
     assert len(listeners) == 2
     assert [one["connection_balance_config"] for one in listeners.values()] == [{"exact_balance": {}}] * 2
-    (chain,) = listeners[types.PUBLIC_LISTENER]["filter_chains"]
+    (chain,) = listeners[types.MESH_LISTENER]["filter_chains"]
     assert chain["transport_socket_connect_timeout"] == "2.5s"

@@ -79,7 +79,7 @@ async def test_a_message_that_is_on_its_way_leaves_before_the_stream_ends() -> N
         First, nothing(), context, cast(Any, Feed()), cast(Any, Session()), lambda: False, cast(Any, withdrawn)
     )
     running = asyncio.ensure_future(stream.run(cast(Any, Known())))
-    stream.look_anew()
+    stream.wake()
     await asyncio.wait_for(context.begun.wait(), PATIENCE_S)
     over.set()
     done, _ = await asyncio.wait([running], timeout=0.1)
@@ -110,7 +110,7 @@ async def test_an_envoy_is_said_to_note_and_to_limit_no_requests() -> None:
         told.append,
     )
     running = asyncio.ensure_future(stream.run(cast(Any, Known())))
-    stream.look_anew()
+    stream.wake()
     async with asyncio.timeout(PATIENCE_S):
         while not told:  # noqa: ASYNC110 - a list says nothing when it grows
             await asyncio.sleep(0.01)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 
-class Followed:
+class Observable:
     """State that can be watched. Listeners run in turn on the event loop after each change, and must not block."""
 
     def __init__(self) -> None:

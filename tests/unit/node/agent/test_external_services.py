@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from node.agent.external_services import service_of, without_gateways
 from node.agent.listed_instances import _instances
-from node.agent.outside_services import service_of, without_gateways
 from node.agent.traffic import endpoints_of
 from node.agent.views import View
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance

@@ -22,7 +22,7 @@ CONNECT_S = 4.0
 GONE = ProbeResult("gone", "the caller's agent cannot find its sidecar in the catalog")
 
 
-async def make_trials(
+async def run_probes(
     backend: Backend, leaves: LeafManager, probes: SidecarProbes, request: TrialRequest
 ) -> tuple[ProbeResult, ...]:
     """Look up the target instances in the catalog, probe them and return the results. Raises NodeError."""

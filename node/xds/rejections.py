@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from node.xds import types
-from node.xds.callers import Caller, Verdicts
+from node.xds.callers import Caller, CallerAccess
 from node.xds.delta import PENDING_MAX, Push
 from node.xds.resources import Resources, version_of
 
@@ -24,7 +24,7 @@ MESSAGE_MAX = 2000
 """Maximum length of an Envoy's error message in the log."""
 _TOO_LONG = "max program size"
 """Part of the error from an Envoy whose bootstrap allows only short regular expressions."""
-_PUBLIC = types.LISTENER, types.PUBLIC_LISTENER
+_MESH = types.LISTENER, types.MESH_LISTENER
 _TRUST = types.SECRET, types.INBOUND_TRUST_SECRET
 
 Key = tuple[str, str]
@@ -35,20 +35,20 @@ class _Offer(NamedTuple):
     """A resource as sent, with the permissions that it grants."""
 
     resource: dict[str, Any]
-    rights: Verdicts | None
+    rights: CallerAccess | None
     """None: it admits nobody."""
 
 
-class Refusals:
+class Rejections:
     """One Envoy's rejected resources during a stream."""
 
     def __init__(self, sidecar_id: str) -> None:
         self._sidecar_id = sidecar_id
-        self.refused: dict[Key, str] = {}
+        self.rejected: dict[Key, str] = {}
         """The resources that Envoy currently rejects, with its error messages."""
         self.count = 0
         """How many resources it has rejected."""
-        self.before: Verdicts | None = None
+        self.before: CallerAccess | None = None
         """The permissions behind the resources that it kept from an earlier stream; None if they are unknown."""
         self._offered: dict[Key, dict[str, _Offer]] = {}
         """By type and nonce: resources that are awaiting an ACK or NACK."""
@@ -58,7 +58,7 @@ class Refusals:
         self._closed: dict[Key, str] = {}
         """Rejected resources, with their versions, that caused a listener to be removed."""
 
-    def offer(self, push: Push, resources: Mapping[str, dict[str, Any]], rights: Verdicts | None) -> None:
+    def offer(self, push: Push, resources: Mapping[str, dict[str, Any]], rights: CallerAccess | None) -> None:
         """Record a push. ``rights`` are the permissions of the configuration that it belongs to."""
         sent = {
             name: self._fallbacks[name][1] if name in self._fallbacks else _Offer(resources[name], rights)
@@ -78,11 +78,11 @@ class Refusals:
             if name in offered:
                 self._accepted[key] = offered[name]
             if not (type_url == types.EXTENSION and name in self._fallbacks):
-                self.refused.pop(key, None)
+                self.rejected.pop(key, None)
                 opens |= self._closed.pop(key, None) is not None
         return opens
 
-    def refuse(self, type_url: str, names: Collection[str], why: str) -> None:
+    def reject(self, type_url: str, names: Collection[str], why: str) -> None:
         """Record a NACK."""
         self.count += len(names)
         if _TOO_LONG in why:
@@ -91,15 +91,17 @@ class Refusals:
                 f"{why}"
             )
         why = why[:MESSAGE_MAX]
-        if all(self.refused.get((type_url, name)) == why[:TROUBLE_MAX] for name in names):
+        if all(self.rejected.get((type_url, name)) == why[:TROUBLE_MAX] for name in names):
             return  # already reported
-        self.refused.update({(type_url, name): why[:TROUBLE_MAX] for name in names})
+        self.rejected.update({(type_url, name): why[:TROUBLE_MAX] for name in names})
         log.error(
             "Envoy of %s rejected %s %s and keeps the previous version: %s",
             self._sidecar_id, type_url.rpartition(".")[2], ", ".join(names), why,
         )  # fmt: skip
 
-    def withdraw(self, type_url: str, names: Iterable[str], resources: Resources, rights: Verdicts | None) -> bool:
+    def withdraw(
+        self, type_url: str, names: Iterable[str], resources: Resources, rights: CallerAccess | None
+    ) -> bool:
         """Replace rejected resources whose previous version would keep granting revoked access.
 
         ``resources`` and ``rights`` are the current ones. Returns whether :meth:`amend` has anything to change.
@@ -117,7 +119,7 @@ class Refusals:
                 if fallback is None:
                     continue
                 self._fallbacks[name] = version_of(resource), fallback
-                self._closed.pop(_PUBLIC, None)  # it may have been rejected because of this filter
+                self._closed.pop(_MESH, None)  # it may have been rejected because of this filter
             elif revokes:
                 self._closed[key] = version_of(resource)
             else:
@@ -131,14 +133,14 @@ class Refusals:
             changed = True
         return changed
 
-    def _revokes(self, key: Key, resource: dict[str, Any], had: _Offer | None, rights: Verdicts | None) -> bool:
+    def _revokes(self, key: Key, resource: dict[str, Any], had: _Offer | None, rights: CallerAccess | None) -> bool:
         """Whether a resource revokes access that Envoy still grants. If in doubt, return True."""
         if key[1].startswith(types.EXPOSED):
             return had is None or had.resource != resource
         if had is not None and had.rights is None:
             return False
         before = self.before if had is None else had.rights
-        return before is None or rights is None or rights.takes_from(before, Caller(_service(key), ""))
+        return before is None or rights is None or rights.revokes_from(before, Caller(_service(key), ""))
 
     def amend(self, resources: Resources) -> None:
         """Apply the fallbacks to a new configuration that still contains the rejected resources."""
@@ -152,11 +154,11 @@ class Refusals:
             resource = resources[url].get(name)
             if resource is None or version_of(resource) != version:
                 del self._closed[url, name]
-        gone = [key for key in self.refused if key[1] not in resources.get(key[0], {})]
+        gone = [key for key in self.rejected if key[1] not in resources.get(key[0], {})]
         for key in gone:
-            del self.refused[key]
+            del self.rejected[key]
         for url, name in self._closed:
-            listener = name if url == types.LISTENER else types.PUBLIC_LISTENER
+            listener = name if url == types.LISTENER else types.MESH_LISTENER
             resources[types.LISTENER].pop(listener, None)
 
     def again(self) -> list[Key]:
@@ -167,20 +169,20 @@ class Refusals:
         """
         for key in [one for one in self._closed if one[0] == types.LISTENER]:
             del self._closed[key]
-        return [key for key in self.refused if key[0] != types.EXTENSION]
+        return [key for key in self.rejected if key[0] != types.EXTENSION]
 
     @property
     def trouble(self) -> str:
         """The rejected resources with Envoy's error messages; empty if there are none."""
         rows: dict[str, list[str]] = {}
-        for (url, name), why in self.refused.items():
+        for (url, name), why in self.rejected.items():
             rows.setdefault(why, []).append(f"{url.rpartition('.')[2]} {name}")
         return "; ".join(f"{', '.join(names)}: {why}" for why, names in rows.items())[:TROUBLE_MAX]
 
 
 def _admits(key: Key) -> bool:
     """Whether this resource affects which callers are allowed."""
-    return key[0] == types.EXTENSION or key in (_PUBLIC, _TRUST) or key[1].startswith(types.EXPOSED)
+    return key[0] == types.EXTENSION or key in (_MESH, _TRUST) or key[1].startswith(types.EXPOSED)
 
 
 def _service(key: Key) -> str:

@@ -24,13 +24,13 @@ from raftstate.model.sidecar import SidecarUpstream
 Held = tuple[KeySource, KeySet, Callable[[], None]]
 
 
-def asked_by(intentions: Iterable[Intention]) -> tuple[JwtRequirement, ...]:
+def required_by_intentions(intentions: Iterable[Intention]) -> tuple[JwtRequirement, ...]:
     """Return the JWT requirements of intentions."""
     found = (jwt for one in intentions for jwt in (one.jwt, *(each.jwt for each in one.permissions)))
     return tuple(jwt for jwt in found if jwt is not None)
 
 
-def asked_at(listeners: Iterable[SidecarUpstream | None]) -> tuple[JwtRequirement, ...]:
+def required_by_routes(listeners: Iterable[SidecarUpstream | None]) -> tuple[JwtRequirement, ...]:
     """Return the JWT requirements of the routes on a gateway's listeners."""
     found: list[JwtRequirement | None] = []
     for plan in (one.plan for one in listeners if one is not None and one.plan is not None):
@@ -41,7 +41,7 @@ def asked_at(listeners: Iterable[SidecarUpstream | None]) -> tuple[JwtRequiremen
     return tuple(filter(None, dict(zip(map(id, found), found, strict=True)).values()))
 
 
-class TokenProviders:
+class JwtProviders:
     """Watches the JWT providers that one sidecar needs."""
 
     def __init__(self, key_sets: KeySets, held: HeldViews, changed: Callable[[], None]) -> None:

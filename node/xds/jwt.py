@@ -119,7 +119,7 @@ def _is(path: Sequence[str], value: Rule) -> Rule:
     return in_metadata(FILTER, path, value)
 
 
-def refusal() -> Rule:
+def unauthorized_reply() -> Rule:
     """Return the local reply mapper that turns a denial for an invalid JWT into a 401."""
     reason = f"%DYNAMIC_METADATA({FILTER}:{':'.join(FAILURE)})%"
     failed = {"matcher": metadata_matcher(FILTER, FAILURE, PRESENT), "match_if_key_not_found": False}

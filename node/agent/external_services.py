@@ -32,7 +32,7 @@ class _Views(NamedTuple):
     intentions: View
 
 
-class OutsideServices:
+class ExternalServices:
     """Watches the services in one gateway's entry, and rebuilds only those whose views have changed."""
 
     def __init__(self, gateway: str, held: HeldViews) -> None:

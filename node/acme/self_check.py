@@ -31,13 +31,13 @@ async def addresses_of(host: str) -> list[str] | None:
     return [one for one in dict.fromkeys(str(one[4][0]) for one in found) if not internal_address_kind(one)]
 
 
-async def why_unanswered(challenges: Iterable[AcmeChallenge], kind: str) -> str:
+async def challenge_problems(challenges: Iterable[AcmeChallenge], kind: str) -> str:
     """Return why the CA would fail to validate the challenges, as seen from this server; empty if it would not."""
-    found = await asyncio.gather(*(_why_unanswered(one, kind) for one in challenges))
+    found = await asyncio.gather(*(_challenge_problem(one, kind) for one in challenges))
     return "; ".join(filter(None, found))
 
 
-async def _why_unanswered(challenge: AcmeChallenge, kind: str) -> str:
+async def _challenge_problem(challenge: AcmeChallenge, kind: str) -> str:
     addresses = await addresses_of(challenge.host)
     if addresses is None:
         return f"{challenge.host} has no address in DNS"

@@ -104,17 +104,17 @@ def test_a_refused_filter_that_takes_nothing_away_changes_nothing(envoy: Envoy) 
 
 
 def test_a_refused_listener_is_taken_away_where_it_withdraws_something(envoy: Envoy, clock: list[float]) -> None:
-    envoy.refuses = lambda name, resource: name == types.PUBLIC_LISTENER
+    envoy.refuses = lambda name, resource: name == types.MESH_LISTENER
     envoy.change(ALLOW, OTHER, Intention("till", "backend", action="allow"))
-    assert types.PUBLIC_LISTENER in envoy.has, "somebody else may come: that can wait"
+    assert types.MESH_LISTENER in envoy.has, "somebody else may come: that can wait"
     envoy.change(OTHER)
-    assert types.PUBLIC_LISTENER not in envoy.has
-    assert types.PUBLIC_LISTENER in envoy.session.trouble
+    assert types.MESH_LISTENER not in envoy.has
+    assert types.MESH_LISTENER in envoy.session.trouble
     clock[0] += AGAIN_S
     envoy.refuses = lambda name, resource: False
     envoy.session.settle()
     envoy.follow()
-    assert types.PUBLIC_LISTENER in envoy.has
+    assert types.MESH_LISTENER in envoy.has
     assert envoy.session.trouble == ""
 
 
@@ -124,20 +124,20 @@ def test_refused_roots_close_the_listener_until_they_are_accepted(envoy: Envoy, 
     envoy.refuses = lambda name, resource: name == types.INBOUND_TRUST_SECRET
     envoy.session.update(SidecarUpdate(version=2, roots=("ANOTHER",)))
     envoy.follow()
-    assert types.PUBLIC_LISTENER not in envoy.has
+    assert types.MESH_LISTENER not in envoy.has
     clock[0] += AGAIN_S
     envoy.refuses = lambda name, resource: False
     envoy.session.settle()
     envoy.follow()
-    assert types.PUBLIC_LISTENER in envoy.has
+    assert types.MESH_LISTENER in envoy.has
 
 
 def test_a_listener_that_cannot_be_told_is_taken_away_alike(envoy: Envoy) -> None:
     bad = {"envoy_public_listener_json": '{"stat_prefix": 1e99}'}
     envoy.change(ALLOW, OTHER, config=bad)
-    assert types.PUBLIC_LISTENER in envoy.has
+    assert types.MESH_LISTENER in envoy.has
     envoy.change(OTHER, config=bad)
-    assert types.PUBLIC_LISTENER not in envoy.has
+    assert types.MESH_LISTENER not in envoy.has
 
 
 def test_a_path_is_exposed_no_longer_though_the_change_is_refused(envoy: Envoy) -> None:
@@ -147,18 +147,18 @@ def test_a_path_is_exposed_no_longer_though_the_change_is_refused(envoy: Envoy) 
     envoy.refuses = lambda name, resource: name.startswith(types.EXPOSED)
     envoy.change(ALLOW, OTHER, exposed=(health,))
     assert f"{types.EXPOSED}9000" not in envoy.has
-    assert types.PUBLIC_LISTENER in envoy.has
+    assert types.MESH_LISTENER in envoy.has
 
 
 def test_after_a_restart_of_the_agent_a_refusal_cuts_only_what_was_withdrawn_meanwhile(envoy: Envoy) -> None:
-    version = envoy.session._versions[types.LISTENER][types.PUBLIC_LISTENER]
+    version = envoy.session._versions[types.LISTENER][types.MESH_LISTENER]
     for intentions, stays in (((ALLOW, OTHER), True), ((OTHER,), False)):
         again = Envoy(Session("backend-1-sidecar-proxy"))
-        again.has, again.refuses = dict(envoy.has), lambda name, resource: name == types.PUBLIC_LISTENER
+        again.has, again.refuses = dict(envoy.has), lambda name, resource: name == types.MESH_LISTENER
         snapshot = make_snapshot(*intentions, protocol="http2", upstreams=())
         again.session.update(SidecarUpdate(version=1, **msgspec.structs.asdict(snapshot)))
-        brought = {types.PUBLIC_LISTENER: version}
+        brought = {types.MESH_LISTENER: version}
         again.session.request(messages.DeltaRequest(type_url=types.LISTENER, initial_resource_versions=brought))
         again.follow()
         assert again.session.trouble
-        assert (types.PUBLIC_LISTENER in again.has) is stays
+        assert (types.MESH_LISTENER in again.has) is stays

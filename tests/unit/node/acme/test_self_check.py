@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from node.acme import reach
+from node.acme import self_check
 from raftstate.chain.kinds.acme_certificate import HTTP_01, TLS_ALPN_01
 from raftstate.model.acme import AcmeChallenge
 from raftstate.model.sidecar import GatewayListener, ListenerTls
@@ -27,15 +27,15 @@ async def test_a_gateway_is_seen_to_answer_once_it_knows_the_challenge(
     async def loopback(host: str) -> list[str]:
         return ["127.0.0.1"]
 
-    monkeypatch.setattr(reach, "addresses_of", loopback)
+    monkeypatch.setattr(self_check, "addresses_of", loopback)
     name = "HTTP_PORT" if kind == HTTP_01 else "HTTPS_PORT"
     async with Mesh() as mesh, gateway(mesh, secure=kind == TLS_ALPN_01) as edge:
-        monkeypatch.setattr(reach, name, edge.port)
-        assert "no response from shop.example at 127.0.0.1" in await reach.why_unanswered([ASKED], kind)
+        monkeypatch.setattr(self_check, name, edge.port)
+        assert "no response from shop.example at 127.0.0.1" in await self_check.challenge_problems([ASKED], kind)
         tls = ListenerTls() if kind == TLS_ALPN_01 else None
         await edge.serve({}, {}, GatewayListener(tls, challenges=(ASKED,)))
-        assert await reach.why_unanswered([ASKED], kind) == ""
-        assert "not a gateway of this cluster" in await reach.why_unanswered([ASKED, LATER], kind)
+        assert await self_check.challenge_problems([ASKED], kind) == ""
+        assert "not a gateway of this cluster" in await self_check.challenge_problems([ASKED, LATER], kind)
 
 
 async def test_addresses_that_lead_inside_are_not_dialled(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -46,6 +46,6 @@ async def test_addresses_that_lead_inside_are_not_dialled(monkeypatch: pytest.Mo
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.1.1", 0))]
 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", inside, raising=False)
-    monkeypatch.setattr(reach, "HTTP_PORT", port)
-    assert await reach.addresses_of("shop.example") == []
-    assert await reach.why_unanswered([ASKED], HTTP_01) == ""
+    monkeypatch.setattr(self_check, "HTTP_PORT", port)
+    assert await self_check.addresses_of("shop.example") == []
+    assert await self_check.challenge_problems([ASKED], HTTP_01) == ""
