@@ -1,4 +1,4 @@
-"""Configuration entries that manage traffic: their forms, and their compilation into one plan for a service. Pure."""
+"""Configuration entries: their schemas, their validation, and their compilation into discovery chains. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Services whose plans change with configuration entries, and whether they still have one. Pure."""
+"""Finds the services whose plans a change affects, and checks that they still compile. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftstate.model.keyed_changes import with_items
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 Changes = Mapping[tuple[str, str], Mapping[str, Any] | None]
 _CHAIN = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
-"""Kinds that lead the calls to the service of their entry's name."""
+"""The kinds that route calls to the service with the entry's name."""
 
 
 def changed_by(changes: Changes, entries: Entries) -> dict[tuple[str, str], Mapping[str, Any]]:
@@ -27,7 +27,7 @@ def changed_by(changes: Changes, entries: Entries) -> dict[tuple[str, str], Mapp
 
 
 def affected_by(changes: Changes, entries: Entries) -> list[str]:
-    """Return the services, sorted, whose plan may be another after the changes; None: the entry is deleted."""
+    """Return the sorted services whose plans the changes may affect. A value of None deletes the entry."""
     changed = changed_by(changes, entries)
     if any(kind == PROXY_DEFAULTS.name for kind, _ in changes):
         return sorted({of for of_kind, of in changed if of_kind in _CHAIN})
@@ -49,10 +49,10 @@ def affected_by(changes: Changes, entries: Entries) -> list[str]:
 
 
 def problem_together(changes: Changes, entries: Entries, datacenter: str) -> str:
-    """Return why the changes, made at once to these entries, would leave a service that has a plan now without one;
-    empty: they do not. In ``changes`` None stands for an entry that is deleted.
+    """Return why the changes, applied together, would break a plan that compiles now; empty if they would not.
 
-    A service that has no plan now may stay without: it can be mended in several steps.
+    In ``changes``, None deletes an entry. A plan that is already broken may stay broken, so that it can be fixed in
+    several steps.
     """
     after = changed_by(changes, entries)
     for service in affected_by(changes, entries):

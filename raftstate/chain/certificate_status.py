@@ -1,4 +1,4 @@
-"""The status of ``acme-certificate`` entries, in words. Pure."""
+"""The status of ``acme-certificate`` entries, as shown to users. Pure."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ REMEDY = "check that its hosts resolve to the gateways; change the entry to retr
 
 
 class CertificateStatus(msgspec.Struct, frozen=True):
-    """Whether a certificate was issued, and why not."""
+    """Whether a certificate was issued, and if not, why."""
 
     name: str
     shown: bool
-    """Whether clients are shown a valid one."""
+    """Whether a valid certificate is being served."""
     problem: str = ""
-    """Why the next one is not there; empty: nothing is wrong."""
+    """Why the next certificate has not been issued; empty if there is no error."""
     text: str = ""
     """The status as a sentence."""
 
@@ -42,14 +42,16 @@ def certificate_statuses(
 def _status(row: AcmeCertificate, now: float, *, named: bool) -> CertificateStatus:
     shown = bool(row.certificate) and datetime.fromisoformat(row.expires_at).timestamp() > now
     if row.problem and named:
-        again = f"it is tried again at {_minute(row.retry_at)}" if row.retry_at else "the order waits for that"
-        until = f"; the present one ends on {_minute(row.expires_at)}" if shown else ""
+        again = (
+            f"the next attempt is at {_minute(row.retry_at)}" if row.retry_at else "the order is on hold until then"
+        )
+        until = f"; the current certificate expires on {_minute(row.expires_at)}" if shown else ""
         return CertificateStatus(row.name, shown, row.problem, f"{row.problem}; {again}{until}")
     if shown:
-        text = f"it ends on {_minute(row.expires_at)}, and is renewed about {_minute(row.renew_at)}"
+        text = f"it expires on {_minute(row.expires_at)} and will be renewed around {_minute(row.renew_at)}"
         return CertificateStatus(row.name, shown, text=text)
     return CertificateStatus(
-        row.name, shown, text="it is being ordered" if named else "it is ordered once a listener names it"
+        row.name, shown, text="it is being ordered" if named else "it will be ordered once a listener refers to it"
     )
 
 
@@ -67,7 +69,7 @@ def _minute(at: str) -> str:
 
 
 def named_by_listeners(entries: Entries, gateway: str = "", listener: str = "") -> Iterator[str]:
-    """Yield the ``acme-certificate`` entries that a gateway's listener names, or those of all."""
+    """Yield the ``acme-certificate`` entries that one listener refers to or, by default, that any listener does."""
     for (kind, name), entry in entries.items():
         if kind != API_GATEWAY.name or gateway not in ("", name):
             continue

@@ -1,7 +1,7 @@
-"""Validation of configuration entries, by the records of their kinds.
+"""Validation of configuration entries against the schemas of their kinds.
 
-Keys may be written as Consul's API has them (``PathPrefix``) or as its HCL has them (``path_prefix``). A field that
-Consul does not know is refused, as it is most likely misspelt.
+Keys may use the spelling of Consul's API (``PathPrefix``) or of its HCL (``path_prefix``). A field that Consul does
+not have is rejected, because it is most likely misspelled.
 
 Source of the rules: Consul's pages on the configuration entries.
 """
@@ -26,14 +26,14 @@ INTENTIONS = SERVICE_INTENTIONS.name
 
 
 def read_entry(kind: str, name: str, entry: Mapping[str, Any]) -> Any:
-    """Return a stored entry as its form. Raises :class:`BadEntry`."""
+    """Decode a stored entry into its form. Raises :class:`BadEntry`."""
     return converted(entry, KINDS[kind].form, kind, name)
 
 
 def check_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the entry with its keys as Consul's API spells them. Raises :class:`BadEntry`.
+    """Validate an entry, and return it with its keys in the spelling of Consul's API. Raises :class:`BadEntry`.
 
-    Replicas check this much. What a user hands in is checked by `check_new_entry`.
+    This is all that replicas check. User input goes through `check_new_entry`.
     """
     record = KINDS[kind]
     spelt = spell(entry, shape_of(record.form), kind, name)
@@ -42,8 +42,7 @@ def check_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any
 
 
 def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
-    """As `check_entry`, for an entry that a user hands in: it is read as people write it, its expressions compile,
-    and all of it is acted on."""
+    """Like `check_entry`, for user input: coerce values, compile expressions, and reject unsupported settings."""
     if advice := KINDS[kind].refused_names.get(name):
         raise BadEntry(kind, name, "Name", advice)
     given = with_normalized_certificates(kind, given_entry(entry, shape_of(KINDS[kind].form), kind, name))
@@ -56,8 +55,11 @@ def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str,
 
 
 def check_intentions(name: str, entry: Mapping[str, Any]) -> tuple[dict[str, Any], list[tuple[str, Permission]]]:
-    """Return a ``service-intentions`` entry that a user hands in with its keys as Consul's API spells them, and its
-    permissions with their paths, for those to judge who compile them. Raises :class:`BadEntry`."""
+    """Validate a submitted ``service-intentions`` entry. Raises :class:`BadEntry`.
+
+    Returns the entry with its keys in the spelling of Consul's API, and its permissions with their field paths, which
+    the caller compiles and validates.
+    """
     spelt = check_new_entry(INTENTIONS, name, entry)
     form = read_entry(INTENTIONS, name, spelt)
     permissions = [
@@ -76,10 +78,10 @@ def _refuse(kind: str, name: str, problems: Problems) -> None:
 
 
 def _mode(record: Kind, entry: Mapping[str, Any]) -> Problems:
-    """Refuse a mode for intentions where none is read, and one that does not exist."""
+    """Reject an unknown intentions mode, or a mode in a kind that does not support one."""
     if (mode := (entry.get("Meta") or {}).get(MODE_KEY)) is not None:
         if not record.takes_mode:
             takers = [name for name, kind in KINDS.items() if kind.takes_mode]
-            yield f"Meta[{MODE_KEY!r}]", f"it goes into {' or '.join(takers)}"
+            yield f"Meta[{MODE_KEY!r}]", f"can only be set in {' or '.join(takers)}"
         elif mode not in MODES:
-            yield f"Meta[{MODE_KEY!r}]", f"{str(mode)[:80]!r} is none of {', '.join(MODES)}"
+            yield f"Meta[{MODE_KEY!r}]", f"{str(mode)[:80]!r} is not one of {', '.join(MODES)}"

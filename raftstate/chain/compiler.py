@@ -1,11 +1,13 @@
-"""Compiler of configuration entries into the plan of one service. Pure: it looks entries up by a given function.
+"""Compiles configuration entries into the plan (discovery chain) of one service. Pure.
 
-A route or a split names a service and perhaps a subset. With a subset it leads to that service's resolver; without,
-to its splitter if there is one. A service's own splitter leads to its own resolver. A resolver may redirect to
-another service, and has a default subset.
+A route or split names a service and optionally a subset. With a subset it points to that service's resolver; without,
+to its splitter if it has one. A splitter that names its own service points to that service's resolver. A resolver may
+redirect to another service, and may have a default subset.
 
-Two things differ from Consul: a splitter may stand before a ``tcp`` service (a connection is what is split), and one
-datacenter is all there is.
+Two things differ from Consul: a ``tcp`` service may have a splitter, which splits connections, and there is only one
+datacenter.
+
+The state machine stores this module's error messages: see `raftstate.state.refusal` before changing one.
 """
 
 from __future__ import annotations
@@ -36,9 +38,9 @@ from raftstate.model.plan import Balancing, HashPolicy, HeaderChange, Match, Pla
 from raftstate.model.sidecar import settings_of
 
 Lookup = Callable[[str, str], Mapping[str, Any] | Form | None]
-"""(kind, name) -> the entry, perhaps as its form, or None."""
+"""(kind, name) -> the entry, as a mapping or a form, or None."""
 SPLITS_MAX = 1024
-"""Of one splitter with those that it leads to."""
+"""The limit for one splitter, including those nested in it."""
 NODES_MAX = 4096
 NESTING_MAX = 64
 """Levels of splitters in a plan that is compiled with a budget."""
@@ -51,7 +53,7 @@ class OverBudget(Exception):
 
 
 class Budget:
-    """Counts the steps of compilations: splits and redirects that are followed, and headers that are merged."""
+    """Limits compilation steps: splits and redirects followed, and headers merged."""
 
     def __init__(self, steps: int) -> None:
         self.left = steps
@@ -66,7 +68,7 @@ class Budget:
 def compile_plan(
     service: str, lookup: Lookup, datacenter: str, *, at_gateway: bool = False, budget: Budget | None = None
 ) -> Plan:
-    """Return the plan of calls to ``service``. Raises :class:`BadEntry`, which names entry and field at fault.
+    """Compile the plan of ``service``. Raises :class:`BadEntry`, which names the entry and field at fault.
 
     ``at_gateway``: the plan is for a gateway, which serves several protocols on one port. With a ``budget`` it may
     raise :class:`OverBudget`.
@@ -168,7 +170,7 @@ class _Compiler:
     # Splitter
 
     def _entrance(self, service: str, subset: str, kind: str, name: str, at: str) -> str:
-        """Return the node to which a reference leads; what refers stands at ``kind``, ``name`` and ``at``."""
+        """Return the start node of a service or subset. ``kind``, ``name`` and ``at`` locate the reference."""
         if not subset and self._entry(SPLITTER, service) is not None:
             return self._splitter(service)
         return self._resolver(service, subset, kind, name, at)
@@ -239,7 +241,7 @@ class _Compiler:
     def _target(
         self, service: str, subset: str, kind: str, name: str, at: str
     ) -> tuple[Target, ResolverEntry | None]:
-        """Follow redirects and default subsets from a reference to the instances it means."""
+        """Resolve a reference to its target, following redirects and default subsets."""
         way = {service: None}
         self._spend(1)
         entry: ResolverEntry | None = self._entry(RESOLVER, service)
@@ -247,7 +249,7 @@ class _Compiler:
             self._here(redirect.datacenter, service, "Redirect.Datacenter")
             to = redirect.service or service
             if to == service and redirect.service_subset in ("", subset):
-                break  # it leads to where the reference leads anyway
+                break  # the redirect points to the same target
             subset = redirect.service_subset
             kind, name, at = RESOLVER, service, "Redirect"
             if to == service:
@@ -283,7 +285,7 @@ class _Compiler:
 
     def _same_protocol(self, service: str, kind: str, name: str, at: str) -> None:
         own, its = self._protocol or "tcp", self._protocol_of(service) or "tcp"
-        if own != its and not self._at_gateway:  # which serves several protocols at one port
+        if own != its and not self._at_gateway:  # a gateway serves several protocols on one port
             raise BadEntry(
                 kind,
                 name,
@@ -308,7 +310,7 @@ class _Compiler:
         for where, part in references:
             self._here(part.datacenter, target.service, f"{where}.Datacenter")
             service = part.service or target.service
-            # Who names the service itself means the same subset of it, which is no other place.
+            # A failover to the service itself keeps the current subset, so it adds no target.
             subset = part.service_subset or (target.subset if service == target.service else "")
             to, _ = self._target(service, subset, RESOLVER, target.service, where)
             if to.id != target.id:
@@ -349,7 +351,7 @@ def _balancing(one: LoadBalancer | None, locality: dict[str, Any] | None) -> Bal
 
 
 def merged(first: HeaderChange, then: HeaderChange | None) -> HeaderChange:
-    """Return one change that does what the two do, one after the other, where they name different headers."""
+    """Merge two consecutive changes into one. This is exact if they name different headers."""
     if then is None:
         return first
     if not first:

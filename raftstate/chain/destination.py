@@ -1,4 +1,4 @@
-"""``Destination`` of ``service-defaults``: where a service outside of the mesh is, without a registration. Pure."""
+"""``Destination`` in ``service-defaults``: the address of an external service that is not registered. Pure."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ ADDRESSES_MAX = 64
 
 
 class Destination(msgspec.Struct, frozen=True):
-    """Addresses and names, and the port of all of them."""
+    """IP addresses and hostnames, and the port that they share."""
 
     addresses: tuple[str, ...]
     port: int
 
     @property
     def has_choice(self) -> bool:
-        """Whether it stands for several hosts, of which callers may mean a certain one."""
+        """Whether it covers several hostnames, so that a caller may want a specific one."""
         hosts = [one for one in self.addresses if not is_ip(one)]
         return len(hosts) > 1 or any(one.startswith("*.") for one in hosts)
 
 
 class BadDestination(ValueError):
-    """A destination cannot be used; ``field`` says which part of it."""
+    """A destination is invalid; ``field`` names the invalid part."""
 
     def __init__(self, field: str, text: str) -> None:
         super().__init__(text)
@@ -37,8 +37,10 @@ class BadDestination(ValueError):
 
 
 def destination(entry: Mapping[str, Any] | None) -> Destination | None:
-    """Return what a ``service-defaults`` entry says, however its keys are written; None if it names no place. Raises
-    :class:`BadDestination`."""
+    """Return the destination of a ``service-defaults`` entry, or None. Raises :class:`BadDestination`.
+
+    Keys may use any supported spelling.
+    """
     given = entry.get("Destination") if entry else None
     if isinstance(given, list) and len(given) == 1:
         given = given[0]  # HCL as JSON writes a block as a list of one
@@ -48,32 +50,34 @@ def destination(entry: Mapping[str, Any] | None) -> Destination | None:
         raise BadDestination("", "expected Addresses and Port")
     fields = {str(key).replace("_", "").lower(): value for key, value in given.items()}
     if unknown := fields.keys() - {"addresses", "port"}:
-        raise BadDestination(min(unknown), "there is no such field; known: Addresses, Port")
+        raise BadDestination(min(unknown), "unknown field; known: Addresses, Port")
     addresses, port = fields.get("addresses") or (), fields.get("port") or 0
     if not addresses and not port:
         return None
     listed = tuple(str(one).strip() for one in ([addresses] if isinstance(addresses, str) else addresses))
     if not listed:
-        raise BadDestination("Addresses", "must name an address or a host, such as db.example.com")
+        raise BadDestination("Addresses", "must contain an IP address or hostname, such as db.example.com")
     if len(listed) > ADDRESSES_MAX:
-        raise BadDestination("Addresses", f"has {len(listed)} items; the most is {ADDRESSES_MAX}")
+        raise BadDestination("Addresses", f"has {len(listed)} items; the maximum is {ADDRESSES_MAX}")
     for number, one in enumerate(listed):
         if not is_ip(one) and (not _HOST.fullmatch(one) or len(one) > 253 or one.replace(".", "").isdigit()):
             raise BadDestination(
                 f"Addresses[{number}]",
-                f"{one[:80]!r} is neither an address nor a host name: leave out scheme, port and path",
+                f"{one[:80]!r} is not an IP address or hostname: omit the scheme, port and path",
             )
     try:
         number = int(port)
     except (TypeError, ValueError):
         number = 0
     if not 0 < number < 65536:
-        raise BadDestination("Port", f"{port!r} is no port: give one from 1 to 65535, which all Addresses have")
+        raise BadDestination(
+            "Port", f"{port!r} is not a valid port: set one from 1 to 65535, which applies to all Addresses"
+        )
     return Destination(listed, number)
 
 
 def place_of(entry: Mapping[str, Any] | None) -> Destination | None:
-    """As :func:`destination`, for a stored entry: one that cannot be used names no place."""
+    """Like :func:`destination`, for a stored entry: return None if it is invalid."""
     try:
         return destination(entry)
     except BadDestination:

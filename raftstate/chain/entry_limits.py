@@ -69,7 +69,7 @@ def too_costly_to_compile(entry: Entry) -> bool:
 
 
 def _at(value: Any, *path: str) -> list[Any]:
-    """Return the values at a path; a list stands for its items, ``*`` for every key."""
+    """Return the values at a path. Lists are flattened, and ``*`` matches every key."""
     found = [value]
     for key in path:
         maps = [one for one in found if isinstance(one, Mapping)]
@@ -161,7 +161,7 @@ def _certified_chars(entry: Entry) -> int:
 
 
 def _wildcard_bytes(*path: str) -> Callable[[Entry], int]:
-    """Return the measure of the settings of ``*``, which each service that it stands for gets a copy of."""
+    """Return a measure of the settings of ``*``, which are copied to every matching service."""
     return lambda entry: sum(
         _bytes(one) for one in _at(entry, *path) if isinstance(one, Mapping) and one.get("Name") == "*"
     )

@@ -1,4 +1,4 @@
-"""``Expose`` of service-defaults and proxy-defaults: the paths that sidecars serve without mutual TLS. Pure."""
+"""``Expose`` in service-defaults and proxy-defaults: the paths that sidecars serve without mTLS. Pure."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def exposed_by(entry: Mapping[str, Any] | None) -> Expose:
 
 
 def exposed_problems(entry: Mapping[str, Any]) -> Problems:
-    """Refuse what cannot be exposed."""
+    """Validate the ``Expose`` field of an entry."""
     try:
         problem = exposed_by(entry).problem()
     except BadEntry as error:

@@ -1,4 +1,4 @@
-"""What the forms of all configuration entries have in common, and how what is wrong with one is told."""
+"""Base classes and validation helpers for the forms (schemas) of configuration entries."""
 
 from __future__ import annotations
 
@@ -14,16 +14,17 @@ from raftstate.model.wire import Wire
 
 T = TypeVar("T")
 ITEMS_MAX = 512
-"""Routes, splits, subsets and failover targets of one entry."""
+"""The maximum number of routes, splits, subsets or failover targets in one entry."""
 Duration = str | int | float
 Problems = Iterator[tuple[str, str]]
-"""(path of a field, what is wrong with it)"""
+"""(field path, error message)"""
 Unserved = Mapping[str, tuple[str, tuple[str, ...]]]
-"""By field: why it can't be had, and the words that are taken: they ask for nothing, or something acts on them."""
+"""By field: why it is unsupported, and the values that are accepted anyway because they are neutral or implemented.
+"""
 
 
 class BadEntry(ValueError):
-    """An entry cannot be used. ``field`` is the path to what is wrong."""
+    """An entry is invalid. ``field`` is the path of the invalid field."""
 
     def __init__(self, kind: str, name: str, field: str, text: str) -> None:
         super().__init__(f"{kind} {name!r}: {field}: {text}" if field else f"{kind} {name!r}: {text}")
@@ -31,26 +32,27 @@ class BadEntry(ValueError):
 
 
 class Part(Wire, frozen=True):
-    """A part of an entry, which says what is wrong with itself. Paths begin at the part; empty: all of it."""
+    """A part of an entry that validates itself. Field paths are relative to it; an empty one means the whole part."""
 
     fields_unserved: ClassVar[Unserved] = {}
-    """Refused only where a user hands them in: fields that ask for what nothing here does. Neutral values are taken,
-    since clients send whole entries."""
+    """Unsupported fields, rejected only in user input. Neutral values are accepted, because clients send whole
+    entries.
+    """
 
     needed: ClassVar[tuple[str, ...]] = ()
-    """Texts that must not be empty."""
+    """String fields that must not be empty."""
 
     def problems(self) -> Problems:
-        """Yield what else replicas refuse as well. It must be nothing that an older version has taken."""
+        """Yield errors that replicas reject too. They must not reject anything that an older release accepted."""
         return iter(())
 
     def unserved(self) -> Problems:
-        """Yield what else is refused only where a user hands it in, such as expressions that do not compile."""
+        """Yield errors that are rejected only in user input, such as expressions that do not compile."""
         return iter(())
 
 
 class Form(Part, frozen=True):
-    """What every entry and many of its parts have; only the default is taken."""
+    """Fields that every entry and many parts have. Only the default value is accepted."""
 
     namespace: str = ""
     partition: str = ""
@@ -63,10 +65,10 @@ class Entry(Form, frozen=True):
 
 
 class StatusEntry(Entry, frozen=True):
-    """An entry that is shown with its status."""
+    """An entry that is returned with its status."""
 
     status: dict[str, Any] | None = None
-    """Taken from clients that send a whole entry back; what is shown is found out when the entry is read."""
+    """Accepted and discarded, for clients that write back what they read. The status is computed on each read."""
 
 
 shape_of: Callable[[Any], shape.Type] = cache(shape.type_info)
@@ -74,7 +76,7 @@ shape_of: Callable[[Any], shape.Type] = cache(shape.type_info)
 
 
 def converted(value: Any, form: type[T], kind: str, name: str) -> T:
-    """Return what an entry has as its form. Raises :class:`BadEntry`, which names the field."""
+    """Convert a value to its form. Raises :class:`BadEntry`, which names the field."""
     try:
         return msgspec.convert(value, form)
     except msgspec.ValidationError as error:
@@ -83,7 +85,7 @@ def converted(value: Any, form: type[T], kind: str, name: str) -> T:
 
 
 def repeated(values: Iterable[Any]) -> Iterator[int]:
-    """Yield the places of values that came before."""
+    """Yield the indexes of duplicate values."""
     seen = set()
     for place, value in enumerate(values):
         if value in seen:
@@ -92,13 +94,13 @@ def repeated(values: Iterable[Any]) -> Iterator[int]:
 
 
 def count(items: Any, field: str) -> Problems:
-    """Refuse too many items."""
+    """Reject too many items."""
     if items is not None and len(items) > ITEMS_MAX:
-        yield field, f"has {len(items)} items; the most is {ITEMS_MAX}"
+        yield field, f"has {len(items)} items; the maximum is {ITEMS_MAX}"
 
 
 def duration(value: Duration, field: str) -> Problems:
-    """Refuse what is no duration of up to a year."""
+    """Reject anything but a duration of up to a year."""
     try:
         seconds = parse_duration_s(value)
     except ValueError as error:

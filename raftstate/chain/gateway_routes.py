@@ -31,7 +31,7 @@ class AttachedRoutes:
         self._by_protocol: dict[str, dict[str, dict[str, Any]]] = {}
 
     def at(self, listener: Listener) -> list[tuple[str, Any]]:
-        """Return the routes of a listener with their names, sorted by these."""
+        """Return the routes of a listener with their names, sorted by name."""
         if listener.protocol not in self._by_protocol:
             self._by_protocol[listener.protocol] = self._by_section(listener.protocol)
         sections = self._by_protocol[listener.protocol]
@@ -49,8 +49,7 @@ class AttachedRoutes:
 
 
 def hosts_of(listener: str, route: Iterable[str]) -> list[str]:
-    """Return the hostnames for which a route takes a listener's requests; ``*``: all. Empty: they have none in
-    common."""
+    """Return the hostnames that a listener and a route have in common; ``*`` means all."""
     own = listener or "*"
     names = set(route) or {"*"}
     if own == "*":

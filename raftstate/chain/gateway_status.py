@@ -1,4 +1,4 @@
-"""What is bound to gateways, and what is wrong with it: the ``Status`` of their entries and routes. Pure."""
+"""The ``Status`` of gateways and routes: which routes are bound, and any errors. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ KINDS_WITH_STATUS = (API_GATEWAY.name, HTTP_ROUTE.name, TCP_ROUTE.name)
 
 
 def status(kind: str, name: str, entries: Entries, troubles: Iterable[str] = ()) -> dict[str, Any]:
-    """Return the ``Status`` of an entry, in Consul's form. ``troubles``: what running gateways of the name report."""
+    """Return the ``Status`` of an entry in Consul's format. ``troubles``: errors that the running gateways report."""
     entry = entries[kind, name]
     if kind == API_GATEWAY.name:
         conditions = [*_of_gateway(name, msgspec.convert(entry, GatewayEntry), entries)]
@@ -43,19 +43,21 @@ def _condition(type: str, problem: str, reason: str, message: str, resource: Map
 
 
 def _trouble(name: str, text: str) -> dict[str, Any]:
-    """Return a condition that holds while a gateway has a problem, such as a certificate that it can't read."""
+    """Return the condition for an error that a gateway reports, such as an unreadable certificate."""
     resource = {"Kind": API_GATEWAY.name, "Name": name}
     return {"Type": "Trouble", "Status": "True", "Reason": "Reported", "Message": text, "Resource": resource}
 
 
 def _of_gateway(name: str, form: GatewayEntry, entries: Entries) -> Iterator[dict[str, Any]]:
     gateway = {"Kind": API_GATEWAY.name, "Name": name}
-    problem, text = ("", "the gateway has listeners") if form.listeners else ("NoListeners", "it has no Listeners")
+    problem, text = (
+        ("", "the gateway has listeners") if form.listeners else ("NoListeners", "the gateway has no Listeners")
+    )
     yield _condition("Accepted", problem, "Accepted", text, gateway)
     for listener in form.listeners:
         named = listener.tls.certificates if listener.tls is not None else ()
         missing = [f"{one.kind} {one.name}" for one in named if (one.kind, one.name) not in entries]
-        text = f"there is no {', no '.join(missing)}" if missing else "all certificates are there"
+        text = f"there is no {', no '.join(missing)}" if missing else "all referenced certificates exist"
         problem = "InvalidCertificateRef" if missing else ""
         where = {**gateway, "SectionName": listener.name}
         yield _condition("ResolvedRefs", problem, "ResolvedRefs", text, where)
@@ -76,10 +78,13 @@ def _bound(kind: str, parent: Parent, hosts: Iterable[str], entries: Entries) ->
         return _condition("Bound", "ListenerNotFound", "", text, where)
     fitting = [one for one in named if ROUTES[one.protocol].name == kind]
     if not fitting:
-        text = f"the listener speaks {named[0].protocol}: it takes a {ROUTES[named[0].protocol].name}"
+        text = (
+            f"the listener's protocol is {named[0].protocol}, so it accepts only {ROUTES[named[0].protocol].name} "
+            "entries"
+        )
         return _condition("Bound", "UnsupportedProtocol", "", text, where)
     if kind == HTTP_ROUTE.name and not any(hosts_of(name, hosts) for name in {one.hostname for one in fitting}):
-        text = f"the route's Hostnames and the listener's, {fitting[0].hostname}, have nothing in common"
+        text = f"none of the route's Hostnames matches the listener's Hostname, {fitting[0].hostname}"
         return _condition("Bound", "NoMatchingListenerHostname", "", text, where)
     return _condition("Bound", "", "Bound", "the route is bound", where)
 
@@ -87,8 +92,10 @@ def _bound(kind: str, parent: Parent, hosts: Iterable[str], entries: Entries) ->
 def services_behind(
     gateway: str, entries: Entries, all_of_them: Iterable[str] = ()
 ) -> Iterator[tuple[str, Listener, list[str]]]:
-    """Yield the services that a gateway leads to, each with the listener and the host names. ``all_of_them``: those
-    that ``*`` stands for."""
+    """Yield the services that a gateway routes to, each with its listener and hostnames.
+
+    ``all_of_them``: the services that ``*`` matches.
+    """
     entry = entries.get((API_GATEWAY.name, gateway))
     if entry is None and (older := entries.get((INGRESS, gateway))) is not None:
         yield from services_behind_ingress(older, lambda *key: entries.get(key), lambda: all_of_them)

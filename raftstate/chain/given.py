@@ -1,9 +1,9 @@
-"""Configuration entries as users write them, made into the form that is stored. Pure.
+"""Coerces configuration entries from user input into the form that is stored. Pure.
 
-Templates and Terraform write numbers and truth values in quotes, and people blanks around a name. Consul's entries
-take both, and a single value for a list of one. Replicas do not read entries this way: what is stored has its types.
+Templates and Terraform quote numbers and booleans, and people leave whitespace around names. Consul accepts both, as
+well as a single value in place of a list. Replicas never coerce: stored entries already have the right types.
 
-Source: mapstructure's ``WeaklyTypedInput``, with which Consul's ``structs.DecodeConfigEntry`` reads.
+Source: mapstructure's ``WeaklyTypedInput``, which Consul's ``structs.DecodeConfigEntry`` uses.
 """
 
 from __future__ import annotations
@@ -30,12 +30,13 @@ _NAMES = frozenset(
         "ServiceSubset", "Source", "TemplateName",
     )
 )  # fmt: skip
-"""Fields around whose texts blanks mean nothing."""
+"""Fields whose values are stripped of surrounding whitespace."""
 
 
 def given_entry(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> dict[str, Any]:
-    """Return an entry with its keys as Consul's API spells them, and its values in their types where they have a
-    reading in them. Raises :class:`BadEntry`."""
+    """Return an entry with normalized keys, and values coerced to their types where possible. Raises
+    :class:`BadEntry`.
+    """
     try:
         typed = _typed(spell(entry, form, kind, name), form, "")
     except _Unclear as error:
@@ -45,7 +46,7 @@ def given_entry(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str
 
 
 class _Unclear(ValueError):
-    """A value may mean several things."""
+    """A value is ambiguous."""
 
     def __init__(self, field: str, text: str) -> None:
         super().__init__(text)
@@ -74,7 +75,7 @@ def _typed(value: Any, form: shape.Type, at: str) -> Any:
 
 
 def _takes_null(form: shape.Type) -> bool:
-    """Whether null is a value of a field; else it says what leaving the field out says, as Go's clients write it."""
+    """Whether a field is nullable. If it is not, null means that it is omitted, which is how Go clients write it."""
     return isinstance(form, shape.NoneType | shape.AnyType) or (
         isinstance(form, shape.UnionType) and any(isinstance(one, shape.NoneType) for one in form.types)
     )
@@ -87,7 +88,7 @@ def _name(field: str, value: Any) -> Any:
 
 
 def _single(value: Any, form: shape.Type) -> Any:
-    """Return a text, number or truth value as ``form``; one without such a reading stays as it is, and is refused."""
+    """Coerce a scalar to ``form``. One that cannot be coerced is left unchanged, for validation to reject."""
     text = value.strip() if isinstance(value, str) else None
     if isinstance(form, shape.StrType) and isinstance(value, int | float):
         return ("1" if value else "0") if isinstance(value, bool) else format(Decimal(repr(value)), "f")
@@ -104,8 +105,7 @@ def _single(value: Any, form: shape.Type) -> Any:
 
 
 def _duration(value: Any, at: str) -> Any:
-    """Return a duration that is given as a number in the form of a text. All fields that may be either are
-    durations."""
+    """Convert a numeric duration to a string. Every field that may be either a number or a string is a duration."""
     if isinstance(value, bool) or not isinstance(value, int | float):
         return value
     try:

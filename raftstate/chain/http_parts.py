@@ -1,4 +1,4 @@
-"""Checks of what configuration entries say of HTTP messages: header changes, methods, regular expressions."""
+"""Validation of the HTTP settings in configuration entries: matches, header changes, retries and redirects."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ _FRAMING = frozenset(
         "proxy-connection", "expect", "x-forwarded-client-cert",
     )
 )  # fmt: skip
-"""Headers that no entry may change: they frame messages, or say who calls."""
+"""Headers that no entry may change, because they control message framing or identify the caller."""
 _VARIABLE = re.compile(r"%[A-Z_]+(?:\([^)]*\))?(?::[0-9]+)?%")
-_NO_VARIABLES = "there are no variables here, it would be sent as it is written"
+_NO_VARIABLES = "header variables are not supported, and this one would be sent literally"
 
 
 def warn_of_repeated_methods(methods: Iterable[str]) -> None:
@@ -46,21 +46,21 @@ def warn_of_repeated_methods(methods: Iterable[str]) -> None:
 
 
 def header_changes(change: HeaderChange) -> Problems:
-    """Refuse changes of headers that would break a message."""
+    """Reject header changes that would corrupt a message."""
     for field, names in (("Add", change.add), ("Set", change.set), ("Remove", change.remove)):
         for name in names:
             if not TOKEN.fullmatch(name):
-                yield field, f"{name[:80]!r} is no header name"
+                yield field, f"{name[:80]!r} is not a valid header name"
             if name.lower().replace("_", "-") in _FRAMING:
-                yield field, f"{name!r} can't be changed: it frames the message or says who calls"
+                yield field, f"{name!r} cannot be changed: it controls message framing or identifies the caller"
     for field, pairs in (("Add", change.add), ("Set", change.set)):
         for name, value in pairs.items():
             if _UNSAFE_VALUE.search(value) or len(value) > 4096:
-                yield field, f"the value of {name!r} holds a control character or is too long"
+                yield field, f"the value of {name!r} contains a control character or is too long"
 
 
 def variables(change: HeaderChange) -> Problems:
-    """Refuse header values in which Envoy would put something in place of a variable."""
+    """Reject header values that contain Envoy variables."""
     for field, pairs in (("Add", change.add), ("Set", change.set)):
         for name, value in pairs.items():
             if found := _VARIABLE.search(value):
@@ -68,7 +68,7 @@ def variables(change: HeaderChange) -> Problems:
 
 
 def match_problems(http: Match) -> Problems:
-    """Refuse conditions on requests that contradict each other or name nothing."""
+    """Reject contradictory or incomplete request conditions."""
     paths = [
         field
         for field, value in (
@@ -84,12 +84,12 @@ def match_problems(http: Match) -> Problems:
     for number, header in enumerate(http.header):
         yield from _condition(header, f"Header[{number}]", "prefix", "suffix", "contains")
         if header.ignore_case and (header.present or header.regex):
-            yield f"Header[{number}].IgnoreCase", "goes with exact, prefix, suffix or contains only"
+            yield f"Header[{number}].IgnoreCase", "applies only to exact, prefix, suffix and contains"
     for number, query in enumerate(http.query_param):
         yield from _condition(query, f"QueryParam[{number}]")
     for number, method in enumerate(http.methods):
         if method.upper() not in METHODS:
-            yield f"Methods[{number}]", f"{method!r} is no HTTP method"
+            yield f"Methods[{number}]", f"{method!r} is not an HTTP method"
 
 
 def _condition(one: HeaderMatch | QueryCondition, at: str, *further: str) -> Problems:
@@ -112,46 +112,46 @@ def unserved_match(http: Match) -> Problems:
 
 
 def retries(part: Any) -> Problems:
-    """Refuse retries that there are not: how many, after what, and after which status codes."""
+    """Validate the retry count, conditions and status codes."""
     if not 0 <= part.num_retries <= 100:
         yield "NumRetries", f"{part.num_retries} is not between 0 and 100"
     for place, word in enumerate(part.retry_on):
         if word not in RETRY_ON:
-            yield f"RetryOn[{place}]", f"{word!r} is none of {', '.join(sorted(RETRY_ON))}"
+            yield f"RetryOn[{place}]", f"{word!r} is not one of {', '.join(sorted(RETRY_ON))}"
     for place, code in enumerate(part.retry_on_status_codes):
         if not 200 <= code <= 599:
-            yield f"RetryOnStatusCodes[{place}]", f"{code} is no status code"
+            yield f"RetryOnStatusCodes[{place}]", f"{code} is not a valid status code"
 
 
 def unserved_retries(part: Any) -> Problems:
-    """Refuse reasons for a retry that never come up here."""
+    """Reject retry conditions that can never occur in Lictor."""
     for place, word in enumerate(part.retry_on):
         if word in _UNSERVED_RETRIES:
-            yield f"RetryOn[{place}]", f"{word!r}: there is no rate limiter here"
+            yield f"RetryOn[{place}]", f"{word!r} is not supported: Lictor does not use Envoy's rate limit service"
 
 
 def rewritten_path(path: str, field: str) -> Problems:
-    """Refuse what can't take the place of a path."""
+    """Validate the replacement path of a rewrite."""
     if path and (not path.startswith("/") or _UNSAFE_PATH.search(path)):
-        yield field, f"{path!r} is no path: it begins with '/', without blanks, ? and #"
+        yield field, f"{path!r} is not a valid path: it must begin with '/' and contain no spaces, ? or #"
 
 
 def redirect_problems(to: Redirect) -> Problems:
-    """Refuse a redirect to nowhere."""
+    """Validate a redirect."""
     if not (to.scheme or to.hostname or to.port):
-        yield "", "must say a Scheme, a Hostname or a Port"
+        yield "", "must set Scheme, Hostname or Port"
     if to.scheme not in ("", "http", "https"):
         yield "Scheme", f"{to.scheme!r} is neither http nor https"
     if (to.hostname and not HOSTNAME.fullmatch(to.hostname)) or to.hostname.startswith("*"):
-        yield "Hostname", f"{to.hostname!r} is no host name"
+        yield "Hostname", f"{to.hostname!r} is not a valid hostname"
     if not 0 <= to.port < 65536:
-        yield "Port", f"{to.port} is no port"
+        yield "Port", f"{to.port} is not a valid port"
     if to.status_code not in REDIRECTS:
-        yield "StatusCode", f"{to.status_code} is none of {', '.join(map(str, REDIRECTS[1:]))}"
+        yield "StatusCode", f"{to.status_code} is not one of {', '.join(map(str, REDIRECTS[1:]))}"
 
 
 def regex_problem(pattern: str) -> str:
-    """Return why RE2 does not take a pattern, or ``""``."""
+    """Return why RE2 rejects a pattern, or ``""``."""
     try:
         compiled(pattern)
     except ValueError as error:

@@ -1,6 +1,6 @@
-"""``ingress-gateway`` entries as the ``api-gateway`` and the routes that say the same. Pure.
+"""Translates ``ingress-gateway`` entries into the equivalent ``api-gateway`` and routes. Pure.
 
-Gateways and their processes see only the translation. The listeners have their ports as names.
+Gateways see only the translation. Each listener is named after its port.
 """
 
 from __future__ import annotations
@@ -31,17 +31,20 @@ Services = Callable[[], Iterable[str]]
 Lookup = Callable[[str, str], Entry | None]
 
 CONSUL_DOMAIN = "consul"
-"""The DNS domain that every mesh has, whatever else it is called."""
+"""The DNS domain that every mesh serves, in addition to any configured one."""
 
 
 def host_of(service: str) -> str:
-    """Return the host name by which a service is reached that has none of its own; its domain is any."""
+    """Return the default hostname of a service, which matches in any domain."""
     return f"{service}.ingress.*"
 
 
 def listeners_of(gateway: str, entry: Entry) -> dict[str, Any]:
-    """Return the ``api-gateway`` of an ``ingress-gateway``. Listeners with TLS name the entry itself as their
-    certificate: it is the one that the mesh's authority gives the gateway."""
+    """Return the ``api-gateway`` equivalent of an ``ingress-gateway``.
+
+    TLS listeners refer to the entry itself as their certificate, meaning the one that the mesh CA issues to the
+    gateway.
+    """
     form = msgspec.convert(entry, IngressEntry)
     return {"Listeners": [_listener(gateway, form, one) for one in form.listeners]}
 
@@ -70,7 +73,7 @@ def certified_hosts(entry: Entry) -> tuple[str, ...] | None:
 
 
 def ingress_names(domain: str, datacenter: str) -> tuple[str, str]:
-    """Return the patterns of the names that services without ``Hosts`` have in a DNS domain."""
+    """Return the wildcards that cover the default hostnames of services in a DNS domain."""
     return f"*.ingress.{domain}", f"*.ingress.{datacenter}.{domain}"
 
 
@@ -80,7 +83,7 @@ def is_plain(one: IngressListener) -> bool:
 
 
 def translated(gateway: str, entry: Entry, lookup: Lookup, services: Services) -> dict[tuple[str, str], Entry]:
-    """Return all entries that an ``ingress-gateway`` stands for, by kind and name."""
+    """Return all entries that an ``ingress-gateway`` translates to, by kind and name."""
     made: dict[tuple[str, str], Entry] = {(API_GATEWAY.name, gateway): listeners_of(gateway, entry)}
     for listener in msgspec.convert(entry, IngressEntry).listeners:
         parents = [{"Kind": API_GATEWAY.name, "Name": gateway, "SectionName": str(listener.port)}]
@@ -98,7 +101,7 @@ def translated(gateway: str, entry: Entry, lookup: Lookup, services: Services) -
 
 
 def exposed(listener: IngressListener, lookup: Lookup, services: Services) -> Iterator[IngressService]:
-    """Yield the services behind a listener. ``*`` stands for those that have the listener's own protocol.
+    """Yield the services behind a listener. ``*`` matches those that have the listener's protocol.
 
     Source: ``checkProtocolMatch`` in Consul's state store.
     """
@@ -113,7 +116,7 @@ def exposed(listener: IngressListener, lookup: Lookup, services: Services) -> It
 
 
 def _speaking(protocol: str, names: Iterable[str], lookup: Lookup) -> list[str]:
-    """Return those of the services, sorted, to which the defaults give this protocol."""
+    """Return the sorted services whose defaults specify this protocol."""
     everyone = settings_of((lookup(PROXY_DEFAULTS.name, "global") or {}).get("Config")).get("protocol")
     return [
         name
@@ -133,7 +136,7 @@ def services_behind_ingress(
 
 
 def ports_to_all(entry: Entry) -> list[int]:
-    """Return the ports of the listeners of an ``ingress-gateway`` that lead to ``*``."""
+    """Return the ports of the ``ingress-gateway`` listeners that route to ``*``."""
     form = msgspec.convert(entry, IngressEntry)
     return [one.port for one in form.listeners if any(service.name == ALL for service in one.services)]
 

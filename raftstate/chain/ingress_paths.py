@@ -1,4 +1,4 @@
-"""The ways by which clients outside of the mesh reach services: gateway, listener and route. Pure."""
+"""The ingress paths through which external clients reach services: gateway, listener and route. Pure."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from raftstate.chain.kinds.tcp_route import TcpRouteEntry
 from raftstate.model.wire import Wire
 
 MISSING_MAX = 16
-"""Missing certificates that a way names."""
+"""The maximum number of missing certificates listed for one path."""
 WAYS_MAX = 1000
-"""Combinations that are listed for one route or rule."""
+"""The maximum number of combinations listed for one route or rule."""
 
 
 class IngressPath(Wire, frozen=True):
-    """One way in: requests that a listener takes, and the service to which a route leads them."""
+    """One ingress path: the requests that a listener accepts, and the service that a route sends them to."""
 
     gateway: str
     listener: str
@@ -29,17 +29,17 @@ class IngressPath(Wire, frozen=True):
     protocol: str
     """``http``, ``https``, ``tcp``, or ``tls`` in front of TCP."""
     service: str
-    """What the route names. Its own entries may lead on."""
+    """The service that the route names. Its own entries may route the request further."""
     route: str
     """The entry, such as ``http-route shop``."""
     host: str = ""
     """Empty: any."""
     path: str = ""
-    """``/x`` for that alone, ``/x*`` for all below it, ``~PATTERN``; empty for TCP."""
+    """``/x`` for an exact match, ``/x*`` for a prefix, ``~PATTERN`` for a regex; empty for TCP."""
     only: str = ""
-    """What else requests must have: a method, headers, parameters."""
+    """Further conditions on requests: a method, headers or query parameters."""
     missing: tuple[str, ...] = ()
-    """Certificates that the listener names and that there are not."""
+    """Certificates that the listener refers to but that do not exist."""
 
 
 def gateways(entries: Entries) -> list[str]:
@@ -50,8 +50,10 @@ def gateways(entries: Entries) -> list[str]:
 def ingress_paths(
     entries: Entries, services: Callable[[], Iterable[str]], to: Container[str] | None = None
 ) -> Iterator[IngressPath]:
-    """Yield the ways in by all gateways. ``services``: those of the mesh, for gateways that lead to all of them.
-    ``to``: only the ways to these services."""
+    """Yield the ingress paths of all gateways.
+
+    ``services``: those of the mesh, for wildcard listeners. ``to``: yield only the paths to these services.
+    """
     for gateway in gateways(entries):
         own, of = entries, ""
         if (API_GATEWAY.name, gateway) not in entries:
@@ -88,8 +90,9 @@ def _of_listener(
 def _of_http(
     way: IngressPath, route: HttpRouteEntry, hosts: Sequence[str], to: Container[str] | None
 ) -> Iterator[IngressPath]:
-    """Yield a way for each host, match and service. Where these are too many, the first host or match stands for the
-    others."""
+    """Yield a path for each host, match and service. If there are too many, the first host or match represents the
+    rest.
+    """
     ways = [one for rule in route.rules for one in _of_rule(way, rule, to)]
     listed = hosts if len(ways) <= 1 or len(hosts) * len(ways) <= WAYS_MAX else hosts[:1]
     others = _others(len(hosts) - len(listed), "hosts")

@@ -1,4 +1,4 @@
-"""Checks of what configuration entries ask of a request's token (``JWT``)."""
+"""Validation of the ``JWT`` requirements in configuration entries."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ from raftstate.model.jwt import JwtRequirement
 
 
 def jwt_problems(jwt: JwtRequirement) -> Problems:
-    """Refuse what names no provider, or no claim."""
+    """Reject a requirement with missing or duplicate providers, or with an empty claim path."""
     yield from count(jwt.providers, "Providers")
     if not jwt.providers:
-        yield "Providers", "must name the jwt-provider entries whose tokens are taken"
+        yield "Providers", "must list the jwt-provider entries whose tokens are accepted"
     names: set[str] = set()
     for number, use in enumerate(jwt.providers):
         at = f"Providers[{number}]"
         if not use.name:
             yield f"{at}.Name", "must not be empty"
         if use.name in names:
-            yield f"{at}.Name", f"{use.name!r} is named before: put all its conditions into one VerifyClaims"
+            yield f"{at}.Name", f"{use.name!r} is listed twice: put all its conditions in one VerifyClaims"
         names.add(use.name)
         yield from count(use.verify_claims, f"{at}.VerifyClaims")
         for place, claim in enumerate(use.verify_claims):
             if not claim.path or not all(claim.path):
-                yield f"{at}.VerifyClaims[{place}].Path", 'must name a claim, as ["roles"] or ["realm", "roles"]'
+                yield f"{at}.VerifyClaims[{place}].Path", 'must name a claim, such as ["roles"] or ["realm", "roles"]'
 
 
 def denial_problems(jwt: JwtRequirement | None, action: str) -> Problems:
-    """Refuse a denial that asks for a token."""
+    """Reject a JWT requirement on a rule that denies."""
     if jwt is not None and action != ALLOW:
-        yield "JWT", "only a permission that allows can ask for a token: what is denied is denied to everyone"
+        yield "JWT", "only an allow action can require a JWT: a deny applies to every request"

@@ -1,16 +1,16 @@
-"""The made-up service that a gateway's listener is: ``/GATEWAY/LISTENER``, a name that no real service can have."""
+"""The synthetic service name of a gateway listener: ``/GATEWAY/LISTENER``, which no real service can have."""
 
 from __future__ import annotations
 
 ACME_LISTENER = "acme"
-"""The name of a listener that a gateway has for the questions of authorities alone: no route leads on from it."""
+"""The name of the listener that serves only ACME challenges. It has no routes."""
 
 
 def listener_service(gateway: str, listener: str) -> str:
-    """Return the made-up service of a listener."""
+    """Return the synthetic service name of a listener."""
     return f"/{gateway}/{listener}"
 
 
 def is_listener(service: str) -> bool:
-    """Whether a service is a listener's."""
+    """Whether a service name is that of a listener."""
     return service.startswith("/")

@@ -81,7 +81,7 @@ class ServicePlans:
         """By entry, present or not: the services whose plans depend on it."""
 
     def refresh(self, source: Source, datacenter: str) -> None:
-        """Take the current entries."""
+        """Load the current entries, and drop the plans that depend on changed ones."""
         if datacenter != self._datacenter:
             self._datacenter, self.plans, self._readers = datacenter, {}, {}
         for kind, before in self._entries.items():

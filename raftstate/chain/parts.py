@@ -1,4 +1,4 @@
-"""What is wrong with a configuration entry: each of its parts is asked, wherever it stands in the entry."""
+"""Validates a configuration entry by visiting each of its nested parts."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ _UNSERVED: dict[type, Callable[[Any], Problems]] = {
     Match: unserved_match,
     JwtRequirement: jwt_problems,
 }
-"""For parts that the compiled form of an entry has too, which knows nothing of entries."""
+"""Validators for model types that appear in both entries and plans, and so cannot validate themselves."""
 
 _PLAIN = (str, int, float, bool, Duration, tuple[str, ...], tuple[int, ...], dict[str, str], dict[str, str] | None)
 """Types of fields that hold no parts."""
 
 
 def problems_of(form: Any, *, tenants: bool) -> Problems:
-    """Yield what replicas refuse in a form. ``tenants``: whether it says in which namespace it is."""
+    """Yield the errors that replicas reject. ``tenants``: whether to check ``Namespace`` and ``Partition``."""
     for at, part in _parts(form, ""):
         for name, field in _durations(type(part)):
             yield from duration(getattr(part, field), _path(at, name))
         if tenants and isinstance(part, Form):
             for name, value in (("Namespace", part.namespace), ("Partition", part.partition)):
                 if value not in ("", "default"):
-                    yield _path(at, name), f"{value!r}: there is only 'default' here, so leave it out"
+                    yield _path(at, name), f"{value!r} is not supported: only 'default' exists, so omit the field"
         for name in part.needed if isinstance(part, Part) else ():
             if not getattr(part, _fields(type(part))[name].name):
                 yield _path(at, name), "must not be empty"
@@ -47,7 +47,7 @@ def problems_of(form: Any, *, tenants: bool) -> Problems:
 
 
 def unserved_in(part: Any, at: str = "") -> Problems:
-    """Yield what is refused in a part only where a user hands it in. ``at``: the part's path."""
+    """Yield the errors that are rejected only in user input. ``at`` is the part's path."""
     for where, one in _parts(part, at):
         if not isinstance(one, Part):
             yield from _below(where, _UNSERVED.get(type(one), _none)(one))
@@ -64,7 +64,7 @@ def _none(part: Any) -> Problems:
 
 
 def _parts(part: Any, at: str) -> Iterator[tuple[str, msgspec.Struct]]:
-    """Yield all parts of a part, and then itself, each with its path."""
+    """Yield the nested parts and then the part itself, each with its path."""
     if isinstance(part, msgspec.Struct):
         for name, field in _holding(type(part)):
             if value := getattr(part, field):
@@ -86,13 +86,13 @@ def _fields(kind: Any) -> dict[str, msgspec.structs.FieldInfo]:
 
 @cache
 def _holding(kind: Any) -> list[tuple[str, str]]:
-    """Return a part's fields that may hold other parts: their names in entries, and its own."""
+    """Return the fields that may hold nested parts, as (name in entries, attribute name)."""
     return [(name, field.name) for name, field in _fields(kind).items() if field.type not in _PLAIN]
 
 
 @cache
 def _durations(kind: Any) -> list[tuple[str, str]]:
-    """Return a part's durations likewise."""
+    """Return the duration fields, as (name in entries, attribute name)."""
     return [(name, field.name) for name, field in _fields(kind).items() if field.type == Duration]
 
 

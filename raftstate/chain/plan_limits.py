@@ -27,13 +27,13 @@ from raftstate.model.wire import to_msgpack
 
 PART_BYTES = 256
 PLAN_PARTS_MAX = 50_000
-"""Of one service's plan; also the steps that compiling it may take."""
+"""The limit for one service's plan, and for the steps that compiling it may take."""
 FAILOVER_PARTS = 5
 """For Envoy, each failover target of each resolver has TLS settings of its own."""
 WRITE_STEPS, SERVICE_STEPS = 100_000, 100
-"""Steps for compiling all plans that one write affects: so many, and so many more for each plan."""
+"""The step budget for all plans that one write affects: a base amount, plus an amount per plan."""
 GATEWAY_PARTS_MAX = 100_000
-"""Of all listeners of a gateway together, if it has more than :data:`FEW_LISTENERS`."""
+"""The limit for all listeners of a gateway together, if it has more than :data:`FEW_LISTENERS`."""
 FEW_LISTENERS = 4
 """Up to this many listeners, a gateway's size follows that of its entries."""
 
@@ -120,7 +120,7 @@ def _too_large(services: list[str], source: _Source, datacenter: str, total: Bud
     for service in services:
         budget = Budget(PLAN_PARTS_MAX)
         try:
-            # At a gateway nothing stops at another protocol, so that plan is the largest.
+            # A gateway's plan does not stop at a protocol mismatch, so it is the largest.
             plan = compile_plan(service, source.lookup, datacenter, at_gateway=True, budget=budget)
             if plan_parts(plan) > PLAN_PARTS_MAX:
                 yield service

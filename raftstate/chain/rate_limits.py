@@ -1,7 +1,6 @@
-"""``RateLimits`` of service-defaults: how many requests a second each instance of a service takes. Pure.
+"""``RateLimits`` in service-defaults: the requests per second that each instance accepts. Pure.
 
-Source: Consul's ``structs.RateLimits``. The first route that matches a request counts, in place of the numbers beside
-``Routes``.
+Source: Consul's ``structs.RateLimits``. The first route that matches a request overrides the top-level limit.
 """
 
 from __future__ import annotations
@@ -52,8 +51,7 @@ def _read(entry: Mapping[str, Any] | None) -> _InstanceLevel:
 
 
 def rate_limits(entry: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
-    """Return what a service's own defaults say of the requests that each of its instances takes; nothing where these
-    can't be read, as they are refused where entries are written."""
+    """Return the per-instance limits in a service's defaults. Invalid ones are ignored; writes reject them."""
     try:
         found = _read(entry)
     except BadEntry:
@@ -73,7 +71,7 @@ def rate_limits(entry: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
 
 
 def rate_limit_problems(entry: Mapping[str, Any]) -> Problems:
-    """Refuse limits that say nothing clear."""
+    """Validate the ``RateLimits`` field of an entry."""
     try:
         found = _read(entry)
     except BadEntry as error:
@@ -104,4 +102,4 @@ def _rate(one: _Rate, at: str) -> Problems:
         if not 0 <= value <= PER_SECOND_MAX:
             yield f"{at}{field}", f"{value} is not between 0 and {PER_SECOND_MAX}"
     if one.requests_max_burst and not one.requests_per_second:
-        yield f"{at}RequestsPerSecond", "must be greater than 0 where RequestsMaxBurst is set"
+        yield f"{at}RequestsPerSecond", "must be greater than 0 if RequestsMaxBurst is set"

@@ -1,4 +1,4 @@
-"""Configuration entries with their keys as Consul's API spells them, whichever way they were written."""
+"""Normalizes the keys of configuration entries to the spelling of Consul's API."""
 
 from __future__ import annotations
 
@@ -11,19 +11,18 @@ import msgspec.inspect as shape
 from raftstate.chain.form import BadEntry
 
 Unknown = dict[str, list[str]]
-"""Fields that do not exist, by the names of those that do in their places."""
+"""Unknown fields, grouped by the list of fields that are valid at their position."""
 
 
 def spell(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> dict[str, Any]:
-    """Return an entry of a form with its keys as Consul's API spells them. Raises :class:`BadEntry` for others, and
-    names them all."""
+    """Return an entry with normalized keys. Raises :class:`BadEntry`, which lists all unknown keys."""
     unknown: Unknown = {}
     spelt = _spell(entry, form, kind, name, "", unknown)
     assert isinstance(spelt, dict)
     if unknown:
         texts = []
         for known, fields in unknown.items():
-            what = "there is no such field" if len(fields) == 1 else "there are no such fields"
+            what = "unknown field" if len(fields) == 1 else "unknown fields"
             texts.append((", ".join(fields)[:200], f"{what}; known: {known}"))
         (first, text), *rest = texts
         raise BadEntry(kind, name, first, "; ".join((text, *map(": ".join, rest))))
@@ -31,7 +30,7 @@ def spell(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> d
 
 
 def _spell(value: Any, form: shape.Type, kind: str, name: str, at: str, unknown: Unknown) -> Any:
-    """Return ``value`` with the keys of structs as they are spelt outside."""
+    """Return ``value`` with the keys of structs in their wire spelling."""
     if isinstance(form, shape.UnionType):
         forms = [
             each for each in form.types if isinstance(each, shape.StructType | shape.VarTupleType | shape.DictType)
@@ -62,7 +61,7 @@ def _spell(value: Any, form: shape.Type, kind: str, name: str, at: str, unknown:
             unknown.setdefault(names, []).append(where[:200])
             continue
         if field.encode_name in spelt:
-            raise BadEntry(kind, name, where, "is given twice")
+            raise BadEntry(kind, name, where, "is specified twice")
         inner = f"{at}.{field.encode_name}" if at else field.encode_name
         spelt[field.encode_name] = _spell(each, field.type, kind, name, inner, unknown)
     return spelt

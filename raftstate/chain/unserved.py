@@ -1,9 +1,8 @@
-"""Fields of configuration entries that Consul knows and that nothing here acts on. Pure.
+"""Fields of Consul's configuration entries that Lictor does not support. Pure.
 
-Neutral values are accepted, since clients send whole entries: an empty value, or the name of what is done anyway. Any
-other value is refused with the field's name: ``MutualTLSMode = "permissive"`` must not seem to be in force. Entries
-are checked where users hand them in. Replicas don't check them, so that they apply what an older version has
-accepted.
+Neutral values are accepted, because clients send whole entries: an empty value, or the name of Lictor's actual
+behaviour. Any other value is rejected, so that ``MutualTLSMode = "permissive"`` never appears to be applied. Only
+user input is checked. Replicas skip the check, so that they apply whatever an older release accepted.
 """
 
 from __future__ import annotations
@@ -14,27 +13,27 @@ from typing import Any
 from raftstate.chain.form import Unserved
 from raftstate.model.sidecar import GATEWAY_MODES
 
-_NO_TRANSPARENCY = "there is no transparent proxy here: name the upstreams"
-BALANCED = ("the only value is 'exact_balance', for Envoy's threads", ("exact_balance",))
-GATEWAY = ("expected the Mode none, local or remote", GATEWAY_MODES)
+_NO_TRANSPARENCY = "transparent proxy mode is not supported: configure upstreams explicitly"
+BALANCED = ("the only supported value is 'exact_balance', which applies to Envoy's threads", ("exact_balance",))
+GATEWAY = ("Mode must be none, local or remote", GATEWAY_MODES)
 OF_PROXIES: Unserved = {
     "Mode": (_NO_TRANSPARENCY, ("direct",)),
     "TransparentProxy": (_NO_TRANSPARENCY, ()),
-    "MutualTLSMode": ("connections between sidecars are always mutual TLS here", ("strict",)),
+    "MutualTLSMode": ("connections between sidecars always use mutual TLS", ("strict",)),
     "MeshGateway": GATEWAY,
     "EnvoyExtensions": (
-        "there are no Envoy extensions here: for limits write request-limits, for tokens JWT in intentions, for AWS"
-        " Lambda the function's URL as Destination",
+        "Envoy extensions are not supported: use request-limits for rate limits, JWT in intentions for "
+        "authentication, and a function URL as the Destination for AWS Lambda",
         (),
     ),
 }
-"""What both kinds of defaults have."""
-NO_PEERING = "there is no cluster peering here"
-NO_LOCALITY = "the only mode here is 'failover', in a service-resolver"
+"""The unsupported fields that service-defaults and proxy-defaults share."""
+NO_PEERING = "cluster peering is not supported"
+NO_LOCALITY = "the only supported mode is 'failover', in a service-resolver"
 
 
 def asks(value: Any, harmless: tuple[str, ...]) -> bool:
-    """Whether a value asks for anything but what is done anyway."""
+    """Whether a value requests anything other than the default behaviour."""
     if isinstance(value, Mapping):
         return any(asks(each, harmless) for each in value.values())
     if isinstance(value, list | tuple):

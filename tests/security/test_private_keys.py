@@ -54,7 +54,7 @@ async def test_what_an_older_agent_passes_on_never_reaches_the_disk(tmp_path: Pa
         for rejected, reason in (
             (in_meta, "has a private"),
             (c.SetConfigEntry("misspelt", "web", {"Key": pair.key}), "has a private"),
-            (c.SetConfigEntry(INLINE, "site", {"Key": pair.key}), "no such field"),
+            (c.SetConfigEntry(INLINE, "site", {"Key": pair.key}), "unknown field"),
             (c.UpsertIntention(Intention("a", "b", "id", pair.key, action="allow")), "has a private"),
             (c.SetConfigEntry(INLINE, "site", {"Certificate": Pair().certificate}), "not the key of Certificate"),
             (acme(DirectoryCACert=DAMAGED), "DirectoryCACert: has a damaged certificate"),

@@ -46,29 +46,30 @@ KINDS: dict[str, Kind] = {
 }
 """By name, in the order of exported files."""
 
-_ONE_DATACENTER = "Lictor has one datacenter, and no partitions or peers: leave it out"
+_ONE_DATACENTER = "Lictor has one datacenter and no partitions or peers: remove the entry"
 ABSENT: dict[str, str] = {
     "bound-api-gateway": "",
-    "control-plane-request-limit": "servers bound how many requests are in progress, not how many come: leave it out",
+    "control-plane-request-limit": "servers limit concurrent requests, not the request rate: remove the entry",
     "exported-services": _ONE_DATACENTER,
     "sameness-group": _ONE_DATACENTER,
 }
-"""Consul's other kinds, with what to do instead; empty for one that Consul makes itself. Whoever adds one of them to
-`KINDS` takes it out here."""
+"""Consul's other kinds, each with advice for the user; empty for one that Consul generates itself. When you add one
+of them to `KINDS`, remove it here.
+"""
 
 
 def unknown_kind(kind: str) -> str:
-    """Return why there are no entries of a kind, and what to do instead."""
+    """Return the error message for an unsupported or unknown kind."""
     if instead := ABSENT.get(kind):
-        return f"there are no {kind} entries here: {instead}"
+        return f"{kind} entries are not supported: {instead}"
     return f"unknown kind {kind[:80]!r}; known: {', '.join(KINDS)}"
 
 
 def stored_kinds() -> tuple[str, ...]:
-    """Return the kinds whose entries are stored as such."""
+    """Return the kinds that are stored as configuration entries."""
     return tuple(name for name, kind in KINDS.items() if kind.stored)
 
 
 def kinds_at(level: int) -> list[str]:
-    """Return the kinds that all servers of a feature level know, in the order in which refusals list them."""
+    """Return the kinds that all servers at a feature level support, in the order in which errors list them."""
     return sorted(name for name, kind in KINDS.items() if kind.level <= level)

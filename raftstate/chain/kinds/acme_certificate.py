@@ -1,4 +1,4 @@
-"""``acme-certificate``: a certificate for a gateway's listeners that the servers order and renew by themselves."""
+"""``acme-certificate``: a gateway certificate that the servers order and renew automatically."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from raftstate.model.wire import Wire
 LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
 HTTP_01, TLS_ALPN_01 = "http-01", "tls-alpn-01"
 HTTP_PORT, HTTPS_PORT = 80, 443
-"""Where authorities ask by these (RFC 8555, section 8.3; RFC 8737, section 3)."""
+"""The ports on which CAs validate these challenges (RFC 8555, section 8.3; RFC 8737, section 3)."""
 KEY_TYPES = ("ec256", "ec384", "rsa2048", "rsa4096")
 HOSTS_MAX = 100
-"""As many as Let's Encrypt puts into one certificate."""
+"""Let's Encrypt's limit for one certificate."""
 EXTERNAL, EXTERNAL_KEY = "ExternalAccount", "HMACKey"
 ACCOUNT_KEY = f"{EXTERNAL}.{EXTERNAL_KEY}"
 _BASE64URL = re.compile(r"[A-Za-z0-9_-]+=*")
 
 
 class ExternalAccount(Wire, frozen=True):
-    """An account at the authority, outside of ACME (RFC 8555, section 7.3.4)."""
+    """External account binding (RFC 8555, section 7.3.4)."""
 
     key_id: str = ""
     hmac_key: str = msgspec.field(default="", name=EXTERNAL_KEY)
-    """As the authority gives it, in base64url. It is stored encrypted."""
+    """In base64url, as the CA provides it. Stored encrypted."""
 
 
 class AcmeEntry(StatusEntry, frozen=True):
@@ -48,54 +48,62 @@ class AcmeEntry(StatusEntry, frozen=True):
 
     @property
     def url(self) -> str:
-        """The directory's."""
+        """The URL of the ACME directory."""
         return self.directory or LETS_ENCRYPT
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The hosts in lower case, each once."""
+        """The distinct hosts, in lower case."""
         return tuple(dict.fromkeys(host.lower() for host in self.hosts))
 
     def unserved(self) -> Problems:
         if not self.hosts:
-            yield "Hosts", "must not be empty: name the hosts that the certificate is for"
+            yield "Hosts", "must not be empty: list the hostnames that the certificate is for"
         if len(self.names) > HOSTS_MAX:
-            yield "Hosts", f"has {len(self.names)} hosts; the most is {HOSTS_MAX}: write a second entry"
+            yield "Hosts", f"has {len(self.names)} hosts; the maximum is {HOSTS_MAX}: put the rest in another entry"
         for number, host in enumerate(self.hosts):
             if "*" in host:
-                yield f"Hosts[{number}]", f"{host!r} is a pattern, which would take a record in DNS: name each host"
+                yield (
+                    f"Hosts[{number}]",
+                    f"{host!r} is a wildcard, which needs the unsupported DNS-01 challenge: list each host",
+                )
             elif is_ip(host) or "." not in host or not HOSTNAME.fullmatch(host):
-                yield f"Hosts[{number}]", f"{host!r} is no host name such as shop.example.com"
+                yield f"Hosts[{number}]", f"{host!r} is not a fully qualified hostname such as shop.example.com"
         if self.email and not ("@" in self.email.strip("@") and self.email.isascii() and self.email.isprintable()):
-            yield "Email", f"{self.email!r} is no e-mail address"
+            yield "Email", f"{self.email!r} is not a valid email address"
         if not self.terms_agreed:
             yield (
                 "TermsAgreed",
-                f"must be true: you agree to the terms that {self.url} names as termsOfService",
+                f"must be true to accept the CA's terms of service (see termsOfService in {self.url})",
             )
         if self.directory and not self.directory.startswith("https://"):
-            yield "Directory", f"{self.directory!r} is no address that begins with https://"
+            yield "Directory", f"{self.directory!r} is not an https:// URL"
         if self.directory_ca_cert and "-----BEGIN CERTIFICATE-----" not in self.directory_ca_cert:
-            yield "DirectoryCACert", "is no PEM text: give what the file says that has 'BEGIN CERTIFICATE' in it"
+            yield (
+                "DirectoryCACert",
+                "is not in PEM format: provide the contents of the file, including 'BEGIN CERTIFICATE'",
+            )
         if self.key_type and self.key_type not in KEY_TYPES:
-            yield "KeyType", f"{self.key_type!r} is none of {', '.join(KEY_TYPES)}"
+            yield "KeyType", f"{self.key_type!r} is not one of {', '.join(KEY_TYPES)}"
         if self.challenge and self.challenge not in (HTTP_01, TLS_ALPN_01):
-            yield "Challenge", f"{self.challenge!r} is none of {HTTP_01}, {TLS_ALPN_01}"
+            yield "Challenge", f"{self.challenge!r} is not one of {HTTP_01}, {TLS_ALPN_01}"
         if (external := self.external_account) is not None:
             if not external.key_id:
-                yield f"{EXTERNAL}.KeyID", "must not be empty: the authority names it with the key"
+                yield f"{EXTERNAL}.KeyID", "must not be empty: the CA provides it along with the key"
             if external.hmac_key and not _BASE64URL.fullmatch(external.hmac_key):
-                yield ACCOUNT_KEY, "is not in base64url: give it as the authority shows it"
+                yield ACCOUNT_KEY, "is not valid base64url: copy it exactly as the CA provides it"
 
 
 def challenge_for(form: AcmeEntry, listeners: Collection[Listener]) -> str:
-    """Return how the hosts are proved to be ours, as the entry says or as the gateways' listeners allow.
-    ``listeners``: those of all gateways that show the certificate."""
+    """Return the challenge type: the one that the entry specifies, or else one that the listeners can serve.
+
+    ``listeners``: those of all gateways that serve the certificate.
+    """
     if form.challenge:
         return form.challenge
     asked = [one.tls.client_validation for one in listeners if one.tls is not None]
     if any(one is not None and not one.allow_missing for one in asked):
-        return HTTP_01  # authorities have no certificate to show
+        return HTTP_01  # the CA has no client certificate to present
     plain = {one.port for one in listeners if one.protocol == "http" and one.tls is None}
     secure = {one.port for one in listeners if one.tls is not None}
     if HTTP_PORT in plain or (plain and HTTPS_PORT not in secure):
@@ -111,13 +119,12 @@ ACME_CERTIFICATE = Kind(
     level=1,
     page=Page(
         label="ACME certificate",
-        what="A certificate that Let's Encrypt or another authority issues for the listeners of gateways, and that is"
-        " renewed by itself.",
+        what="A gateway certificate that Let's Encrypt or another ACME CA issues, and that is renewed automatically.",
         fields={
-            "Hosts": "the names that it is for, which must lead to the gateways",
-            "Email": "where the authority writes to",
-            "TermsAgreed": "true: you agree to the authority's terms",
-            "Directory": "the authority's address; left out: Let's Encrypt's",
+            "Hosts": "the hostnames to certify, which must resolve to the gateways",
+            "Email": "the contact address for the CA",
+            "TermsAgreed": "true to accept the CA's terms of service",
+            "Directory": "the ACME directory URL; defaults to Let's Encrypt",
         },
         fresh={"Hosts": ["shop.example.com"], "Email": "", "TermsAgreed": False},
     ),

@@ -1,4 +1,4 @@
-"""``api-gateway``: the listeners of a gateway, at which calls come in from outside of the mesh."""
+"""``api-gateway``: the listeners on which a gateway accepts ingress traffic."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TLS_VERSIONS = ("", "TLS_AUTO", "TLSv1_2", "TLSv1_3")
 
 
 class CertificateRef(Form, frozen=True):
-    """Names the entry of a certificate."""
+    """A reference to a certificate entry."""
 
     kind: str = ""
     name: str = ""
@@ -28,11 +28,11 @@ class CertificateRef(Form, frozen=True):
 
     def problems(self) -> Problems:
         if self.kind not in CERTIFICATE_KINDS:
-            yield "Kind", f"{self.kind!r} is none of {', '.join(CERTIFICATE_KINDS)}"
+            yield "Kind", f"{self.kind!r} is not one of {', '.join(CERTIFICATE_KINDS)}"
 
 
 class ListenerTls(Part, frozen=True):
-    """``TLS`` of a listener; with ``Certificates`` it serves HTTPS, or TLS in front of TCP."""
+    """``TLS`` of a listener. With ``Certificates``, it terminates TLS for HTTP or TCP."""
 
     certificates: tuple[CertificateRef, ...] = ()
     min_version: str = ""
@@ -44,20 +44,20 @@ class ListenerTls(Part, frozen=True):
     def problems(self) -> Problems:
         for field, version in (("MinVersion", self.min_version), ("MaxVersion", self.max_version)):
             if version not in TLS_VERSIONS:
-                yield field, f"{version!r} is none of {', '.join(TLS_VERSIONS[1:])}"
+                yield field, f"{version!r} is not one of {', '.join(TLS_VERSIONS[1:])}"
 
     def unserved(self) -> Problems:
         if self.sds:
-            yield "SDS", "there is no other source of certificates here: name them in Certificates"
+            yield "SDS", "SDS is not supported: list the certificates in Certificates"
         if (wanted := self.client_validation) is None:
             return
         if bool(wanted.ca_cert) == bool(wanted.ca_file):
             yield (
                 "ClientValidation",
-                "must have either CACert or CAFile: the authorities that sign the clients' certificates",
+                "must have either CACert or CAFile, with the CAs that sign client certificates",
             )
         elif wanted.ca_cert and "-----BEGIN CERTIFICATE-----" not in wanted.ca_cert:
-            yield "ClientValidation.CACert", "is no PEM text: it has no 'BEGIN CERTIFICATE'"
+            yield "ClientValidation.CACert", "is not in PEM format: 'BEGIN CERTIFICATE' is missing"
         elif wanted.ca_file and not wanted.ca_file.startswith("/"):
             yield "ClientValidation.CAFile", "must be an absolute path on the gateway's host"
 
@@ -79,17 +79,17 @@ class Listener(Part, frozen=True):
     trusted_proxies: tuple[str, ...] = ()
     tls: ListenerTls | None = None
     default: ListenerPolicy | None = None
-    """Counts for routes that say nothing else."""
+    """Applies to routes that have no policy of their own."""
     override: ListenerPolicy | None = None
-    """Counts for all routes, whatever they say."""
+    """Applies to all routes, in place of their own policies."""
 
     def problems(self) -> Problems:
         if "/" in self.name:
-            yield "Name", f"{self.name!r} may have no slash"
+            yield "Name", f"{self.name!r} must not contain a slash"
         if self.protocol not in ("http", "tcp"):
             yield "Protocol", f"{self.protocol!r} is neither http nor tcp"
         if not 0 < self.port < 65536:
-            yield "Port", f"{self.port} is no port"
+            yield "Port", f"{self.port} is not a valid port"
         yield from hostname(self.hostname, "Hostname")
         yield from count(self.trusted_proxies, "TrustedProxies")
         for each in self.trusted_proxies:
@@ -99,7 +99,7 @@ class Listener(Part, frozen=True):
     def unserved(self) -> Problems:
         for field, value in (("Default", self.default), ("Override", self.override)):
             if value is not None and value.jwt is not None and self.protocol == "tcp":
-                yield f"{field}.JWT", "needs the Protocol http: connections have no tokens"
+                yield f"{field}.JWT", "requires Protocol http: TCP connections carry no JWT"
 
 
 class GatewayEntry(StatusEntry, frozen=True):
@@ -108,7 +108,7 @@ class GatewayEntry(StatusEntry, frozen=True):
     listeners: tuple[Listener, ...] = ()
     tls: dict[str, Any] | None = None
 
-    fields_unserved = {"TLS": ("a gateway has no TLS settings of its own: set those of its Listeners", ())}
+    fields_unserved = {"TLS": ("a gateway has no TLS settings of its own: set TLS on its Listeners", ())}
 
     def problems(self) -> Problems:
         yield from count(self.listeners, "Listeners")
@@ -116,14 +116,17 @@ class GatewayEntry(StatusEntry, frozen=True):
             name = self.listeners[number].name
             yield f"Listeners[{number}].Name", f"{name!r} is the name of an earlier listener"
         for number in repeated(one.port for one in self.listeners):
-            text = f"{self.listeners[number].port} is the port of an earlier listener: serve several hosts by routes"
+            text = (
+                f"{self.listeners[number].port} is the port of an earlier listener: use routes to serve several "
+                "hosts on one port"
+            )
             yield f"Listeners[{number}].Port", text
 
 
 def hostname(name: str, at: str) -> Problems:
-    """Refuse what is neither a host's name nor a pattern such as ``*.example.com``."""
+    """Reject anything but a hostname or a wildcard such as ``*.example.com``."""
     if name and name != "*" and not HOSTNAME.fullmatch(name):
-        yield at, f"{name!r} is no host name, and no pattern such as *.example.com"
+        yield at, f"{name!r} is not a valid hostname or a wildcard such as *.example.com"
 
 
 API_GATEWAY = Kind(
@@ -134,13 +137,13 @@ API_GATEWAY = Kind(
     level=1,
     page=Page(
         label="API gateway",
-        what="The ports at which calls come in from outside, for http-route and tcp-route to lead on.",
+        what="The ports on which a gateway accepts ingress traffic. Attach an http-route or tcp-route to forward it.",
         fields={
             "Listeners": "Name, Port, Protocol (http or tcp), Hostname",
-            "TrustedProxies": "load balancers in front, whose X-Forwarded-For is believed",
-            "Default.JWT": "the tokens that requests need: Providers, each with its Name",
-            "TLS.Certificates": "for HTTPS: Kind and Name of each certificate's entry",
-            "TLS.ClientValidation": "asks clients for certificates: the authorities' CACert, or CAFile on the host",
+            "TrustedProxies": "load balancers whose X-Forwarded-For header is trusted",
+            "Default.JWT": "the JWT that requests must carry: Providers, each with a Name",
+            "TLS.Certificates": "for HTTPS: Kind and Name of each certificate entry",
+            "TLS.ClientValidation": "for mTLS: the CAs of client certificates, as CACert or as CAFile on the host",
         },
         fresh={"Listeners": [{"Name": "web", "Port": 8443, "Protocol": "http"}]},
     ),

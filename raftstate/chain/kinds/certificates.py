@@ -1,4 +1,4 @@
-"""``inline-certificate`` and ``file-system-certificate``: what the listeners of gateways show to clients."""
+"""``inline-certificate`` and ``file-system-certificate``: the certificates that gateway listeners serve."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from raftstate.chain.form import Entry, Problems
 from raftstate.chain.kinds.record import Kind, Page
 
 SEALED = "sealed:"
-"""Begins a private key that is stored encrypted under the cluster key."""
+"""The prefix of a private key that is stored encrypted under the cluster key."""
 CERTIFICATE_FIELD, KEY_FIELD = "Certificate", "PrivateKey"
 _BEGINS, _KEY = "-----BEGIN CERTIFICATE-----", "PRIVATE KEY-----"
 
 
 class CertificateEntry(Entry, frozen=True):
-    """Both kinds: PEM texts in the first, paths on the gateway's host in the second."""
+    """The fields of both kinds: PEM text if inline, otherwise paths on the gateway's host."""
 
     certificate: str = ""
     private_key: str = ""
@@ -25,9 +25,9 @@ class InlineEntry(CertificateEntry, frozen=True):
 
     def unserved(self) -> Problems:
         if _BEGINS not in self.certificate:
-            yield "Certificate", "is no PEM text: it has no 'BEGIN CERTIFICATE'"
+            yield "Certificate", "is not in PEM format: 'BEGIN CERTIFICATE' is missing"
         if self.private_key and not self.private_key.startswith(SEALED) and _KEY not in self.private_key:
-            yield "PrivateKey", "is no PEM text: it has no 'BEGIN … PRIVATE KEY'"
+            yield "PrivateKey", "is not in PEM format: 'BEGIN … PRIVATE KEY' is missing"
 
 
 class FilesEntry(CertificateEntry, frozen=True):
@@ -36,7 +36,7 @@ class FilesEntry(CertificateEntry, frozen=True):
     def unserved(self) -> Problems:
         for field, path in (("Certificate", self.certificate), ("PrivateKey", self.private_key)):
             if "-----BEGIN" in path:
-                yield field, f"must be the path of a file: a PEM text goes into an {INLINE_CERTIFICATE.name}"
+                yield field, f"must be a file path: put PEM text in an {INLINE_CERTIFICATE.name}"
             elif not path.startswith("/"):
                 yield field, "must be an absolute path on the gateway's host"
 
@@ -49,8 +49,11 @@ INLINE_CERTIFICATE = Kind(
     level=1,
     page=Page(
         label="Inline certificate",
-        what="A certificate and its key, for the listeners of gateways. The key is stored encrypted and never shown.",
-        fields={"Certificate": "the chain, PEM", "PrivateKey": "the key, PEM; left out, the stored one stays"},
+        what="A certificate and its key for gateway listeners. The key is stored encrypted and never shown.",
+        fields={
+            "Certificate": "the certificate chain in PEM format",
+            "PrivateKey": "the key in PEM format; omit it to keep the stored key",
+        },
         fresh={"Certificate": "-----BEGIN CERTIFICATE-----\n…", "PrivateKey": "-----BEGIN PRIVATE KEY-----\n…"},
     ),
 )
@@ -61,9 +64,9 @@ FILE_SYSTEM_CERTIFICATE = Kind(
     write="mesh",
     level=1,
     page=Page(
-        label="Certificate in files",
-        what="Names the files of a certificate on the gateways' hosts, which are read again when they change.",
-        fields={"Certificate": "path of the chain", "PrivateKey": "path of the key"},
+        label="File system certificate",
+        what="A certificate and its key in files on the gateways' hosts, reloaded when they change.",
+        fields={"Certificate": "path of the certificate chain", "PrivateKey": "path of the key"},
         fresh={"Certificate": "/etc/lictor/site.pem", "PrivateKey": "/etc/lictor/site-key.pem"},
     ),
 )

@@ -1,4 +1,4 @@
-"""``http-route``: leads requests from the listeners of gateways to services."""
+"""``http-route``: routes requests from gateway listeners to services."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ QUERY_MATCHES = ("exact", "regex", "present")
 
 
 class Parent(Form, frozen=True):
-    """The gateway, and perhaps the one of its listeners, that a route belongs to."""
+    """The gateway, and optionally the listener, to which a route is attached."""
 
     kind: str = ""
     name: str = ""
@@ -36,20 +36,20 @@ class Parent(Form, frozen=True):
 
     def problems(self) -> Problems:
         if self.kind not in ("", "api-gateway"):
-            yield "Kind", f"{self.kind!r}: routes belong to an api-gateway"
+            yield "Kind", f"{self.kind!r} is not supported: a route's parent must be an api-gateway"
 
 
 class Matcher(Wire, frozen=True):
-    """A condition on a path, a header or a parameter of the query."""
+    """A condition on the path, a header or a query parameter."""
 
     match: str = ""
     name: str = ""
     value: str = ""
 
     def problem(self, known: tuple[str, ...], at: str, *, named: bool = True) -> Problems:
-        """Refuse what is none of the ``known`` ways to match."""
+        """Reject a match type that is not in ``known``, and a missing name."""
         if self.match not in known:
-            yield f"{at}.Match", f"{self.match!r} is none of {', '.join(known)}"
+            yield f"{at}.Match", f"{self.match!r} is not one of {', '.join(known)}"
         if named and not self.name:
             yield f"{at}.Name", "must not be empty"
 
@@ -58,7 +58,7 @@ ANY_PATH = Matcher("prefix", value="/")
 
 
 class RouteMatch(Part, frozen=True):
-    """One of a rule's ``Matches``: all of it must hold."""
+    """One of a rule's ``Matches``. All its conditions must match."""
 
     path: Matcher | None = None
     method: str = ""
@@ -67,12 +67,12 @@ class RouteMatch(Part, frozen=True):
 
     @property
     def paths(self) -> Matcher:
-        """The condition on the path; without one, all paths fit."""
+        """The condition on the path. By default every path matches."""
         return self.path if self.path is not None and self.path.match else ANY_PATH
 
     def problems(self) -> Problems:
         if self.method and self.method.upper() not in METHODS:
-            yield "Method", f"{self.method!r} is no HTTP method"
+            yield "Method", f"{self.method!r} is not an HTTP method"
         yield from self.paths.problem(PATH_MATCHES, "Path", named=False)
         if self.paths.match in ("exact", "prefix") and not self.paths.value.startswith("/"):
             yield "Path.Value", f"{self.paths.value!r} must begin with '/'"
@@ -91,7 +91,7 @@ class RouteMatch(Part, frozen=True):
 
 
 class Rewrite(Part, frozen=True):
-    """``URLRewrite``: what takes the place of the path that was matched."""
+    """``URLRewrite``: the replacement for the matched path."""
 
     path: str = ""
 
@@ -100,7 +100,7 @@ class Rewrite(Part, frozen=True):
 
 
 class RetryFilter(Part, frozen=True):
-    """``RetryFilter``. Consul's page and its client spell the last field in two ways."""
+    """``RetryFilter``. Consul's documentation and its API client spell the last field differently."""
 
     num_retries: int = 0
     retry_on: tuple[str, ...] = ()
@@ -123,19 +123,19 @@ class TimeoutFilter(Wire, frozen=True):
 
 
 class Filters(Wire, frozen=True):
-    """What is done to a request."""
+    """The filters applied to a request."""
 
     headers: tuple[HeaderChange, ...] = ()
     url_rewrite: Rewrite | None = msgspec.field(default=None, name="URLRewrite")
     retry_filter: RetryFilter | None = None
     timeout_filter: TimeoutFilter | None = None
     request_redirect: Redirect | None = None
-    """Lictor's own, as Kubernetes' HTTPRoute has it."""
+    """A Lictor extension, modelled on Kubernetes' HTTPRoute."""
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
 
 
 class ResponseFilters(Wire, frozen=True):
-    """What is done to a response."""
+    """The filters applied to a response."""
 
     headers: tuple[HeaderChange, ...] = ()
 
@@ -145,26 +145,28 @@ class RouteService(Form, frozen=True):
 
     name: str = ""
     weight: int = 1
-    """0: no requests, unless none of the rule's services has more."""
+    """0 receives no requests, unless all of the rule's services have weight 0."""
     filters: Filters | None = None
     response_filters: ResponseFilters | None = None
     limits: dict[str, Any] | None = None
     tls: dict[str, Any] | None = None
 
     fields_unserved = {
-        "TLS": ("there is no other source of certificates here: name them in the gateway's listener", ()),
-        "Limits": ("limit the service's MaxInboundConnections in its service-defaults", ()),
+        "TLS": ("per-service TLS is not supported: set the certificates on the gateway's listener", ()),
+        "Limits": ("is not supported: set MaxInboundConnections in the service's service-defaults", ()),
     }
 
     needed = ("Name",)
 
     def problems(self) -> Problems:
         if self.weight < 0:
-            yield "Weight", f"{self.weight} is below 0"
+            yield "Weight", f"{self.weight} must not be negative"
 
 
 class Rule(Part, frozen=True):
-    """One of a route's ``Rules``: it takes the requests that one of its ``Matches`` fits; without any, all."""
+    """One of a route's ``Rules``. It applies to requests that satisfy any of its ``Matches``, or to all if it has
+    none.
+    """
 
     matches: tuple[RouteMatch, ...] = ()
     filters: Filters | None = None
@@ -174,14 +176,17 @@ class Rule(Part, frozen=True):
     def problems(self) -> Problems:
         yield from count(self.services, "Services")
         if self.filters is not None and self.filters.request_redirect is not None and self.services:
-            yield "Services", "a rule leads either to services or, by RequestRedirect, elsewhere"
+            yield "Services", "a rule can have either Services or a RequestRedirect, not both"
 
     def unserved(self) -> Problems:
         of_services = [(f"Services[{n}].Filters", one.filters) for n, one in enumerate(self.services)]
         by_regex = any(match.paths.match == "regex" for match in self.matches)
         for at, filters in (("Filters", self.filters), *of_services):
             if filters is not None and filters.url_rewrite is not None and by_regex:
-                yield f"{at}.URLRewrite", "it replaces the path that was matched: match by exact or prefix, not regex"
+                yield (
+                    f"{at}.URLRewrite",
+                    "replaces the matched path, so it requires an exact or prefix match, not regex",
+                )
         for at, filters in of_services:
             of_rules = (
                 {}
@@ -195,7 +200,7 @@ class Rule(Part, frozen=True):
                 }
             )
             for field in (field for field, value in of_rules.items() if value):
-                yield f"{at}.{field}", "it counts for a whole rule: set it in the Filters of the rule"
+                yield f"{at}.{field}", "applies to a whole rule: set it in the Filters of the rule"
 
 
 class HttpRouteEntry(StatusEntry, frozen=True):
@@ -220,10 +225,10 @@ HTTP_ROUTE = Kind(
     leads_to=("Rules.Services.Name",),
     page=Page(
         label="HTTP route",
-        what="Leads requests that come in at a gateway to services.",
+        what="Routes HTTP requests from a gateway to services.",
         fields={
             "Parents": "Kind (api-gateway), Name, and SectionName for one of its listeners",
-            "Hostnames": "the hosts that it is for; none: all",
+            "Hostnames": "the hostnames to match; omit to match all",
             "Rules": "Matches (Path, Method, Headers, Query), Filters, Services with Weight",
         },
         fresh={

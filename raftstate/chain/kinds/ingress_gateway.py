@@ -1,4 +1,4 @@
-"""``ingress-gateway``: Consul's older form of a gateway's listeners, with the services behind them."""
+"""``ingress-gateway``: Consul's older way to configure a gateway's listeners and the services behind them."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from raftstate.model.plan import HTTP_PROTOCOLS, HeaderChange
 from raftstate.model.tls_suites import openssl_names
 
 ALL = "*"
-"""As a service's name: each service that has the listener's protocol."""
+"""As a service name: every service that has the listener's protocol."""
 _PROTOCOLS = ("tcp", *HTTP_PROTOCOLS)
-_NO_LIMITS = "is not read here: limit a service's connections by MaxInboundConnections in its service-defaults"
-_NO_TLS = "for certificates of your own write the listeners as an api-gateway: docs/tasks/ingress.md"
+_NO_LIMITS = "is not supported: limit a service's connections with MaxInboundConnections in its service-defaults"
+_NO_TLS = "to use your own certificates, configure the listeners as an api-gateway: docs/tasks/ingress.md"
 
 
 class IngressTls(Part, frozen=True):
-    """``TLS`` of the gateway or of a listener. Enabled, clients are shown a certificate of the mesh's authority."""
+    """``TLS`` of the gateway or of a listener. If enabled, it serves a certificate issued by the mesh CA."""
 
     enabled: bool = False
     tls_min_version: str = ""
@@ -31,7 +31,7 @@ class IngressTls(Part, frozen=True):
             yield "SDS", _NO_TLS
         for field, version in (("TLSMinVersion", self.tls_min_version), ("TLSMaxVersion", self.tls_max_version)):
             if version not in TLS_VERSIONS:
-                yield field, f"{version!r} is none of {', '.join(TLS_VERSIONS[1:])}"
+                yield field, f"{version!r} is not one of {', '.join(TLS_VERSIONS[1:])}"
         try:
             openssl_names(self.cipher_suites)
         except ValueError as error:
@@ -43,7 +43,7 @@ class IngressService(Form, frozen=True):
 
     name: str = ""
     hosts: tuple[str, ...] = ()
-    """Without any: ``NAME.ingress.*``."""
+    """Defaults to ``NAME.ingress.*``."""
     request_headers: HeaderChange | None = None
     response_headers: HeaderChange | None = None
     tls: dict[str, Any] | None = None
@@ -75,29 +75,29 @@ class IngressListener(Part, frozen=True):
 
     def problems(self) -> Problems:
         if not 0 < self.port < 65536:
-            yield "Port", f"{self.port} is no port"
+            yield "Port", f"{self.port} is not a valid port"
         if self.protocol.lower() not in ("", *_PROTOCOLS):
-            yield "Protocol", f"{self.protocol!r} is none of {', '.join(_PROTOCOLS)}"
+            yield "Protocol", f"{self.protocol!r} is not one of {', '.join(_PROTOCOLS)}"
         if not self.services:
             yield "Services", "must name a service"
         yield from count(self.services, "Services")
         plain = self.protocol.lower() in ("", "tcp")
         if plain and len(self.services) > 1:
-            yield "Services", "a tcp listener leads to one service"
+            yield "Services", "a tcp listener can have only one service"
         for number in repeated(one.name for one in self.services):
-            yield f"Services[{number}].Name", f"{self.services[number].name!r} is named twice"
+            yield f"Services[{number}].Name", f"{self.services[number].name!r} is listed twice"
         hosts: set[str] = set()
         for number, service in enumerate(self.services):
             at = f"Services[{number}]"
             if plain and service.name == ALL:
-                yield f"{at}.Name", "'*' goes with the protocol http only"
+                yield f"{at}.Name", "'*' requires an HTTP protocol"
             if service.hosts and (plain or service.name == ALL):
-                yield f"{at}.Hosts", "goes with a named service and the protocol http only"
+                yield f"{at}.Hosts", "requires a named service and an HTTP protocol"
             if plain and (service.request_headers or service.response_headers):
-                yield at, "headers can be changed with the protocol http only"
+                yield at, "header changes require an HTTP protocol"
             for place, host in enumerate(service.hosts):
                 if host.lower() in hosts:
-                    yield f"{at}.Hosts[{place}]", f"{host!r} is named twice"
+                    yield f"{at}.Hosts[{place}]", f"{host!r} is listed twice"
                 hosts.add(host.lower())
 
 
@@ -118,14 +118,14 @@ class IngressEntry(Entry, frozen=True):
             for place, named in enumerate(one.services):
                 if "*" in named.hosts and tls_of(self, one) is not None:
                     at = f"Listeners[{number}].Services[{place}].Hosts"
-                    yield at, "'*' can't go with TLS: the certificate names hosts"
+                    yield at, "'*' cannot be used with TLS, because the certificate must list the hosts"
         for field, value in (self.defaults or {}).items():
             if value:
                 yield f"Defaults.{field}", _NO_LIMITS
 
 
 def tls_of(form: IngressEntry, listener: IngressListener) -> IngressTls | None:
-    """Return the TLS of a listener, with what it takes from the gateway; None: it takes plain connections."""
+    """Return a listener's TLS settings, including those inherited from the gateway; None if it accepts plaintext."""
     own, all_of_them = listener.tls or IngressTls(), form.tls or IngressTls()
     if not (own.enabled or all_of_them.enabled):
         return None
@@ -146,11 +146,11 @@ INGRESS_GATEWAY = Kind(
     leads_to=("Listeners.Services.Name",),
     page=Page(
         label="Ingress gateway",
-        what="Consul's older form of an API gateway: listeners and the services behind them.",
+        what="Consul's predecessor of the API gateway: listeners and the services behind them.",
         fields={
             "Listeners": "Port, Protocol (tcp, http, http2 or grpc), Services",
-            "Services": "Name (* for all with the listener's protocol) and Hosts; without Hosts NAME.ingress.*",
-            "TLS.Enabled": "HTTPS with a certificate of the mesh's own authority",
+            "Services": "Name (* for all with the listener's protocol) and Hosts, which defaults to NAME.ingress.*",
+            "TLS.Enabled": "serve HTTPS with a certificate from the mesh CA",
         },
         fresh={"Listeners": [{"Port": 8080, "Protocol": "http", "Services": [{"Name": "web", "Hosts": ["*"]}]}]},
     ),

@@ -1,4 +1,4 @@
-"""``jwt-provider``: who signs the tokens of callers, and where requests have them.
+"""``jwt-provider``: an issuer of JWTs, its keys, and where requests carry its tokens.
 
 Source of the rules: Consul's page on the jwt-provider configuration entry.
 """
@@ -21,7 +21,7 @@ from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS
 from raftstate.model.wire import Wire
 
 DISCOVERY_TYPES = ("STRICT_DNS", "LOGICAL_DNS", "STATIC")
-"""Ways in which Envoy finds an address; they all mean what is done here."""
+"""The Envoy discovery types that are equivalent to Lictor's DNS lookup."""
 _MADE_BY_PROXIES = ("host", "connection", "content-length", "transfer-encoding", "upgrade", "te", "trailer", "expect")
 
 
@@ -49,7 +49,7 @@ class LocalKeys(Part, frozen=True):
         if not isinstance(keys, list) or not keys or not all(isinstance(key, dict) for key in keys):
             yield "JWKS", 'must be a JSON Web Key Set: {"keys": […]}'
         elif any(part in key for key in keys for part in JWK_PRIVATE_MEMBERS):
-            yield "JWKS", "has a private or shared key: give the public keys alone"
+            yield "JWKS", "has a private or shared key: provide only public keys"
 
 
 class Backoff(Wire, frozen=True):
@@ -71,14 +71,14 @@ class RetryPolicy(Part, frozen=True):
 
 
 class TrustedCa(Part, frozen=True):
-    """``TrustedCA``: the authorities that vouch for the server of the keys."""
+    """``TrustedCA``: the CAs that verify the JWKS endpoint."""
 
     filename: str = ""
     environment_variable: str = ""
     inline_string: str = ""
     inline_bytes: str = ""
 
-    fields_unserved = {"EnvironmentVariable": ("is not read here: give InlineString or Filename", ())}
+    fields_unserved = {"EnvironmentVariable": ("is not supported: use InlineString or Filename", ())}
 
     def unserved(self) -> Problems:
         if sum(map(bool, (self.filename, self.inline_string, self.inline_bytes))) != 1:
@@ -93,7 +93,7 @@ class TlsCertificates(Part, frozen=True):
     )
     trusted_ca: TrustedCa | None = None
 
-    fields_unserved = {"CaCertificateProviderInstance": ("is a setting of Envoy's: give a TrustedCA", ())}
+    fields_unserved = {"CaCertificateProviderInstance": ("is specific to Envoy: use TrustedCA", ())}
 
 
 class KeyServer(Part, frozen=True):
@@ -107,7 +107,7 @@ class KeyServer(Part, frozen=True):
         if self.discovery_type and self.discovery_type not in DISCOVERY_TYPES:
             yield (
                 "DiscoveryType",
-                f"{self.discovery_type!r} is Envoy's own: leave it out, the host in URI is looked up by DNS",
+                f"{self.discovery_type!r} is specific to Envoy: remove it; the host in URI is resolved through DNS",
             )
 
 
@@ -118,9 +118,9 @@ class RemoteKeys(Part, frozen=True):
     request_timeout_ms: int = 0
     cache_duration: Duration = 0
     fetch_asynchronously: bool = False
-    """Keys are fetched before there is a request for them, whatever this says."""
+    """Keys are always fetched ahead of the first request, regardless of this setting."""
     use_sni: bool = msgspec.field(default=False, name="UseSNI")
-    """The server is always told which name is meant."""
+    """SNI is always sent, regardless of this setting."""
     retry_policy: RetryPolicy | None = None
     jwks_cluster: KeyServer | None = msgspec.field(default=None, name="JWKSCluster")
 
@@ -131,13 +131,13 @@ class RemoteKeys(Part, frozen=True):
         except ValueError:
             good = False
         if not good:
-            yield "URI", "must be an address such as https://login.example.com/keys, without a password"
+            yield "URI", "must be a URL such as https://login.example.com/keys, without credentials"
         if self.request_timeout_ms < 0:
             yield "RequestTimeoutMs", "must not be negative"
 
 
 class KeySource(Wire, frozen=True):
-    """``JSONWebKeySet``: exactly one of both."""
+    """``JSONWebKeySet``. Exactly one field is set."""
 
     local: LocalKeys | None = None
     remote: RemoteKeys | None = None
@@ -184,7 +184,7 @@ class ProviderEntry(Entry, frozen=True):
 
 
 def key_set_text(jwks: str) -> str:
-    """Return the JSON of a key set that is given in base64, or as it is. Raises ValueError."""
+    """Return the JSON of a key set that is given as base64 or as plain JSON. Raises ValueError."""
     text = jwks.strip()
     if text.startswith("{"):
         return text
@@ -192,31 +192,31 @@ def key_set_text(jwks: str) -> str:
     try:
         return base64.b64decode(plain + "=" * (-len(plain) % 4), validate=True).decode()
     except (binascii.Error, UnicodeDecodeError):
-        raise ValueError("is no base64") from None
+        raise ValueError("is not valid base64") from None
 
 
 def _header_name(name: str, at: str) -> Problems:
     if name and not TOKEN.fullmatch(name):
-        yield at, f"{name[:80]!r} is no header name"
+        yield at, f"{name[:80]!r} is not a valid header name"
 
 
 def _forwarding(forwarding: JwtForwarding) -> Problems:
     if not forwarding.header_name and not forwarding.claim_headers:
-        yield "Forwarding", "must have a HeaderName for all claims, or ClaimHeaders for some"
+        yield "Forwarding", "must have a HeaderName for all claims, or ClaimHeaders for individual ones"
     names = [("Forwarding.HeaderName", forwarding.header_name)] if forwarding.header_name else []
     for number, one in enumerate(forwarding.claim_headers):
         names.append((f"Forwarding.ClaimHeaders[{number}].Name", one.name))
         if not one.path or not all(one.path):
-            yield f"Forwarding.ClaimHeaders[{number}].Path", 'must name a claim, as ["sub"]'
+            yield f"Forwarding.ClaimHeaders[{number}].Path", 'must name a claim, such as ["sub"]'
     taken: set[str] = set()
     for at, name in names:
         plain = name.lower().replace("_", "-")
         if not name:
             yield at, "must not be empty"
         elif plain in _MADE_BY_PROXIES or plain.startswith("x-forwarded-"):
-            yield at, f"{name!r} can't be used: proxies set it. Take a name of your own, such as X-Claims"
+            yield at, f"{name!r} cannot be used because proxies set it: choose another name, such as X-Claims"
         elif plain in taken:
-            yield at, f"{name!r} is used before: give each its own name"
+            yield at, f"{name!r} is used twice: give each header its own name"
         taken.add(plain)
         yield from _header_name(name, at)
 
@@ -229,13 +229,13 @@ JWT_PROVIDER = Kind(
     level=1,
     page=Page(
         label="JWT provider",
-        what="Who signs the tokens of callers. Intentions, listeners and routes ask for its tokens by JWT.",
+        what="An issuer of JWTs. Intentions, listeners and routes require its tokens through their JWT field.",
         fields={
             "JSONWebKeySet": "the keys: Remote.URI, Local.Filename, or Local.JWKS in base64",
-            "Issuer": "the claim iss of its tokens",
-            "Audiences": "one of these must be in the claim aud",
-            "Locations": "where a request has the token; else Authorization: Bearer, or the parameter access_token",
-            "Forwarding": "headers that tell the app the claims",
+            "Issuer": "the required iss claim",
+            "Audiences": "the aud claim must contain one of these",
+            "Locations": "where the token is; defaults to Authorization: Bearer and the access_token parameter",
+            "Forwarding": "headers that pass the claims to the application",
         },
         fresh={
             "Issuer": "https://login.example.com",

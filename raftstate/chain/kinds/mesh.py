@@ -1,4 +1,4 @@
-"""``mesh``: settings of the whole mesh. Each is taken where it asks for what sidecars do anyway, and refused else."""
+"""``mesh``: mesh-wide settings. A value is accepted only if it matches what sidecars already do."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from raftstate.chain.form import Entry, Part
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.wire import Wire
 
-_NO_TRANSPARENCY = "there is no transparent proxy here: apps call the upstreams that their sidecar has"
-_TLS = "sidecars speak TLS 1.3 with each other"
-_PATHS = "paths are always read in their normal form here, and ambiguous ones refused"
+_NO_TRANSPARENCY = "transparent proxy mode is not supported: applications call their sidecar's upstreams"
+_TLS = "sidecars always use TLS 1.3 with each other"
+_PATHS = "paths are always normalized, and ambiguous ones are rejected"
 
 
 class Transparency(Part, frozen=True):
@@ -31,7 +31,7 @@ class OneWay(Part, frozen=True):
     fields_unserved = {
         "TLSMinVersion": (_TLS, ("TLS_AUTO", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3")),
         "TLSMaxVersion": (_TLS, ("TLS_AUTO", "TLSv1_3")),
-        "CipherSuites": (f"{_TLS}, whose cipher suites are all safe", ()),
+        "CipherSuites": (f"{_TLS}, whose cipher suites are not configurable", ()),
     }
 
 
@@ -47,14 +47,14 @@ class Normalization(Part, frozen=True):
 
     insecure_disable_path_normalization: bool = False
     merge_slashes: bool = False
-    """Slashes are merged wherever a path decides on something."""
+    """Slashes are always merged when a path is matched."""
     path_with_escaped_slashes_action: str = ""
     headers_with_underscores_action: str = ""
 
     fields_unserved = {
         "InsecureDisablePathNormalization": (_PATHS, ()),
         "PathWithEscapedSlashesAction": (_PATHS, ("IMPLEMENTATION_SPECIFIC_DEFAULT", "REJECT_REQUEST")),
-        "HeadersWithUnderscoresAction": ("such headers are passed on here", ("ALLOW",)),
+        "HeadersWithUnderscoresAction": ("headers with underscores are always forwarded", ("ALLOW",)),
     }
 
 
@@ -70,7 +70,7 @@ class Http(Part, frozen=True):
     sanitize_x_forwarded_client_cert: bool = False
     incoming: Incoming | None = None
 
-    fields_unserved = {"SanitizeXForwardedClientCert": ("apps are always told who calls them", ())}
+    fields_unserved = {"SanitizeXForwardedClientCert": ("applications always receive the caller's identity", ())}
 
 
 class Peering(Part, frozen=True):
@@ -78,7 +78,7 @@ class Peering(Part, frozen=True):
 
     peer_through_mesh_gateways: bool = False
 
-    fields_unserved = {"PeerThroughMeshGateways": ("clusters are not peered here", ())}
+    fields_unserved = {"PeerThroughMeshGateways": ("cluster peering is not supported", ())}
 
 
 class MeshEntry(Entry, frozen=True):
@@ -92,8 +92,8 @@ class MeshEntry(Entry, frozen=True):
     peering: Peering | None = None
 
     fields_unserved = {
-        "AllowEnablingPermissiveMutualTLS": ("connections between sidecars are always mutual TLS here", ()),
-        "ValidateClusters": ("it is a setting of Envoy's", ()),
+        "AllowEnablingPermissiveMutualTLS": ("connections between sidecars always use mutual TLS", ()),
+        "ValidateClusters": ("is specific to Envoy and not supported", ()),
     }
 
 
@@ -106,8 +106,8 @@ MESH = Kind(
     only_name="mesh",
     page=Page(
         label="Mesh",
-        what="Settings of the whole mesh. Those of Consul's are taken that ask for what is done here anyway.",
-        fields={"TLS.Incoming.TLSMinVersion": "up to TLSv1_3, which all sidecars speak"},
+        what="Mesh-wide settings. Consul's settings are accepted if they match what Lictor already does.",
+        fields={"TLS.Incoming.TLSMinVersion": "up to TLSv1_3, which all sidecars use"},
         fresh={"TLS": {"Incoming": {"TLSMinVersion": "TLSv1_3"}}},
     ),
 )

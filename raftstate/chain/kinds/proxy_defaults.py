@@ -1,4 +1,4 @@
-"""``proxy-defaults``: what holds for all services that do not say otherwise."""
+"""``proxy-defaults``: defaults for all services, which each service can override."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ _JSON = (
     "envoy_listener_tracing_json", "envoy_local_cluster_json", "envoy_public_listener_json",
     "envoy_stats_config_json", "envoy_tracing_json",
 )  # fmt: skip
-"""Parts of Envoy's configuration, as JSON text. The ``envoy_`` settings apply to Envoys alone."""
+"""Fragments of Envoy configuration, as JSON text. The ``envoy_`` settings apply only to Envoy."""
 _ENVOY = (
     "envoy_dogstatsd_url", "envoy_prometheus_bind_addr", "envoy_stats_bind_addr", "envoy_stats_flush_interval",
     "envoy_stats_tags", "envoy_statsd_url", *_JSON,
 )  # fmt: skip
 _CONFIG = ("protocol", "bind_address", "bind_port", "balance_inbound_connections", *_NUMBERS, *_ENVOY)
-"""What a sidecar reads of its own configuration."""
+"""The ``Config`` keys that sidecars read."""
 _OF_GATEWAYS = ("envoy_gateway_", "envoy_mesh_gateway_", "envoy_dns_discovery_type")
-"""Beginnings of the settings that apply to gateways alone. Consul's sidecars do not read them either."""
+"""Prefixes of settings that apply only to gateways. Consul's sidecars ignore them too."""
 
 
 class AccessLogs(Part, frozen=True):
-    """``AccessLogs`` of proxy-defaults, for Envoys."""
+    """``AccessLogs`` of proxy-defaults, for Envoy."""
 
     enabled: bool = False
     disable_listener_logs: bool = False
@@ -46,13 +46,13 @@ class AccessLogs(Part, frozen=True):
     def unserved(self) -> Problems:
         kind, form = self.type or "stdout", self.json_format
         if kind not in ("stdout", "stderr", "file"):
-            yield "Type", f"{kind[:80]!r} is none of stdout, stderr, file"
+            yield "Type", f"{kind[:80]!r} is not one of stdout, stderr, file"
         elif (kind == "file") != bool(self.path):
-            yield "Path", "goes with the Type file, which needs it"
+            yield "Path", "must be set if Type is file, and only then"
         if form and self.text_format:
-            yield "TextFormat", "there is a JSONFormat already"
+            yield "TextFormat", "cannot be combined with JSONFormat"
         elif form and not (_is_json(form) and form.lstrip().startswith("{")):
-            yield "JSONFormat", "it is no JSON object"
+            yield "JSONFormat", "is not a JSON object"
 
 
 class GlobalEntry(Entry, frozen=True):
@@ -71,38 +71,38 @@ class GlobalEntry(Entry, frozen=True):
 
     fields_unserved = {
         **OF_PROXIES,
-        "FailoverPolicy": ("failover is by the order of a service-resolver's targets here", ("sequential",)),
+        "FailoverPolicy": ("failover always follows the order of a service-resolver's targets", ("sequential",)),
         "PrioritizeByLocality": (NO_LOCALITY, ("none",)),
     }
 
     def problems(self) -> Problems:
         protocol = settings_of(self.config).get("protocol", "")
         if protocol not in ("", *PROTOCOLS):
-            yield "Config.protocol", f"{protocol!r} is none of {', '.join(PROTOCOLS)}"
+            yield "Config.protocol", f"{protocol!r} is not one of {', '.join(PROTOCOLS)}"
 
     def unserved(self) -> Problems:
         yield from exposed_problems({"Expose": self.expose})
         for name, value in (self.config or {}).items():
             at, key = f"Config[{str(name)[:80]!r}]", str(name).lower()
             if key not in _CONFIG and not key.startswith(_OF_GATEWAYS) and asks(value, ()):
-                yield at, f"nothing here acts on it; known: {', '.join(_CONFIG)}"
+                yield at, f"is not supported; known: {', '.join(_CONFIG)}"
             if key in _JSON and value and not _is_json(value):
-                yield at, "it is not JSON"
+                yield at, "is not valid JSON"
             if key == "balance_inbound_connections" and asks(value, BALANCED[1]):
                 yield at, BALANCED[0]
             if key in _NUMBERS and not _is_number(value):
-                yield at, f"{value!r} is no number of 0 or more"
+                yield at, f"{value!r} is not a non-negative number"
 
 
 def _is_number(value: Any) -> bool:
-    """Whether a value is a number of 0 or more, perhaps in quotes."""
+    """Whether a value is a non-negative number, possibly quoted."""
     if isinstance(value, str):
         return value.isascii() and value.isdigit()
     return isinstance(value, int | float) and not isinstance(value, bool) and value >= 0
 
 
 def _is_json(text: Any) -> bool:
-    """Whether a text is JSON: an object, or several with commas between them, as Consul has them."""
+    """Whether a string is a JSON object, or several separated by commas, as Consul allows."""
     try:
         json.loads(f"[{text}]")
     except ValueError:
@@ -120,7 +120,7 @@ PROXY_DEFAULTS = Kind(
     always_shown=("TransparentProxy", "MeshGateway", "Expose"),
     page=Page(
         label="Proxy defaults",
-        what="What holds for all services that do not say otherwise. There is one, named global.",
+        what="Defaults for all services, which each service can override. There is only one entry, named global.",
         fields={"Config.protocol": "tcp, http, http2 or grpc"},
         fresh={"Config": {"protocol": "http"}},
     ),

@@ -1,4 +1,4 @@
-"""The record of a kind of configuration entry: all that the rest of Lictor knows of it."""
+"""The definition of a kind of configuration entry: everything that the rest of Lictor knows about it."""
 
 from __future__ import annotations
 
@@ -9,14 +9,15 @@ from typing import Any, Literal
 from raftstate.chain.form import Form
 
 Permission = Literal["anyone", "service", "intentions", "mesh", "operator"]
-"""What a token needs: nothing, the permission for the service (or its intentions) whose name the entry has, or that
-for the mesh or for operators."""
+"""The ACL permission required: none, that for the service (or its intentions) with the entry's name, ``mesh``, or
+``operator``.
+"""
 Entry = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
 class Page:
-    """What the web page's editor says of a kind."""
+    """The help that the web UI's editor shows for a kind."""
 
     label: str
     what: str
@@ -24,45 +25,46 @@ class Page:
     fields: Mapping[str, str]
     """The usual fields, each with its meaning."""
     fresh: Mapping[str, Any]
-    """The content of a new entry. ``$NAME`` in it stands for the entry's name."""
+    """The template for a new entry. ``$NAME`` is replaced with the entry's name."""
 
 
 @dataclass(frozen=True)
 class Kind:
-    """One kind."""
+    """A kind of configuration entry."""
 
     name: str
     form: type[Form]
-    """Its fields, which say what is wrong with them. Those that nothing acts on are there too, and refused."""
+    """Its schema and validation. Unsupported fields are included, so that they are rejected with a reason."""
     read: Permission
     write: Permission
     page: Page
     level: int = 0
-    """The feature level that a cluster needs for it: that of `raftstate.model.levels` for a new kind."""
+    """The feature level that it requires. A new kind gets the current `raftstate.model.levels.LEVEL`."""
     leads_to: tuple[str, ...] = ()
-    """Where an entry names the services to which it leads calls, such as ``Routes.Destination.Service``; ``*`` stands
-    for every key."""
+    """The paths of the fields that name destination services, such as ``Routes.Destination.Service``; ``*`` matches
+    every key.
+    """
     needs_http: str = ""
-    """Why the service that an entry is named after must speak HTTP; empty: it need not."""
+    """Why the service with the entry's name must use HTTP; empty if it need not."""
     only_name: str = ""
-    """The one name that an entry can have; empty: any."""
+    """The only name that an entry may have; empty allows any."""
     refused_names: Mapping[str, str] = field(default_factory=dict)
-    """Names that no new entry can have, each with what to do instead."""
+    """Names that a new entry may not have, each with its error message."""
     takes_mode: bool = False
-    """Whether the entry's metadata may ask for audit mode."""
+    """Whether the entry's ``Meta`` may set the intentions mode."""
     always_shown: tuple[str, ...] = ()
-    """Objects that Consul's answers have even if they are empty."""
+    """Objects that Consul's responses include even when they are empty."""
     stored: bool = True
-    """Whether entries are stored as such. Intentions are rows of their own, which an entry only shows."""
+    """Whether it is stored as an entry. Intentions are separate rows, of which the entry is only a view."""
 
     def references(self, entry: Entry) -> Iterator[str]:
-        """Yield the services to which an entry leads calls."""
+        """Yield the services that an entry routes to."""
         for path in self.leads_to:
             yield from _named(entry, *path.split("."))
 
 
 def _named(value: Any, *path: str) -> Iterator[str]:
-    """Yield the names at a path of an entry, whatever else it holds; ``*`` as a name stands for no single service."""
+    """Yield the service names at a path of an entry, which need not be valid. The wildcard ``*`` is skipped."""
     if isinstance(value, list | tuple):
         for each in value:
             yield from _named(each, *path)

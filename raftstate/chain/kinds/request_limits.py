@@ -1,7 +1,7 @@
-"""``request-limits``: how many requests a second a service or a gateway takes, by client, caller or header.
+"""``request-limits``: rate limits for a service or gateway, optionally per client, caller, header or claim.
 
-The entry is named after the service or gateway. Its instances share each limit: that is Lictor's own. What each
-instance takes by itself stands in ``RateLimits`` of service-defaults, as in Consul.
+The entry is named after the service or gateway, whose instances share each limit. This is a Lictor extension;
+per-instance limits are in ``RateLimits`` of service-defaults, as in Consul.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ class LimitPart(Matching, frozen=True):
         per = self.per.lower()
         if per not in PER:
             known = ", ".join(PER[1:])
-            yield "Per", f"{self.per[:80]!r} is none of {known}; without it all requests count together"
+            yield "Per", f"{self.per[:80]!r} is not one of {known}; omit it to count all requests together"
         if per == HEADER and not TOKEN.fullmatch(self.header):
-            yield "Header", f"{self.header[:80]!r} is no header name"
+            yield "Header", f"{self.header[:80]!r} is not a valid header name"
         if per != HEADER and self.header:
-            yield "Header", f"goes with Per = {HEADER!r}; to limit requests that have a header, use Match"
+            yield "Header", f"requires Per = {HEADER!r}; to limit only requests that have a header, use Match"
         if (per == CLAIM) is not bool(self.claim and all(self.claim)):
-            yield "Claim", f"names the claim where Per = {CLAIM!r}, and goes with nothing else"
+            yield "Claim", f"must name a claim if Per = {CLAIM!r}, and must be omitted otherwise"
 
 
 class LimitsEntry(Entry, frozen=True):
@@ -50,13 +50,13 @@ class LimitsEntry(Entry, frozen=True):
 
     def unserved(self) -> Problems:
         if not self.limits:
-            yield "Limits", "must not be empty: to limit nothing, delete the entry"
+            yield "Limits", "must not be empty: to remove all limits, delete the entry"
         if len(self.limits) > LIMITS_MAX:
-            yield "Limits", f"has {len(self.limits)} items; the most is {LIMITS_MAX}"
+            yield "Limits", f"has {len(self.limits)} items; the maximum is {LIMITS_MAX}"
 
 
 def limits_of(name: str, form: LimitsEntry) -> RequestLimits:
-    """Return what an entry asks of sidecars."""
+    """Return an entry's limits in the form that sidecars receive."""
     limits = [
         RequestLimit(
             one.requests_per_second, one.requests_max_burst, one.http, one.per.lower(), one.header, one.claim
@@ -73,14 +73,14 @@ REQUEST_LIMITS = Kind(
     read="service",
     write="service",
     level=1,
-    needs_http="only requests are limited",
-    refused_names={"*": "names one service or gateway"},
+    needs_http="rate limits apply only to HTTP requests",
+    refused_names={"*": "must name one service or gateway"},
     page=Page(
         label="Request limits",
-        what="How many requests a second all instances of a service or gateway take together.",
+        what="Rate limits that all instances of a service or gateway share.",
         fields={
-            "RequestsPerSecond": "with RequestsMaxBurst: how many may come at once",
-            "Per": "client, caller, header or claim: each may make so many. Without it: all together",
+            "RequestsPerSecond": "the sustained rate; RequestsMaxBurst is the burst size",
+            "Per": "client, caller, header or claim: each gets its own limit; omit to count all requests together",
             "Match.HTTP": "PathPrefix, PathExact, PathRegex, Methods, Header: which requests count",
         },
         fresh={"Limits": [{"Per": "client", "RequestsPerSecond": 10, "RequestsMaxBurst": 20}]},

@@ -1,6 +1,6 @@
-"""``request-tests``: fault injection and mirroring for some of a service's requests, until a set time. Lictor's own.
+"""``request-tests``: time-limited fault injection and mirroring for a service's requests. A Lictor extension.
 
-``Until`` is stored as a time. A duration that a user hands in counts from then on.
+``Until`` is stored as a time. A duration in user input counts from the time of the write.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class FaultPart(Matching, frozen=True):
         if parse_duration_s(self.delay) > DELAY_S_MAX:
             yield "Delay", f"{self.delay!r} is more than 5 minutes"
         if self.status and not 400 <= self.status <= 599:
-            yield "Status", f"{self.status} is no status of an error: 400 to 599"
+            yield "Status", f"{self.status} is not an error status: use 400 to 599"
         if not self.status and not parse_duration_s(self.delay):
             yield "", "needs a Delay, a Status or both"
 
@@ -46,7 +46,7 @@ class MirrorPart(Matching, frozen=True):
 
     def unserved(self) -> Problems:
         if not self.service or self.service == "*":
-            yield "Service", "must name the service that gets the copies"
+            yield "Service", "must name the service that receives the mirrored requests"
         yield from _share(self.percent)
 
 
@@ -64,34 +64,34 @@ class TestsEntry(Entry, frozen=True):
             yield "Until", f"{self.until[:80]!r} is not {_END}"
             return
         if not self.until or (lasts_s <= 0 and "T" not in self.until):
-            yield "Until", f"must say when it ends: {_END}"
+            yield "Until", f"must specify when the entry expires: {_END}"
         if not self.faults and not self.mirrors:
-            yield "", "needs Faults or Mirrors: to test nothing, delete the entry"
+            yield "", "needs Faults or Mirrors: to stop them all, delete the entry"
         for field, parts in (("Faults", self.faults), ("Mirrors", self.mirrors)):
             if len(parts) > PARTS_MAX:
-                yield field, f"has {len(parts)} items; the most is {PARTS_MAX}"
+                yield field, f"has {len(parts)} items; the maximum is {PARTS_MAX}"
 
 
 def _share(percent: float) -> Problems:
     if not 0 < percent <= 100:
-        yield "Percent", f"{percent:g} must be more than 0, and 100 at most"
+        yield "Percent", f"{percent:g} must be greater than 0 and at most 100"
 
 
 def tests_of(name: str, form: TestsEntry) -> RequestTests:
-    """Return what an entry asks of sidecars."""
+    """Return an entry's faults and mirrors in the form that sidecars receive."""
     faults = (
         Fault(one.percent, parse_duration_s(one.delay), one.status, one.callers, one.http) for one in form.faults
     )
     try:
         until = read_time(form.until)
     except ValueError:
-        until = 0.0  # refused where entries are written
+        until = 0.0  # validation rejects this on write
     mirrors = (Mirror(one.service, one.percent, one.http) for one in form.mirrors)
     return RequestTests(f"request-tests {name!r}", until, tuple(faults), tuple(mirrors))
 
 
 def with_end(entry: dict[str, Any], now: float) -> dict[str, Any]:
-    """Return a checked entry that a user hands in at ``now``, seconds since the epoch, with the time when it ends.
+    """Return a validated entry with ``Until`` as an absolute time. ``now`` is in seconds since the epoch.
 
     Raises ValueError.
     """
@@ -116,17 +116,17 @@ REQUEST_TESTS = Kind(
     write="service",
     level=1,
     leads_to=("Mirrors.Service",),
-    needs_http="only requests are tested",
-    refused_names={"*": "names one service"},
+    needs_http="faults and mirrors apply only to HTTP requests",
+    refused_names={"*": "must name one service"},
     page=Page(
         label="Request tests",
-        what="Injects faults into some of a service's requests, or copies them to another service, until a set time.",
+        what="Injects faults into a service's requests, or mirrors them to another service, until a set time.",
         fields={
             "Until": "a time such as 2030-01-31T18:00:00Z, or a duration such as 30m",
             "Faults": "Percent of the requests, with a Delay, a Status or both",
-            "Mirrors": "Service that gets copies of Percent of the requests; its answers are compared",
-            "Callers": "services whose requests a fault meets; by default all",
-            "Match.HTTP": "PathPrefix, PathExact, PathRegex, Methods, Header: which requests",
+            "Mirrors": "the Service to which Percent of the requests are mirrored; responses are compared",
+            "Callers": "the calling services that a fault affects; defaults to all",
+            "Match.HTTP": "PathPrefix, PathExact, PathRegex, Methods, Header: which requests are affected",
         },
         fresh={"Until": "30m", "Faults": [{"Percent": 10, "Delay": "2s"}]},
     ),

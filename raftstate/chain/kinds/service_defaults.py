@@ -1,4 +1,4 @@
-"""``service-defaults``: the protocol of a service, and limits for its calls."""
+"""``service-defaults``: a service's protocol, limits and timeouts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftstate.chain.unserved import BALANCED, GATEWAY, OF_PROXIES
 from raftstate.model.plan import PROTOCOLS
 
 _LAMBDA = "serverless.consul.hashicorp.com/"
-"""Beginning of the metadata by which Consul's gateways call functions of AWS Lambda."""
+"""The prefix of the ``Meta`` keys with which Consul's gateways invoke AWS Lambda functions."""
 
 
 class Limits(Part, frozen=True):
@@ -48,7 +48,7 @@ class PassivePart(Part, frozen=True):
             ("MaxEjectionPercent", self.max_ejection_percent),
         ):
             if percent is not None and not 0 <= percent <= 100:
-                yield field, f"{percent} is no percentage: 0 to 100"
+                yield field, f"{percent} is not a percentage from 0 to 100"
 
 
 class UpstreamPart(Form, frozen=True):
@@ -66,13 +66,13 @@ class UpstreamPart(Form, frozen=True):
 
     def problems(self) -> Problems:
         if self.protocol not in ("", *PROTOCOLS):
-            yield "Protocol", f"{self.protocol!r} is none of {', '.join(PROTOCOLS)}"
+            yield "Protocol", f"{self.protocol!r} is not one of {', '.join(PROTOCOLS)}"
         if self.connect_timeout_ms < 0:
             yield "ConnectTimeoutMs", "must not be negative"
 
 
 class UpstreamConfig(Part, frozen=True):
-    """``UpstreamConfig`` of service-defaults: how the service calls others."""
+    """``UpstreamConfig`` of service-defaults: the settings of the service's outbound calls."""
 
     defaults: UpstreamPart | None = None
     overrides: tuple[UpstreamPart, ...] | None = None
@@ -84,7 +84,7 @@ class UpstreamConfig(Part, frozen=True):
 
     def unserved(self) -> Problems:
         if self.defaults is not None and self.defaults.name:
-            yield "Defaults.Name", "goes with Overrides only: Defaults are of all upstreams"
+            yield "Defaults.Name", "is allowed only in Overrides: Defaults apply to all upstreams"
 
 
 class DefaultsEntry(Entry, frozen=True):
@@ -110,13 +110,13 @@ class DefaultsEntry(Entry, frozen=True):
     fields_unserved = {
         **OF_PROXIES,
         "BalanceInboundConnections": BALANCED,
-        "MaxRequestHeadersKB": ("heads of requests may have 64 KB everywhere: leave it out", ()),
-        "ExternalSNI": ("name it as SNI of the service in a terminating-gateway", ()),
+        "MaxRequestHeadersKB": ("is not supported: request headers are always limited to 64 KB", ()),
+        "ExternalSNI": ("is not supported: set the service's SNI in a terminating-gateway", ()),
     }
 
     def problems(self) -> Problems:
         if self.protocol not in ("", *PROTOCOLS):
-            yield "Protocol", f"{self.protocol!r} is none of {', '.join(PROTOCOLS)}"
+            yield "Protocol", f"{self.protocol!r} is not one of {', '.join(PROTOCOLS)}"
         for field, value in (
             ("MaxInboundConnections", self.max_inbound_connections),
             ("LocalConnectTimeoutMs", self.local_connect_timeout_ms),
@@ -128,12 +128,12 @@ class DefaultsEntry(Entry, frozen=True):
     def unserved(self) -> Problems:
         for key, value in (self.meta or {}).items():
             if key.startswith(_LAMBDA) and value == "true":
-                yield f"Meta[{key!r}]", "give the AWS Lambda function a URL, and name its host as Destination"
+                yield f"Meta[{key!r}]", "give the AWS Lambda function a URL, and set its host as the Destination"
         try:
             found = destination({"Destination": self.destination})
             if found is not None and self.protocol not in ("", "tcp") and any("*" in one for one in found.addresses):
-                why = "callers say by TLS which host they mean"
-                yield "Destination.Addresses", f"a host with * goes with Protocol tcp, not {self.protocol}: {why}"
+                why = "callers select the host through TLS SNI"
+                yield "Destination.Addresses", f"a wildcard host requires Protocol tcp, not {self.protocol}: {why}"
         except BadDestination as error:
             yield f"Destination.{error.field}".rstrip("."), str(error)
         yield from exposed_problems({"Expose": self.expose})
@@ -145,19 +145,19 @@ SERVICE_DEFAULTS = Kind(
     DefaultsEntry,
     read="service",
     write="service",
-    refused_names={"*": "names one service; for all of them write proxy-defaults 'global'"},
+    refused_names={"*": "must name one service; for all services, use proxy-defaults 'global'"},
     takes_mode=True,
     always_shown=("TransparentProxy", "MeshGateway", "Expose"),
     page=Page(
         label="Service defaults",
-        what="The protocol of a service, and limits for its calls.",
+        what="A service's protocol, limits and timeouts.",
         fields={
             "Protocol": "tcp, http, http2 or grpc",
-            "MaxInboundConnections": "how many at once; 0: any number",
-            "LocalRequestTimeoutMs": "milliseconds that the service may take",
-            "RateLimits": "how many requests a second each instance takes",
-            "UpstreamConfig": "limits for the calls that it makes",
-            "Destination": "Addresses and Port of a service outside of the mesh",
+            "MaxInboundConnections": "maximum concurrent connections; 0 is unlimited",
+            "LocalRequestTimeoutMs": "request timeout in milliseconds",
+            "RateLimits": "requests per second that each instance accepts",
+            "UpstreamConfig": "limits for its outbound calls",
+            "Destination": "Addresses and Port of an external service",
         },
         fresh={"Protocol": "http"},
     ),

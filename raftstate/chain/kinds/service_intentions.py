@@ -1,8 +1,8 @@
-"""``service-intentions``: the intentions on one destination service, whose keys may be written as in other entries.
+"""``service-intentions``: the intentions of one destination service.
 
-An unknown key is refused as in those: a permission whose ``HTTP`` is misspelt would otherwise permit every request.
-Entries are checked where users hand them in. Replicas don't check them, so that they apply what an older version has
-accepted.
+As in other entries, keys may use either spelling and unknown keys are rejected: a permission with a misspelled
+``HTTP`` would otherwise allow every request. Only user input is validated. Replicas skip validation, so that they
+apply whatever an older release accepted.
 
 Source of the rules: Consul's page on the service-intentions configuration entry.
 """
@@ -34,17 +34,18 @@ class PermissionPart(Part, frozen=True):
     def unserved(self) -> Problems:
         yield from denial_problems(self.jwt, self.action)
         if self.http is None or self.http == HTTPMatch():
-            yield "HTTP", 'must say what is meant; for every request: PathPrefix = "/"'
+            yield "HTTP", 'must specify which requests match; to match all, set PathPrefix = "/"'
             return
         warn_of_repeated_methods(self.http.methods)
         for place, method in enumerate(self.http.methods):
             if method.upper() not in METHODS:
-                yield f"HTTP.Methods[{place}]", f"{method[:80]!r} is no HTTP method"
+                yield f"HTTP.Methods[{place}]", f"{method[:80]!r} is not an HTTP method"
 
 
 class SourcePart(Form, frozen=True):
-    """One of ``Sources``. Consul shows precedence and what is left of older intentions; of these only the metadata is
-    read."""
+    """One of ``Sources``. Consul also returns the precedence and legacy fields; of those, only ``LegacyMeta`` is
+    read.
+    """
 
     field_levels: ClassVar[Mapping[str, int]] = {"jwt": 1}
     name: str = ""
@@ -60,7 +61,7 @@ class SourcePart(Form, frozen=True):
     legacy_create_time: str | None = None
     legacy_update_time: str | None = None
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
-    """Lictor's own: for this source, in place of that of the entry."""
+    """A Lictor extension: overrides the entry's requirement for this source."""
 
     fields_unserved = {"Peer": (NO_PEERING, ()), "SamenessGroup": (NO_PEERING, ())}
 
@@ -68,7 +69,7 @@ class SourcePart(Form, frozen=True):
         if not self.name:
             yield "Name", "must not be empty"
         if "*" in self.name and self.name != "*":
-            yield "Name", "'*' stands for all services, and cannot be part of a name"
+            yield "Name", "'*' matches all services and cannot be part of a name"
         if self.action == DENY:
             yield from denial_problems(self.jwt, DENY)
 
@@ -89,12 +90,12 @@ class IntentionsEntry(Entry, frozen=True):
             if (source.legacy_meta or {}) != legacy or (legacy and self.meta):
                 yield (
                     f"Sources[{number}].LegacyMeta",
-                    "all sources of an entry have the same metadata: give it once, as Meta",
+                    "all sources of an entry share the same metadata: set it once, as Meta",
                 )
 
 
 def legacy_meta(form: IntentionsEntry) -> dict[str, str]:
-    """Return the metadata of intentions that Consul took by its older endpoint: it stands in each source."""
+    """Return the metadata of intentions created through Consul's legacy endpoint, which each source repeats."""
     return (form.sources[0].legacy_meta or {}) if form.sources else {}
 
 
@@ -106,13 +107,13 @@ SERVICE_INTENTIONS = Kind(
     stored=False,
     page=Page(
         label="Service intentions",
-        what="All intentions on calls to one service. They are those of the view Intentions.",
+        what="All intentions of one destination service. They are the same ones as in the Intentions view.",
         fields={
-            "Sources": "who may call, in any order",
+            "Sources": "the callers, in any order",
             "Name": "the calling service, or * for all",
             "Action": "allow or deny",
-            "Permissions": "HTTP requests by path and method, in place of an Action",
-            "JWT": "Providers whose tokens requests must have; in a permission, for those alone",
+            "Permissions": "rules for HTTP requests by path and method, instead of an Action",
+            "JWT": "Providers whose tokens are required; in a permission, only for its requests",
         },
         fresh={"Sources": [{"Name": "web", "Action": "allow"}]},
     ),

@@ -1,4 +1,4 @@
-"""``service-resolver``: subsets of a service's instances, and where calls go when none is healthy."""
+"""``service-resolver``: subsets of a service's instances, redirects, failover and load balancing."""
 
 from __future__ import annotations
 
@@ -54,20 +54,20 @@ class Failover(Form, frozen=True):
     sameness_group: str = ""
     policy: dict[str, Any] | None = None
 
-    fields_unserved = {"Policy": ("failover is by the order of the targets here", ("sequential",))}
+    fields_unserved = {"Policy": ("failover always follows the order of the targets", ("sequential",))}
 
     def problems(self) -> Problems:
         if self.sameness_group:
             yield "SamenessGroup", NO_PEERING
         if self.targets and (self.service or self.service_subset or self.datacenters):
-            yield "Targets", "does not go with Service, ServiceSubset and Datacenters"
+            yield "Targets", "cannot be combined with Service, ServiceSubset or Datacenters"
         if not (self.targets or self.service or self.service_subset or self.datacenters):
-            yield "", "says nothing: set Service, ServiceSubset or Targets"
+            yield "", "is empty: set Service, ServiceSubset or Targets"
         yield from count(self.targets, "Targets")
 
 
 class CookieConfig(Part, frozen=True):
-    """The cookie that is made when a request has none."""
+    """The cookie that is generated for a request without one."""
 
     session: bool = False
     ttl: Duration = 0
@@ -75,9 +75,9 @@ class CookieConfig(Part, frozen=True):
 
     def problems(self) -> Problems:
         if self.session and self.ttl:
-            yield "", "a session cookie has no TTL"
+            yield "", "a session cookie cannot have a TTL"
         if re.search(r"[\x00-\x20;,\x7f]", self.path):
-            yield "Path", "is no path"
+            yield "Path", "is not a valid cookie path"
 
 
 class HashPart(Part, frozen=True):
@@ -92,14 +92,14 @@ class HashPart(Part, frozen=True):
     def problems(self) -> Problems:
         if self.source_ip:
             if self.field or self.field_value:
-                yield "", "SourceIP does not go with Field and FieldValue"
+                yield "", "SourceIP cannot be combined with Field or FieldValue"
             return
         if self.field not in ("header", "cookie", "query_parameter"):
-            yield "Field", f"{self.field!r} is none of header, cookie, query_parameter"
+            yield "Field", f"{self.field!r} is not one of header, cookie, query_parameter"
         if not self.field_value or (self.field != "query_parameter" and not TOKEN.fullmatch(self.field_value)):
             yield "FieldValue", f"must be the name of the {self.field or 'field'}"
         if self.cookie_config is not None and self.field != "cookie":
-            yield "CookieConfig", "goes with the field cookie only"
+            yield "CookieConfig", "requires the Field cookie"
 
 
 class RingConfig(Wire, frozen=True):
@@ -125,19 +125,19 @@ class LoadBalancer(Part, frozen=True):
 
     def problems(self) -> Problems:
         if self.policy not in ("", *POLICIES):
-            yield "Policy", f"{self.policy!r} is none of {', '.join(POLICIES)}"
+            yield "Policy", f"{self.policy!r} is not one of {', '.join(POLICIES)}"
         if (ring := self.ring_hash_config) is not None:
             if self.policy != "ring_hash":
-                yield "RingHashConfig", "goes with the policy ring_hash only"
+                yield "RingHashConfig", "requires the policy ring_hash"
             if not 1 <= ring.minimum_ring_size <= ring.maximum_ring_size <= 8_388_608:
-                yield "RingHashConfig", "sizes must be 1 to 8388608, the minimum no greater than the maximum"
+                yield "RingHashConfig", "sizes must be from 1 to 8388608, and the minimum must not exceed the maximum"
         if self.least_request_config is not None:
             if self.policy != "least_request":
-                yield "LeastRequestConfig", "goes with the policy least_request only"
+                yield "LeastRequestConfig", "requires the policy least_request"
             if not 2 <= self.least_request_config.choice_count <= 100:
-                yield "LeastRequestConfig.ChoiceCount", "must be 2 to 100"
+                yield "LeastRequestConfig.ChoiceCount", "must be from 2 to 100"
         if self.hash_policies and self.policy not in ("ring_hash", "maglev"):
-            yield "HashPolicies", f"go with ring_hash and maglev, not with {self.policy or 'no policy'!r}"
+            yield "HashPolicies", f"require the policy ring_hash or maglev, not {self.policy or 'no policy'!r}"
 
 
 class ResolverEntry(Entry, frozen=True):
@@ -159,15 +159,15 @@ class ResolverEntry(Entry, frozen=True):
         yield from count(subsets, "Subsets")
         for subset in subsets:
             if not re.fullmatch(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?", subset):
-                yield f"Subsets[{subset[:80]!r}]", "a subset's name is a DNS label: a-z, 0-9 and '-'"
+                yield f"Subsets[{subset[:80]!r}]", "a subset's name must be a DNS label: a-z, 0-9 and '-'"
         if (name := self.default_subset) and name not in subsets:
-            yield "DefaultSubset", f"{name!r} is none of Subsets ({', '.join(subsets) or 'there is none'})"
+            yield "DefaultSubset", f"{name!r} is not one of the Subsets ({', '.join(subsets) or 'none are defined'})"
         if (to := self.redirect) is not None:
             if not (to.service or to.service_subset or to.datacenter):
-                yield "Redirect", "says nothing: set Service or ServiceSubset"
+                yield "Redirect", "is empty: set Service or ServiceSubset"
             besides = {"Subsets": subsets and to.service, "DefaultSubset": name, "Failover": self.failover}
             for field in (field for field, value in besides.items() if value):
-                yield field, "does not go with Redirect"
+                yield field, "cannot be combined with Redirect"
         for subset in self.failover or {}:
             if subset not in ("*", "") and subset not in subsets:
                 yield f"Failover[{subset!r}]", "there is no such subset"
@@ -181,12 +181,12 @@ SERVICE_RESOLVER = Kind(
     leads_to=("Redirect.Service", "Failover.*.Service", "Failover.*.Targets.Service"),
     page=Page(
         label="Service resolver",
-        what="Names subsets of a service's instances, and says where calls go when none is healthy.",
+        what="Defines subsets of a service's instances, and where traffic fails over when none is healthy.",
         fields={
-            "Subsets": "a filter for each name",
-            "DefaultSubset": "for calls that name none",
+            "Subsets": "a filter for each subset name",
+            "DefaultSubset": "the subset for calls that specify none",
             "Failover": "by subset, or * for all",
-            "Redirect": "calls go to another service",
+            "Redirect": "sends all calls to another service",
             "LoadBalancer": "Policy: least_request, round_robin, random, ring_hash, maglev",
         },
         fresh={

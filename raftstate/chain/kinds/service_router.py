@@ -1,4 +1,4 @@
-"""``service-router``: leads HTTP requests to services by path, method, header and query."""
+"""``service-router``: routes HTTP requests to services by path, method, header and query."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ class MatchPart(Wire, frozen=True):
 
 
 class Matching(Part, frozen=True):
-    """A part of an entry that holds for the requests that its ``Match`` selects."""
+    """A part of an entry that applies to the requests that its ``Match`` selects."""
 
     match: MatchPart | None = None
 
     @property
     def http(self) -> Match:
-        """The conditions on requests; without ``Match`` all meet them."""
+        """The request conditions. Without ``Match``, every request matches."""
         return self.match.http if self.match is not None and self.match.http is not None else Match()
 
 
@@ -81,9 +81,9 @@ SERVICE_ROUTER = Kind(
     leads_to=("Routes.Destination.Service",),
     page=Page(
         label="Service router",
-        what="Leads HTTP requests to services by path, method and header.",
+        what="Routes HTTP requests to services by path, method and header.",
         fields={
-            "Routes": "in their order; the first that matches counts",
+            "Routes": "evaluated in order; the first match wins",
             "Match.HTTP": "PathPrefix, PathExact, PathRegex, Methods, Header",
             "Destination": "Service, ServiceSubset, PrefixRewrite, RequestTimeout, NumRetries",
         },

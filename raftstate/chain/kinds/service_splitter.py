@@ -1,4 +1,4 @@
-"""``service-splitter``: shares a service's requests out by weight."""
+"""``service-splitter``: splits a service's traffic by weight."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ class SplitterEntry(Entry, frozen=True):
     def problems(self) -> Problems:
         yield from count(self.splits, "Splits")
         if not self.splits:
-            yield "Splits", "there must be at least one"
+            yield "Splits", "must not be empty"
         total = sum(round(split.weight * 100) for split in self.splits)
         if total != 10_000:
             yield "Splits", f"the weights add up to {total / 100:g}, not to 100"
         for number in repeated((split.service, split.service_subset) for split in self.splits):
-            yield f"Splits[{number}]", "an earlier split leads to the same place"
+            yield f"Splits[{number}]", "an earlier split has the same service and subset"
 
 
 SERVICE_SPLITTER = Kind(
@@ -43,13 +43,13 @@ SERVICE_SPLITTER = Kind(
     read="service",
     write="service",
     leads_to=("Splits.Service",),
-    needs_http="only requests are split",
+    needs_http="only HTTP requests can be split",
     page=Page(
         label="Service splitter",
-        what="Shares a service's requests out by weight, such as 10 % to a new version.",
+        what="Splits a service's traffic by weight, such as 10 % to a new version.",
         fields={
             "Splits": "weights that sum to 100",
-            "ServiceSubset": "a subset that the service's resolver names",
+            "ServiceSubset": "a subset defined in the service's resolver",
             "Service": "another service",
         },
         fresh={"Splits": [{"Weight": 90, "Service": "$NAME"}, {"Weight": 10, "Service": "$NAME-next"}]},

@@ -1,4 +1,4 @@
-"""``tcp-route``: leads the connections at a gateway's listener to a service."""
+"""``tcp-route``: routes connections from a gateway listener to a service."""
 
 from __future__ import annotations
 
@@ -10,12 +10,14 @@ from raftstate.chain.kinds.record import Kind, Page
 
 
 class TcpService(Form, frozen=True):
-    """The service that takes the connections."""
+    """The service that receives the connections."""
 
     name: str = ""
     tls: dict[str, Any] | None = None
 
-    fields_unserved = {"TLS": ("name certificates in the gateway's listener", ())}
+    fields_unserved = {
+        "TLS": ("per-service TLS is not supported: set the certificates on the gateway's listener", ())
+    }
 
     needed = ("Name",)
 
@@ -28,7 +30,7 @@ class TcpRouteEntry(StatusEntry, frozen=True):
 
     def problems(self) -> Problems:
         if len(self.services) > 1:
-            yield "Services", "a tcp-route leads to one service"
+            yield "Services", "a tcp-route can have only one service"
 
 
 TCP_ROUTE = Kind(
@@ -40,7 +42,7 @@ TCP_ROUTE = Kind(
     leads_to=("Services.Name",),
     page=Page(
         label="TCP route",
-        what="Leads the connections that come in at a gateway to a service.",
+        what="Routes TCP connections from a gateway to a service.",
         fields={"Parents": "Kind (api-gateway), Name, and SectionName for one listener", "Services": "one Name"},
         fresh={"Parents": [{"Kind": "api-gateway", "Name": "gateway"}], "Services": [{"Name": "$NAME"}]},
     ),

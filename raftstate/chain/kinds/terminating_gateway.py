@@ -1,4 +1,4 @@
-"""``terminating-gateway``: the services outside of the mesh to which a gateway leads calls."""
+"""``terminating-gateway``: the external services that an egress gateway forwards to."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.clean import clean_host
 
 ALL = "*"
-"""As a service's name: each service without a sidecar."""
-_NO_CREDENTIALS = ("gateways add no credentials here: let the calling app send its own", ())
+"""As a service name: every service without a sidecar."""
+_NO_CREDENTIALS = ("credential injection is not supported: the calling application must send its own credentials", ())
 
 
 class LinkedService(Form, frozen=True):
@@ -53,7 +53,7 @@ class TerminatingEntry(Entry, frozen=True):
         yield from count(self.services, "Services")
         services = self.services or ()
         for number in repeated(one.name.lower() for one in services):
-            text = f"{services[number].name!r} is named twice: put all its settings into one"
+            text = f"{services[number].name!r} is listed twice: merge its settings into one item"
             yield f"Services[{number}].Name", text
 
 
@@ -66,12 +66,12 @@ TERMINATING_GATEWAY = Kind(
     leads_to=("Services.Name",),
     page=Page(
         label="Terminating gateway",
-        what="Leads calls to services outside of the mesh, which have no sidecar.",
+        what="Forwards mesh traffic to external services, which have no sidecar.",
         fields={
-            "Services": "Name of each, as registered; * for all without a sidecar",
-            "SNI": "speak TLS, and ask for this name",
-            "CAFile": "speak TLS, and trust the authorities in this file on the gateway's host",
-            "DisableAutoHostRewrite": "leave requests the Host that their callers give",
+            "Services": "the registered Name of each; * for all services without a sidecar",
+            "SNI": "originate TLS with this server name",
+            "CAFile": "originate TLS, and trust the CAs in this file on the gateway's host",
+            "DisableAutoHostRewrite": "keep the caller's Host header",
         },
         fresh={"Services": [{"Name": "database"}]},
     ),

@@ -101,7 +101,7 @@ async def test_new_checks_apply_only_to_entries_that_change(node: Node, lictor: 
     assert (code, "left unchanged, but it would be rejected" in err) == (0, True)
     for change in ({"Protocol": "http"}, {"Name": "other"}):
         code, _, err = await lictor("apply", write("web.json", json.dumps(entry | change)))
-        assert (code, "no transparent proxy" in err) == (2, True)
+        assert (code, "transparent proxy mode is not supported" in err) == (2, True)
 
 
 async def test_an_export_may_be_larger_than_other_input(lictor: Lictor) -> None:

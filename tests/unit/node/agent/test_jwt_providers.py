@@ -89,11 +89,15 @@ async def test_an_entry_that_asks_for_the_impossible_is_refused_by_name(tmp_path
             ({"Local": {"JWKS": "x"}}, {}, "Local.JWKS: must be a JSON Web Key Set"),
             ({"Local": {"JWKS": private}}, {}, "has a private or shared key"),
             ({"Local": {"Filename": "keys.json"}}, {}, "must be an absolute path"),
-            ({"Remote": {"URI": "ftp://x"}}, {}, "Remote.URI: must be an address"),
-            ({"Remote": uri | {"JWKSCluster": {"DiscoveryType": "EDS"}}}, {}, "DiscoveryType: 'EDS' is Envoy's own"),
+            ({"Remote": {"URI": "ftp://x"}}, {}, "Remote.URI: must be a URL"),
+            (
+                {"Remote": uri | {"JWKSCluster": {"DiscoveryType": "EDS"}}},
+                {},
+                "DiscoveryType: 'EDS' is specific to Envoy",
+            ),
             ({"Remote": uri}, {"Locations": [{}]}, "Locations[0]: must have exactly one of"),
             ({"Remote": uri}, {"Forwarding": {}}, "Forwarding: must have a HeaderName"),
-            ({"Remote": uri}, {"Forwarding": {"HeaderName": "Host"}}, "'Host' can't be used"),
+            ({"Remote": uri}, {"Forwarding": {"HeaderName": "Host"}}, "'Host' cannot be used"),
         ):
             text = await refused(node, ENTRY | {"JSONWebKeySet": source} | more)
             assert said in text, text

@@ -160,7 +160,7 @@ async def test_all_misspelt_fields_are_named_at_once(tmp_path: Path) -> None:
         assert (status, [name in said for name in ("'Prot'", "'Chekcs'", "'TTTL'")]) == (400, [True] * 3), said
         entry = {"Kind": "service-defaults", "Name": "web", "Prot": "http", "Metta": {}}
         status, said = await text(node, "PUT", "/v1/config", json=entry)
-        assert (status, "Prot, Metta: there are no such fields; known: " in said) == (400, True), said
+        assert (status, "Prot, Metta: unknown fields; known: " in said) == (400, True), said
 
 
 async def test_central_configuration_is_merged_where_it_is_asked_for(tmp_path: Path) -> None:

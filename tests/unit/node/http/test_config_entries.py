@@ -82,21 +82,24 @@ async def test_an_intention_that_is_misspelt_opens_nothing(tmp_path: Path) -> No
         await node.put("/v1/config", shown)
         shown = await node.get("/v1/config/service-intentions/web")
         for entry, said in (
-            ({**spelt, "souces": []}, "souces: there is no such field"),
+            ({**spelt, "souces": []}, "souces: unknown field"),
             (
                 sources(Permissions=[{"Action": "allow", "HTP": {"PathExact": "/a"}}]),
-                "Permissions[0].HTP: there is no",
+                "Permissions[0].HTP: unknown",
             ),
-            (sources(Permissions=[{"Action": "allow", "HTTP": {"PathExat": "/a"}}]), "HTTP.PathExat: there is no"),
-            (sources(Permissions=[{"Action": "allow"}]), "Sources[0].Permissions[0].HTTP: must say what is meant"),
+            (sources(Permissions=[{"Action": "allow", "HTTP": {"PathExat": "/a"}}]), "HTTP.PathExat: unknown"),
+            (sources(Permissions=[{"Action": "allow"}]), "Sources[0].Permissions[0].HTTP: must specify which"),
             (
                 sources(Permissions=[{"Action": "deny", "HTTP": every, "JWT": {"Providers": [{"Name": "okta"}]}}]),
-                "Permissions[0].JWT: only a permission that allows",
+                "Permissions[0].JWT: only an allow action",
             ),
             (sources(Permissions=[{**allow, "HTTP": {"PathRegex": "("}}]), "Permissions[0]: regular expression '('"),
-            (sources(Permissions=[{**allow, "HTTP": {"Methods": ["FROB"]}}]), "Methods[0]: 'FROB' is no HTTP method"),
+            (
+                sources(Permissions=[{**allow, "HTTP": {"Methods": ["FROB"]}}]),
+                "Methods[0]: 'FROB' is not an HTTP method",
+            ),
             (sources(Permissions=[{"Action": "maybe", "HTTP": every}]), "action 'maybe' is neither allow nor deny"),
-            (sources(Action="allow", Peer="east"), "Sources[0].Peer: there is no cluster peering"),
+            (sources(Action="allow", Peer="east"), "Sources[0].Peer: cluster peering is not supported"),
             (sources(Action=1), "Action must be allow or deny, not '1'"),
         ):
             async with node.http.put(node.url + "/v1/config", json=entry) as answer:

@@ -270,7 +270,7 @@ async def test_services_outside_are_answered_for_by_the_gateways_that_name_them(
         await node.put("/v1/config", {"Kind": "service-defaults", "Name": "web", "Destination": place})
         http = {"Kind": "service-defaults", "Name": "api", "Protocol": "http", "Destination": place}
         status, said, _ = await ask(node, "PUT", "/v1/config", json=http)
-        assert (status, "a host with * goes with Protocol tcp" in said) == (400, True), said
+        assert (status, "a wildcard host requires Protocol tcp" in said) == (400, True), said
         await node.put("/v1/agent/service/register", {"Name": "job"})  # without a port nobody can call it
         await node.put("/v1/config", {**entry, "Services": [{"name": "*"}]})
         found = await node.get("/v1/catalog/gateway-services/egress")

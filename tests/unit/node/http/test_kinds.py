@@ -41,9 +41,9 @@ async def test_it_is_checked(tmp_path: Path) -> None:
         for wrong, said in (
             ({"Port": 70000}, "Port: 70000 is no port"),
             ({"Speed": "low"}, "Speed: it is always the best"),
-            ({"Listener": []}, "Listener: there is no such field; known: Listeners"),
-            ({"Namespace": "other"}, "Namespace: 'other': there is only 'default' here"),
-            ({"Meta": {"lictor-intentions": "audit"}}, "Meta: there is no such field"),
+            ({"Listener": []}, "Listener: unknown field; known: Listeners"),
+            ({"Namespace": "other"}, "Namespace: 'other' is not supported: only 'default'"),
+            ({"Meta": {"lictor-intentions": "audit"}}, "Meta: unknown field"),
         ):
             status, text = await put(node, ENTRY | wrong)
             assert (status, said in text) == (400, True), text

@@ -79,7 +79,7 @@ def test_each_kind_at_its_limits_is_served_under_a_memory_cap(
 @pytest.mark.parametrize(("kind", "name"), ALL_SHAPES)
 def test_a_tenth_more_is_rejected(kind: str, name: str) -> None:
     shape = SHAPES[kind][name]
-    with pytest.raises((Refused, BadEntry), match=r"too large|the most is 512"):
+    with pytest.raises((Refused, BadEntry), match=r"too large|the maximum is 512"):
         write(Log(), shape.entries(shape.size + shape.size // 10 + 1))
 
 

@@ -34,19 +34,19 @@ def test_keys_are_taken_in_any_spelling() -> None:
     ("change", "said"),
     [
         ({"Hosts": []}, "Hosts: must not be empty"),
-        ({"Hosts": ["*.shop.example"]}, "name each host"),
-        ({"Hosts": ["192.0.2.1"]}, "is no host name"),
-        ({"Hosts": ["shop"]}, "is no host name"),
-        ({"Hosts": ["https://shop.example/"]}, "is no host name"),
-        ({"Hosts": [f"h{n}.example" for n in range(101)]}, "the most is 100"),
+        ({"Hosts": ["*.shop.example"]}, "list each host"),
+        ({"Hosts": ["192.0.2.1"]}, "not a fully qualified hostname"),
+        ({"Hosts": ["shop"]}, "not a fully qualified hostname"),
+        ({"Hosts": ["https://shop.example/"]}, "not a fully qualified hostname"),
+        ({"Hosts": [f"h{n}.example" for n in range(101)]}, "the maximum is 100"),
         ({"TermsAgreed": False}, "terms that https://acme-v02.api.letsencrypt.org/directory names"),
-        ({"Directory": "http://ca.example/dir"}, "begins with https://"),
-        ({"DirectoryCACert": "/etc/ca.pem"}, "is no PEM text"),
-        ({"KeyType": "dsa"}, "is none of ec256, ec384, rsa2048, rsa4096"),
-        ({"Challenge": "dns-01"}, "is none of http-01, tls-alpn-01"),
-        ({"Email": "me"}, "is no e-mail address"),
+        ({"Directory": "http://ca.example/dir"}, "not an https:// URL"),
+        ({"DirectoryCACert": "/etc/ca.pem"}, "not in PEM format"),
+        ({"KeyType": "dsa"}, "is not one of ec256, ec384, rsa2048, rsa4096"),
+        ({"Challenge": "dns-01"}, "is not one of http-01, tls-alpn-01"),
+        ({"Email": "me"}, "not a valid email address"),
         ({"ExternalAccount": {"HMACKey": "a"}}, "ExternalAccount.KeyID: must not be empty"),
-        ({"ExternalAccount": {"KeyID": "a", "HMACKey": "$"}}, "ExternalAccount.HMACKey: is not in base64url"),
+        ({"ExternalAccount": {"KeyID": "a", "HMACKey": "$"}}, "ExternalAccount.HMACKey: is not valid base64url"),
     ],
 )
 def test_what_cannot_be_ordered_is_refused_by_name(change: dict[str, Any], said: str) -> None:
@@ -61,14 +61,19 @@ NOW = 1_767_225_600.0  # the beginning of 2026
 @pytest.mark.parametrize(
     ("row", "named", "status", "said"),
     [
-        (None, False, ("False", "Pending"), "it is ordered once a listener names it"),
+        (None, False, ("False", "Pending"), "ordered once a listener refers to it"),
         (None, True, ("False", "Pending"), "it is being ordered"),
-        (HELD, True, ("True", "Issued"), "ends on 2026-03-01 00:00 UTC, and is renewed about 2026-02-01 00:00 UTC"),
+        (
+            HELD,
+            True,
+            ("True", "Issued"),
+            "expires on 2026-03-01 00:00 UTC and will be renewed around 2026-02-01 00:00 UTC",
+        ),
         (
             AcmeCertificate("shop", problem="no DNS", retry_at="2026-01-01T01:00:00Z"),
             True,
             ("False", "OrderFailed"),
-            "no DNS; it is tried again at 2026-01-01 01:00 UTC",
+            "no DNS; the next attempt is at 2026-01-01 01:00 UTC",
         ),
     ],
 )
@@ -90,7 +95,7 @@ def test_a_failed_renewal_tells_until_when_the_old_one_is_shown() -> None:
         {("acme-certificate", "shop"): ENTRY, ("api-gateway", "edge"): NAMED}, [failed], NOW
     )
     assert found.shown
-    assert found.text.endswith("; the present one ends on 2026-03-01 00:00 UTC")
+    assert found.text.endswith("; the current certificate expires on 2026-03-01 00:00 UTC")
     (found,) = certificate_statuses(
         {("acme-certificate", "shop"): ENTRY, ("api-gateway", "edge"): NAMED}, [failed], NOW * 2
     )

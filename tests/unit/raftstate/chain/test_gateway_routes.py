@@ -94,7 +94,7 @@ def test_tokens_are_asked_for_by_the_listener_or_by_the_route() -> None:
     assert asked(Default="all", Override="each") == ["", "each", "each", ""]
     policy = {"JWT": {"Providers": [{"Name": "okta"}]}}
     listeners = [{"Name": "db", "Port": 5432, "Protocol": "tcp", "Default": policy}]
-    with pytest.raises(BadEntry, match="connections have no tokens"):
+    with pytest.raises(BadEntry, match="connections carry no JWT"):
         check_new_entry("api-gateway", "edge", {"Listeners": listeners})
 
 
