@@ -1,6 +1,6 @@
 """The replicated state of a Lictor cluster.
 
-Nouns: a *command* is one requested change; the *state machine* applies commands in log order and is
-pure; the *journal* keeps the log durable; a *replica* is one server's raft node with its journal and
-its state machine; a *snapshot* is the state at one log index.
+A *command* is one requested change. The *state machine* is pure and applies commands in log order. The *journal*
+makes the log durable. A *replica* is one server's Raft node with its journal and state machine. A *snapshot* is the
+state at one log index.
 """

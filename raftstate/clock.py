@@ -1,4 +1,4 @@
-"""The clocks: one for leases, votes and deadlines, and that of the wall."""
+"""Clocks: a monotonic one for leases, votes and deadlines, and the wall clock."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ import time
 
 
 def boot_clock() -> float:
-    """Seconds on a clock that never jumps and also counts while the machine is suspended: a lease must run out."""
+    """Return seconds on a monotonic clock that keeps running during suspend, so that leases still expire."""
     return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
 
 
 def utc_now() -> datetime.datetime:
-    """The wall clock. It may be set back."""
+    """Return the wall-clock time, which may jump backwards."""
     return datetime.datetime.now(datetime.UTC)

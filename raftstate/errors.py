@@ -1,10 +1,10 @@
-"""Errors of the replicated state. One root, `RaftError`; every text says what to do next."""
+"""Errors of the replicated state. All derive from `RaftError`, and each message says what to do next."""
 
 from __future__ import annotations
 
 
 class RaftError(Exception):
-    """Root of every error that `raftstate` raises."""
+    """Base class of every error that `raftstate` raises."""
 
 
 class NotLeader(RaftError):
@@ -12,7 +12,11 @@ class NotLeader(RaftError):
 
     def __init__(self, leader: str | None = None) -> None:
         self.leader = leader
-        hint = f"the leader is {leader!r}: ask it" if leader else "no leader is known yet: retry in a moment"
+        hint = (
+            f"the leader is {leader!r}: send the request there"
+            if leader
+            else "no leader is known yet: retry in a moment"
+        )
         super().__init__(f"this server is not the raft leader; {hint}")
 
 
@@ -25,7 +29,7 @@ class TooBusy(RaftError):
 
 
 class CommandTooLarge(RaftError):
-    """The command exceeds the size bound; split it. Nothing was proposed."""
+    """The command exceeds the size limit; split it. Nothing was proposed."""
 
 
 class NoQuorum(RaftError):
@@ -33,21 +37,21 @@ class NoQuorum(RaftError):
 
 
 class Stopped(RaftError):
-    """The replica has stopped and takes no more work; ask another server."""
+    """The replica has stopped and accepts no more work; use another server."""
 
 
 class MembershipRefused(RaftError):
-    """The change of membership may not be made now, or not at all; nothing was proposed."""
+    """The membership change is not allowed, now or at all; nothing was proposed."""
 
 
 class TransferFailed(RaftError):
-    """Leadership could not be handed over; this server still leads, or another was elected meanwhile."""
+    """Leadership could not be transferred; this server is still the leader, or another was elected meanwhile."""
 
 
 _RECOVER = (
-    "if its peers are well, run `lictor operator raft recover -config FILE -node NAME` here and start it again: it "
-    "then takes the state from them. Do not empty the directory by hand: this server has voted under its name and "
-    "would forget it"
+    "if its peers are healthy, run `lictor operator raft recover -config FILE -node NAME` here and restart it, and "
+    "it will fetch the state from them. Do not empty the directory by hand: the server would forget the votes it "
+    "has cast"
 )
 
 
@@ -56,20 +60,21 @@ class StateMissing(RaftError):
 
 
 class StateDiverged(RaftError):
-    """The leader's log contradicts what this server has committed: someone's disk lied or was rolled back."""
+    """The leader's log contradicts what this server has committed: a disk lost synced writes or was rolled back."""
 
     def __init__(self, index: int, commit: int) -> None:
         super().__init__(
-            f"the leader's log differs at index {index}, which is committed here (up to {commit}); this server stops "
-            "before it serves a diverged state: find the odd one with `lictor cluster status` or /v1/agent/self; "
-            f"{_RECOVER}"
+            f"the leader's log differs at index {index}, which is committed here (up to {commit}); this server is "
+            "stopping to avoid serving a diverged state: find the server that differs with `lictor cluster status` "
+            f"or /v1/agent/self; {_RECOVER}"
         )
 
 
 class JournalDamaged(RaftError):
     """A part of the journal that was once durable cannot be read back as written.
 
-    `path` and `offset` (bytes) name the place. It is refused, not cut: acknowledged entries would be lost.
+    `path` and `offset` (in bytes) locate the damage. The journal is not truncated, because that would lose
+    acknowledged entries.
     """
 
     def __init__(self, path: str, offset: int, what: str) -> None:
@@ -80,16 +85,16 @@ class JournalDamaged(RaftError):
 
 
 class JournalFailed(RaftError):
-    """A write or sync of the journal failed, now or earlier; the journal takes no more writes.
+    """A write or sync of the journal failed, now or earlier, and the journal accepts no more writes.
 
-    A failed fsync is never retried: the kernel may have dropped the pages, and a second call that succeeds
-    would prove nothing. The server must stop and be started again once the disk is well.
+    A failed fsync is never retried: the kernel may have dropped the pages, so a second call that succeeds would prove
+    nothing. The server must stop, and be restarted once the disk is healthy.
     """
 
     def __init__(self, cause: BaseException | str) -> None:
         super().__init__(
-            f"raft journal cannot be written ({cause}); this server stops: "
-            "free or replace the disk, then start it again"
+            f"raft journal cannot be written ({cause}); this server is stopping: free up space or replace the disk, "
+            "then restart it"
         )
 
 

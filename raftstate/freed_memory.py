@@ -1,4 +1,4 @@
-"""Freed memory, which glibc keeps for the process where much was freed in small pieces."""
+"""Returns freed memory to the kernel. glibc retains it after many small blocks have been freed."""
 
 from __future__ import annotations
 

@@ -1,19 +1,19 @@
-"""Count of the requests that an event loop serves beside raft.
+"""Counts the requests that the event loop serves in addition to Raft.
 
-A server's raft, API, RPC and DNS share one loop: blocking it delays all of them.
+A server's Raft, API, RPC and DNS share one loop, so blocking it delays all of them.
 """
 
 from __future__ import annotations
 
 
 class LoopLoad:
-    """A counter, as it must cost next to nothing for each request."""
+    """A plain counter, so that it costs almost nothing per request."""
 
     __slots__ = ("requests",)
 
     def __init__(self) -> None:
         self.requests = 0
-        """Requests received, without writes, which wait for raft anyway."""
+        """Requests received, excluding writes, which wait for Raft anyway."""
 
 
 LOOP = LoopLoad()

@@ -1,13 +1,12 @@
-"""Metrics of this process: counters and timings that any module declares and changes.
+"""Metrics of this process: counters and timings that any module can declare and update.
 
-A module declares its metrics once, at import, and adds to them where something happens:
+A module declares its metrics once, at import, and updates them as events happen:
 
     _QUERIES = counter("lictor_dns_queries_total", "DNS queries that were answered, by type.", "type")
     _QUERIES.labels("SRV").add()
 
 Names and units are Prometheus': counters end in ``_total``, timings in ``_seconds``. `consul` is the name that
-Consul's agent has for the same figure, so that dashboards made for Consul fill. ``GET /v1/agent/metrics`` shows
-everything.
+Consul's agent has for the same metric, so that Consul dashboards work. ``GET /v1/agent/metrics`` returns them all.
 """
 
 from __future__ import annotations
@@ -23,14 +22,14 @@ from typing import Generic, TypeVar
 BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """Upper bounds of a timing's buckets."""
 RECENT_S = 60.0
-"""Quantiles are of the observations of this time; Consul's are of the last 10 s, less than most scrape intervals."""
+"""The window for quantiles. Consul's is 10 s, which is shorter than most scrape intervals."""
 RECENT_MAX = 512
 SERIES_MAX = 1000
-"""Series of one metric; further label values are counted as ``other``, so that no client can fill the memory."""
+"""The maximum number of series per metric. Further label values count as ``other``, which bounds memory."""
 
 
 class Counter:
-    """A number that only grows."""
+    """A value that only increases."""
 
     __slots__ = ("value",)
 
@@ -38,12 +37,12 @@ class Counter:
         self.value = 0.0
 
     def add(self, amount: float = 1.0) -> None:
-        """Add to it."""
+        """Increase the counter."""
         self.value += amount
 
 
 class Timing:
-    """Durations: how many, their sum, how they are spread, and the recent ones."""
+    """A histogram of durations, with their count, their sum and the most recent observations."""
 
     __slots__ = ("_recent", "buckets", "count", "sum_s")
 
@@ -55,7 +54,7 @@ class Timing:
         self._recent: deque[tuple[float, float]] = deque(maxlen=RECENT_MAX)
 
     def observe(self, seconds: float) -> None:
-        """Add a duration."""
+        """Record a duration."""
         self.count += 1
         self.sum_s += seconds
         self.buckets[bisect_left(BOUNDS_S, seconds)] += 1
@@ -63,7 +62,7 @@ class Timing:
 
     @contextmanager
     def measure(self) -> Iterator[None]:
-        """Add the time that the block takes, also when it raises."""
+        """Record the duration of the block, even if it raises."""
         began = time.monotonic()
         try:
             yield
@@ -71,13 +70,13 @@ class Timing:
             self.observe(time.monotonic() - began)
 
     def recent(self) -> list[float]:
-        """Return the durations of the last `RECENT_S`, `RECENT_MAX` at most, in ascending order."""
+        """Return up to `RECENT_MAX` durations from the last `RECENT_S` seconds, in ascending order."""
         since = time.monotonic() - RECENT_S
         return sorted(seconds for at, seconds in tuple(self._recent) if at >= since)
 
 
 def quantile(ascending: list[float], share: float) -> float:
-    """Return the value below which this share of the values lies; NaN when there are none."""
+    """Return a quantile of sorted values, or NaN if there are none."""
     return ascending[min(int(share * len(ascending)), len(ascending) - 1)] if ascending else math.nan
 
 
@@ -97,7 +96,7 @@ class Metric(Generic[Series]):
         self._series: dict[tuple[str, ...], Series] = {}
 
     def labels(self, *values: str) -> Series:
-        """Return the series of these label values, made on first use."""
+        """Return the series for these label values, creating it on first use."""
         found = self._series.get(values)
         if found is None:
             if len(values) != len(self.label_names):
@@ -108,22 +107,22 @@ class Metric(Generic[Series]):
         return found
 
     def series(self) -> list[tuple[tuple[str, ...], Series]]:
-        """Return (label values, series) of all that there are."""
+        """Return every series with its label values."""
         return sorted(self._series.items(), key=lambda item: item[0])
 
 
 COUNTERS: dict[str, Metric[Counter]] = {}
 TIMINGS: dict[str, Metric[Timing]] = {}
-"""Everything that is declared in this process, by name."""
+"""All metrics declared in this process, by name."""
 
 
 def counter(name: str, help: str, *labels: str, consul: str | Mapping[str, str] = "") -> Metric[Counter]:
-    """Declare a counter. Without labels it is there from the start, at zero."""
+    """Declare a counter. One without labels is exported from the start, at zero."""
     return _declared(COUNTERS, Metric(Counter, name, help, labels, consul))
 
 
 def timing(name: str, help: str, *labels: str, consul: str | Mapping[str, str] = "") -> Metric[Timing]:
-    """Declare a timing. Consul's figure of that name is in milliseconds."""
+    """Declare a timing. The Consul equivalent is reported in milliseconds."""
     return _declared(TIMINGS, Metric(Timing, name, help, labels, consul))
 
 
@@ -134,6 +133,6 @@ def _declared(metrics: dict[str, Metric[Series]], metric: Metric[Series]) -> Met
     if not metric.label_names:
         metric.labels()
     elif len(metric.label_names) == 1 and not isinstance(metric.consul, str):
-        for value in metric.consul:  # dashboards show a zero, and not that there is no data
+        for value in metric.consul:  # so that dashboards show zero rather than "no data"
             metric.labels(value)
     return metric

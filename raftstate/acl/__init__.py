@@ -1,4 +1,4 @@
-"""Consul's policy language: rules as text, and the decisions that they come to. Pure."""
+"""Consul's ACL policy language: parsing rules and evaluating them. Pure."""
 
 from raftstate.acl.authorizer import ALLOW_ALL, DENY_ALL, Authorizer, compile_rules
 from raftstate.acl.rules import DENY, LIST, READ, WRITE, BadRules, Rule, parse_rules

@@ -1,8 +1,8 @@
-"""Decisions: may the bearer of these rules read or write that? Made once per token, asked many times per request.
+"""Evaluates ACL rules. An authorizer is compiled once per token and consulted many times per request.
 
-Source: Consul's "ACL rules" reference. For one resource, all rules of all policies are merged: of several for the
-same name, ``deny`` wins, then the greatest access. Then the rule with exactly the name decides, else the one with the
-longest prefix, else the default.
+Source: Consul's "ACL rules" reference. For each resource, the rules of all policies are merged: among rules for the
+same name, ``deny`` wins, then the highest access. An exact-name rule then applies, else the longest prefix rule, else
+the default.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class _Names:
         self.least = self.most = default
 
     def seal(self) -> None:
-        """Prepare the answers, once all rules are there."""
+        """Precompute the lookups, once all rules have been added."""
         self.lengths = tuple(sorted({len(prefix) for prefix in self.prefixes}, reverse=True))
         self.least = self.least_below("")
         self.most = max(self.inherited(""), *self.prefixes.values(), *self.exact.values(), DENY)
@@ -37,7 +37,7 @@ class _Names:
         return self.inherited(name) if found is None else found
 
     def inherited(self, name: str) -> int:
-        """What prefixes grant for a name."""
+        """Return the access that prefix rules grant for a name."""
         prefixes, size = self.prefixes, len(name)
         for length in self.lengths:
             if length <= size:
@@ -57,23 +57,22 @@ class _Names:
 
 
 class Authorizer:
-    """What one token may do. Immutable once made."""
+    """The permissions of one token. Immutable."""
 
     __slots__ = ("_names", "everything")
 
     def __init__(self, names: dict[str, _Names]) -> None:
         self._names = names
         self.everything = all(names[resource].least == WRITE for resource in RESOURCES)
-        """Nothing at all is denied: no answer needs to be filtered."""
+        """Whether everything is allowed, so that responses need no filtering."""
 
     def allows(self, resource: str, name: str, access: int) -> bool:
-        """Whether ``access`` to the thing of that name is granted; ``name`` is "" for a resource of which there is
-        one."""
+        """Whether ``access`` to the named resource is granted. ``name`` is "" for a singleton resource."""
         names = self._names[resource]
         return names.least >= access or names.access(name) >= access
 
     def allows_below(self, resource: str, prefix: str, access: int) -> bool:
-        """Whether it is granted for every name that begins with ``prefix``, there or not."""
+        """Whether it is granted for every possible name that begins with ``prefix``."""
         return self._names[resource].least_below(prefix) >= access
 
     def allows_all(self, resource: str, access: int) -> bool:
@@ -86,14 +85,14 @@ class Authorizer:
 
 
 def compile_rules(rules: Iterable[Rule], default: int) -> Authorizer:
-    """Return the authorizer of all rules of a token; ``default`` (DENY or WRITE) is what no rule speaks of.
+    """Compile all rules of a token. ``default`` (DENY or WRITE) applies where no rule matches.
 
-    Access control itself is never granted by default, as in Consul.
+    As in Consul, the ``acl`` resource is never granted by default.
     """
     names = {resource: _Names(DENY if resource == "acl" else default) for resource in RESOURCES}
     intentions: dict[tuple[bool, str], int | None] = {}
     for rule in rules:
-        # A resource of which there is one has no names: its rule covers all of them.
+        # A singleton resource has no names, so its rule covers everything.
         whole = rule.prefix or rule.resource in WHOLE
         table = names[rule.resource].prefixes if whole else names[rule.resource].exact
         if rule.access is not None:
@@ -105,7 +104,7 @@ def compile_rules(rules: Iterable[Rule], default: int) -> Authorizer:
             intentions[key] = rule.intentions if said is None else stronger(said, rule.intentions)
     for (prefix, name), said in intentions.items():
         services = names["service"].prefixes if prefix else names["service"].exact
-        # A rule that is silent about intentions lets them be read where the service may be, never written.
+        # Without an explicit `intentions`, they are readable if the service is, and never writable.
         access = min(services.get(name, DENY), READ) if said is None else said
         (names[INTENTION].prefixes if prefix else names[INTENTION].exact)[name] = access
     for resource in BY_OPERATOR:
@@ -117,7 +116,7 @@ def compile_rules(rules: Iterable[Rule], default: int) -> Authorizer:
 
 
 def stronger(first: int, second: int | None) -> int:
-    """Return which of two accesses to the same name counts: deny, else the greater."""
+    """Return the access that wins between two rules for the same name: deny, else the higher one."""
     if second is None:
         return first
     return DENY if DENY in (first, second) else max(first, second)

@@ -1,7 +1,7 @@
-"""The part of HCL that policies are written in: attributes and labelled blocks, with comments.
+"""The subset of HCL that policies use: attributes, labelled blocks and comments.
 
-Source: HashiCorp's HCL 1 specification, of which policies use attributes with texts, and blocks with one label. The
-parser is table-driven and builds from the inside out, so that no depth of nesting costs it its stack.
+Source: HashiCorp's HCL 1 specification, of which policies use string attributes and blocks with one label. The parser
+is table-driven and builds bottom-up, so deep nesting cannot overflow the stack.
 """
 
 from __future__ import annotations
@@ -37,30 +37,29 @@ COMMENT: /(?:#|\/\/)[^\n]*/ | /\/\*(?:[^*]|\*(?!\/))*\*\//
 """
 
 Entry = tuple[str, tuple[str, ...], Any]
-"""(name, labels, value): the value of a block is a list of entries; that of an attribute a text, number, word or
-list."""
+"""(name, labels, value). A block's value is a list of entries; an attribute's is a string, number, word or list."""
 
 
 class BadSyntax(ValueError):
-    """The text is not HCL as policies use it; the message names line and column."""
+    """The text is not valid policy HCL; the message gives the line and column."""
 
 
 @functools.cache
 def _parser() -> lark.Lark:
-    import lark  # some 3 MiB with the grammar's tables: most nodes never see a policy
+    import lark  # about 3 MiB with the grammar's tables, and most nodes never see a policy
 
     def unquoted(token: Any) -> str:
         try:
             return _unquoted(str(token)[1:-1])
         except (ValueError, OverflowError):
             raise BadSyntax(
-                f'line {token.line}: {str(token)[:60]} is not a text: escapes are \\n, \\", \\\\, \\x41, \\101, '
+                f'line {token.line}: {str(token)[:60]} is not a string: escapes are \\n, \\", \\\\, \\x41, \\101, '
                 "\\u0041 and the like"
             ) from None
 
     @lark.v_args(inline=True)
     class Build(lark.Transformer[Any, Any]):
-        """Makes entries while the parser goes along."""
+        """Builds entries during parsing."""
 
         def start(self, *entries: Entry) -> list[Entry]:
             return list(entries)
@@ -101,8 +100,10 @@ _ESCAPED = dict(zip('abfnrtv\\"/', '\a\b\f\n\r\t\v\\"/', strict=True))
 
 
 def _unquoted(text: str) -> str:
-    """Return a text with its escapes replaced: those of HCL 1, of which ``\\x`` and octal ones are bytes of UTF-8,
-    and those of JSON. Raises ValueError, OverflowError."""
+    """Decode the escapes of HCL 1 and JSON. ``\\x`` and octal escapes are UTF-8 bytes.
+
+    Raises ValueError, OverflowError.
+    """
     if "\\" not in text:
         return text
 
@@ -121,11 +122,11 @@ def _unquoted(text: str) -> str:
         data += text[end : found.start()].encode() + replaced(found)
         end = found.end()
     whole = (bytes(data) + text[end:].encode()).decode("utf-8", "surrogatepass")
-    return whole.encode("utf-16", "surrogatepass").decode("utf-16")  # JSON has two escapes for one such character
+    return whole.encode("utf-16", "surrogatepass").decode("utf-16")  # join JSON's surrogate pairs
 
 
 def _heredoc(token: str) -> str:
-    """Return the lines between the marks; ``<<-`` takes off the indentation that all of them have."""
+    """Return the lines between the markers; ``<<-`` removes their common indentation."""
     first, *lines, _ = token.split("\n")
     if first.startswith("<<-"):
         lines = textwrap.dedent("\n".join(lines)).split("\n") if lines else []

@@ -1,7 +1,7 @@
-"""From a policy's text to its rules: which access to what, by exact name or by prefix.
+"""Parses a policy into rules, each of which grants access by exact name or by prefix.
 
-Source: Consul's "ACL rules" reference. Both HCL and JSON are accepted. What is unknown is refused by its name rather
-than skipped: a rule that silently does nothing is a hole, or a lock-out.
+Source: Consul's "ACL rules" reference. Both HCL and JSON are accepted. Anything unknown is rejected rather than
+skipped, because a rule that silently does nothing is a security hole or a lockout.
 """
 
 from __future__ import annotations
@@ -19,27 +19,27 @@ RULES_MAX = 4096
 NAME_CHARS_MAX = 2048
 
 DENY, READ, LIST, WRITE = 0, 1, 2, 3
-"""What a rule grants; each grants the ones before it, but for DENY."""
+"""Access levels. Each includes the ones before it, except DENY."""
 _LEVELS = {"deny": DENY, "read": READ, "list": LIST, "write": WRITE}
 _WORDS = {level: word for word, level in _LEVELS.items()}
 
 WHOLE = ("acl", "keyring", "mesh", "operator", "peering")
-"""Resources of which there is one: ``operator = "read"``."""
+"""Singleton resources: ``operator = "read"``."""
 BY_OPERATOR = ("mesh", "peering")
-"""Those that the rule of ``operator`` covers where they have none."""
+"""Resources that fall back to the ``operator`` rule if they have none."""
 NAMED = ("agent", "event", "key", "node", "query", "service", "session")
 """Resources with names: ``node "web-1" {…}``, and ``node_prefix "web-" {…}``."""
 INTENTION = "intention"
-"""Named by service; no block of its own: ``service "web" { intentions = "read" }``."""
+"""Has no block of its own, and is set in a service rule: ``service "web" { intentions = "read" }``."""
 
 
 class BadRules(ValueError):
-    """The text cannot be enforced as it stands; the message names the rule."""
+    """The rules are invalid; the message names the rule."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """Access to one name, or to all that begin with it. None where a service's rule says nothing of it."""
+    """Access to one name or prefix. An access is None where a service rule does not specify it."""
 
     resource: str
     name: str
@@ -52,26 +52,26 @@ class Rule:
 def parse_rules(text: str, *, new: bool = False) -> tuple[Rule, ...]:
     """Return a policy's rules. Raises BadRules.
 
-    ``new``: a user hands them in, and is told what is unclear. In stored ones the last of two fields counts.
+    ``new`` marks user input, in which conflicting duplicate fields are rejected. In stored rules the last one wins.
     """
     if len(text) > RULES_CHARS_MAX:
         raise BadRules(
-            f"the rules are {len(text)} characters long, the most is {RULES_CHARS_MAX}: use several policies"
+            f"the rules are {len(text)} characters long, but the limit is {RULES_CHARS_MAX}: use several policies"
         )
     rules = tuple(_rules(text, new=new))
     if len(rules) > RULES_MAX:
-        raise BadRules(f"there are {len(rules)} rules, the most is {RULES_MAX}: use several policies")
+        raise BadRules(f"there are {len(rules)} rules, but the limit is {RULES_MAX}: use several policies")
     return rules
 
 
 def word(access: int) -> str:
-    """Return the word of the language for an access."""
+    """Return the policy language's keyword for an access level."""
     return _WORDS[access]
 
 
 def _rules(text: str, *, new: bool) -> Iterator[Rule]:
     for given, labels, value in _entries(text):
-        resource = given.lower()  # HCL 1 takes names in any case
+        resource = given.lower()  # names in HCL 1 are case-insensitive
         prefix = resource.endswith("_prefix")
         kind = resource.removesuffix("_prefix")
         if resource in WHOLE:
@@ -86,7 +86,7 @@ def _rules(text: str, *, new: bool) -> Iterator[Rule]:
             yield _named(resource, kind, labels[0], prefix, value, new=new)
         else:
             known = ", ".join((*WHOLE, *(f"{name}, {name}_prefix" for name in NAMED)))
-            raise BadRules(f"{given[:60]!r} is not a resource that rules are for; known: {known}")
+            raise BadRules(f"{given[:60]!r} is not a resource type; known: {known}")
 
 
 def _named(resource: str, kind: str, name: str, prefix: bool, body: list[Any], *, new: bool) -> Rule:
@@ -98,9 +98,9 @@ def _named(resource: str, kind: str, name: str, prefix: bool, body: list[Any], *
     for given, labels, value in body:
         field = given.lower()
         if field not in ("policy", "intentions") or (field == "intentions" and kind != "service"):
-            raise BadRules(f"{where}: there is no field {given[:60]!r}")
+            raise BadRules(f"{where}: unknown field {given[:60]!r}")
         if labels or not isinstance(value, str):
-            raise BadRules(f'{where}: {field} must be a text such as "read"')
+            raise BadRules(f'{where}: {field} must be a string such as "read"')
         if field == "policy":
             access = _access(kind, where, value)
         else:
@@ -114,7 +114,7 @@ def _access(kind: str, where: str, value: str) -> int:
     access = _LEVELS.get(value)
     if access is None or (access == LIST and kind != "key"):
         words = '"read", "list", "write" or "deny"' if kind == "key" else '"read", "write" or "deny"'
-        raise BadRules(f"{where or kind}: {value[:60]!r} is no access: use {words}")
+        raise BadRules(f"{where or kind}: {value[:60]!r} is not a valid access level: use {words}")
     return access
 
 
@@ -129,7 +129,7 @@ def _entries(text: str) -> Iterator[tuple[str, tuple[str, ...], Any]]:
         raise BadRules(str(error)) from None
     for resource, labels, value in entries:
         if not labels and isinstance(value, list):
-            # key = { "foo" = { policy = "read" } }, or key { "foo" {…} }: HCL 1 takes both for labels.
+            # key = { "foo" = { policy = "read" } }, or key { "foo" {…} }: HCL 1 treats both as labels.
             for name, more, body in value:
                 yield resource, (name, *more), body
         else:
@@ -161,4 +161,4 @@ def _json_entries(text: str) -> Iterator[tuple[str, tuple[str, ...], Any]]:
 
 
 class _Pairs(list[tuple[str, Any]]):
-    """A JSON object as its pairs: a name that stands twice is two rules, as in HCL."""
+    """A JSON object as a list of pairs, so that a repeated name gives two rules, as in HCL."""

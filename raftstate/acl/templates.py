@@ -1,6 +1,6 @@
-"""The rules of the policies that every cluster has, of identities, and of policy templates.
+"""The rules of the built-in policies, of service and node identities, and of policy templates.
 
-Source: Consul's "ACL policies" and "ACL roles" (what a service or node identity grants), and its builtin templated
+Source: Consul's "ACL policies" and "ACL roles" (what a service or node identity grants), and its built-in templated
 policies (``agent/structs/acl_templated_policy.go`` and the policies beside it).
 """
 
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from raftstate.acl.rules import NAMED, WHOLE
 
 NAME = "{{.Name}}"
-"""Stands for the variable ``name`` where a template is shown."""
+"""The placeholder for the variable ``name`` when a template is displayed."""
 NAME_SCHEMA = (
     '{"type": "object", "properties": {"name": {"type": "string", "$ref": "#/definitions/min-length-one"}},'
     ' "required": ["name"], "definitions": {"min-length-one": {"type": "string", "minLength": 1}}}'
@@ -35,7 +35,7 @@ READ_ONLY_RULES = _all("read", [name for name in WHOLE if name != "acl"])
 
 
 def service_rules(service: str) -> str:
-    """Return what a service identity grants: to be that service and its sidecar, and to find others."""
+    """Return the rules of a service identity: register that service and its sidecar, and discover others."""
     name, sidecar = json.dumps(service), json.dumps(service + "-sidecar-proxy")
     return (
         f'service {name} {{ policy = "write" }}\nservice {sidecar} {{ policy = "write" }}\n'
@@ -44,12 +44,12 @@ def service_rules(service: str) -> str:
 
 
 def node_rules(node: str) -> str:
-    """Return what a node identity grants: to register that node, and to find services."""
+    """Return the rules of a node identity: register that node, and discover services."""
     return f'node {json.dumps(node)} {{ policy = "write" }}\nservice_prefix "" {{ policy = "read" }}\n'
 
 
 class BadTemplate(ValueError):
-    """There is no such template, or its variables do not fit."""
+    """The template does not exist, or its variables are invalid."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class PolicyTemplate:
     id: str
     description: str
     rules: Callable[[str], str]
-    """From a name to the rules."""
+    """Returns the rules for a name."""
     named: bool = False
     """Whether it needs a name."""
 
@@ -78,24 +78,26 @@ def _id(number: int) -> str:
 
 TEMPLATES = {
     "builtin/service": PolicyTemplate(
-        _id(3), "To be that service and its sidecar, and to find others", service_rules, named=True
+        _id(3), "Register a service and its sidecar, and discover other services", service_rules, named=True
     ),
-    "builtin/node": PolicyTemplate(_id(4), "To register that node, and to find services", node_rules, named=True),
+    "builtin/node": PolicyTemplate(_id(4), "Register a node, and discover services", node_rules, named=True),
     "builtin/dns": PolicyTemplate(
-        _id(5), "To answer DNS", _same(_READ_CATALOG + 'query_prefix "" { policy = "read" }\n')
+        _id(5), "Serve DNS queries", _same(_READ_CATALOG + 'query_prefix "" { policy = "read" }\n')
     ),
     "builtin/nomad-server": PolicyTemplate(
         _id(6),
-        "What a Nomad server needs",
+        "The permissions of a Nomad server",
         _same(
             'acl = "write"\nagent_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }\n'
             'service_prefix "" { policy = "write" }\n'
         ),
     ),
-    "builtin/api-gateway": PolicyTemplate(_id(8), "What an API gateway of that name needs", _api_gateway, named=True),
+    "builtin/api-gateway": PolicyTemplate(
+        _id(8), "The permissions of the named API gateway", _api_gateway, named=True
+    ),
     "builtin/nomad-client": PolicyTemplate(
         _id(9),
-        "What a Nomad client needs",
+        "The permissions of a Nomad client",
         _same(
             'agent_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }\n'
             'service_prefix "" { policy = "write" }\nkey_prefix "" { policy = "read" }\n'

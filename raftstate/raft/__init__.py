@@ -1,1 +1,1 @@
-"""Raft as a core without I/O of its own: messages and ticks go in; what to persist, send and apply comes out."""
+"""The Raft core, without I/O: it consumes messages and ticks, and produces what to persist, send and apply."""

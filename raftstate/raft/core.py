@@ -46,12 +46,12 @@ TransferDone = Callable[[TransferFailed | None], None]
 
 
 class RaftCore(Installing):
-    """One server's Raft.
+    """The Raft state of one server.
 
-    `log` is the journal, `snapshots` the store whose newest snapshot the state machine was already restored from;
-    `apply(index, data)` is the state machine. `bootstrap` is the first membership of a new cluster; it is ignored
-    once there is a log, and empty for a server that joins an existing cluster. `silent_since`: since when, by
-    `clock`, no earlier process of this server can have promised anything: this one has had the lock on its data.
+    `log` is the journal, and `snapshots` the store from whose newest snapshot the state machine has already been
+    restored. `apply(index, data)` is the state machine. `bootstrap` is the first membership of a new cluster; it is
+    ignored once there is a log, and empty for a server that joins an existing cluster. `silent_since` is when, by
+    `clock`, this process locked the data directory; no earlier process can have promised anything after that.
     """
 
     def __init__(
@@ -95,7 +95,7 @@ class RaftCore(Installing):
     # -- time ------------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Run the timers that are due. Call it at `next_deadline`; earlier or later does no harm."""
+        """Run the timers that are due. Call it at `next_deadline`; calling earlier or later is harmless."""
         now = self.enter()
         if not self.is_leader:
             self._tick_follower(now)
@@ -168,7 +168,7 @@ class RaftCore(Installing):
         self._finish_transfer()
 
     def peer_lost(self, peer: str) -> None:
-        """Note that the connection to a peer broke, so messages on their way to it may be lost."""
+        """Record that the connection to a peer broke, so messages in flight to it may be lost."""
         progress = self._progress.get(peer)
         if progress is not None:
             progress.lost()
@@ -183,11 +183,11 @@ class RaftCore(Installing):
 
     @property
     def at_rest(self) -> bool:
-        """Whether this server leads and has nothing to send or to apply."""
+        """Whether this server is the leader and has nothing to send or apply."""
         return self.is_leader and self.silent and self.applied >= self.commit
 
     def take_outbox(self) -> Outbox:
-        """Return the messages to send; `Outbox` says when each may leave."""
+        """Return the messages to send. `Outbox` specifies when each may be sent."""
         if self.is_leader:
             if self._reads is not None and self._reads.wants_round:
                 self._beat(self.enter())
@@ -199,7 +199,7 @@ class RaftCore(Installing):
         return out
 
     def synced(self, term: int) -> None:
-        """Every journal write pending when an Outbox of this `term` was taken is durable now."""
+        """Record that all journal writes that were pending when an Outbox of this `term` was taken are durable."""
         self.enter()
         if term == self.term and self.voted_for == self.id:
             self._count_vote(self.id)
@@ -210,18 +210,18 @@ class RaftCore(Installing):
 
     @property
     def membership_settled(self) -> bool:
-        """Whether the present membership is committed, as this leader knows by an entry of its own term."""
+        """Whether the current membership and an entry of this leader's term are both committed."""
         return self.commit >= max(self.noop_index, self.membership_index)
 
     def change_members(self, change: Callable[[Members], Members], done: ProposeDone) -> None:
-        """Propose the membership that `change` makes of the present one; `done` comes when it is committed.
+        """Propose the membership that `change` derives from the current one. `done` is called once it is committed.
 
-        Raises NotLeader, or MembershipRefused if another change is under way or the step is not allowed.
+        Raises NotLeader, or MembershipRefused if another change is in progress or this one is not allowed.
         """
         self.enter()
         self.refuse_unless_leading()
         if not self.membership_settled:
-            raise MembershipRefused("another change of membership is still under way: wait for it and try again")
+            raise MembershipRefused("another membership change is still in progress: wait for it and try again")
         after = change(self.members)
         why = self.members.refuse_step(after)
         if why is not None:
@@ -229,7 +229,7 @@ class RaftCore(Installing):
         self._append_members(after, done)
 
     def _promote_learner(self) -> None:
-        """Make a learner that has caught up a voter, one at a time."""
+        """Promote one learner that has caught up to voter."""
         if not self.membership_settled or self._transfer is not None:
             return
         for member in self.members.all:
@@ -258,15 +258,15 @@ class RaftCore(Installing):
     # -- leadership transfer ---------------------------------------------------------------------------------------
 
     def transfer(self, to: str | None, done: TransferDone) -> None:
-        """Hand leadership to `to`, or to the voter whose log is longest. New proposals are refused meanwhile.
+        """Transfer leadership to `to`, or to the voter with the longest log. New proposals are rejected meanwhile.
 
-        `done(None)` comes when this server no longer leads. Raises NotLeader or TransferFailed.
+        `done(None)` is called once this server is no longer the leader. Raises NotLeader or TransferFailed.
         """
         now = self.enter()
         self.refuse_unless_leading()
         others = [server for server in self.members.voters if server != self.id]
         if self._transfer is not None:
-            raise TransferFailed("leadership is being transferred already: wait for it")
+            raise TransferFailed("leadership is already being transferred: wait for that to finish")
         if to is None:
             live = [peer for peer in others if now - self._progress[peer].heard_at < 3 * self.config.heartbeat_s]
             to = max(live, key=lambda peer: self._progress[peer].match, default=None)
@@ -278,13 +278,13 @@ class RaftCore(Installing):
 
     @property
     def transferring(self) -> bool:
-        """Whether leadership is being handed over."""
+        """Whether a leadership transfer is in progress."""
         return self._transfer is not None
 
     def propose(self, command: bytes, done: ProposeDone) -> int:
-        """As `Replication.propose`; raises TooBusy also while leadership is handed over."""
+        """Like `Replication.propose`, but also raises TooBusy during a leadership transfer."""
         if self._transfer is not None and self.is_leader:
-            raise TooBusy("leadership is being handed over: try again after a short wait")
+            raise TooBusy("leadership is being transferred: try again after a short wait")
         return super().propose(command, done)
 
     def _finish_transfer(self) -> None:
@@ -310,9 +310,9 @@ class RaftCore(Installing):
     # -- reads -----------------------------------------------------------------------------------------------------
 
     def read(self, *, lease: bool, done: ReadDone) -> None:
-        """Have `done(index)` called once the state machine may be read; `done(None)` if leadership was lost.
+        """Call `done(index)` once the state machine may be read, or `done(None)` if leadership is lost.
 
-        With `lease` a valid lease answers without a quorum round. Raises NotLeader.
+        With `lease`, a valid lease avoids the quorum round. Raises NotLeader.
         """
         self.enter()
         self.refuse_unless_leading()
@@ -328,17 +328,17 @@ class RaftCore(Installing):
         else:
             self.read_index(confirmed)
 
-    # -- looking in ------------------------------------------------------------------------------------------------
+    # -- inspection ------------------------------------------------------------------------------------------------
 
     def lag(self) -> dict[str, int]:
         """How many entries each other member still lacks; empty unless leading."""
         return {peer: self.last_index - progress.match for peer, progress in self._progress.items()}
 
     def cut_off(self) -> frozenset[str]:
-        """The members whose connection broke and that have not answered since; empty unless leading."""
+        """The members whose connection broke and that have not responded since; empty unless leading."""
         return frozenset(peer for peer, progress in self._progress.items() if progress.cut_off)
 
     def silent_s(self) -> dict[str, float]:
-        """Since when, in seconds, each other member has not answered; empty unless leading."""
+        """The seconds since each other member last responded; empty unless leading."""
         now = self._clock()
         return {peer: max(0.0, now - progress.heard_at) for peer, progress in self._progress.items()}

@@ -1,7 +1,8 @@
-"""Elections: pre-vote, leader stickiness, votes that are durable before they count.
+"""Elections, with pre-vote, leader stickiness, and votes that count only once they are durable.
 
-Rules are the Raft paper's 5.2 and 5.4.1, pre-vote is thesis 9.6; stickiness (a voter that has heard from a leader
-within the minimum election timeout helps no other candidate) is thesis 4.2.3 and also what the read lease rests on.
+The rules are from sections 5.2 and 5.4.1 of the Raft paper, and pre-vote from section 9.6 of the thesis. With
+stickiness (thesis 4.2.3), a voter that has heard from a leader within the minimum election timeout supports no other
+candidate. The read lease relies on this.
 """
 
 from __future__ import annotations
@@ -19,10 +20,10 @@ NEVER = float("-inf")
 
 @dataclass
 class Outbox:
-    """What `take_outbox` hands to the driver.
+    """The messages that `take_outbox` returns to the driver.
 
-    `free` promises nothing about this server's disk and may be sent at once. `held` may be sent only when all
-    journal writes pending at this moment are synced; then `synced` must be called with `term`.
+    `free` messages promise nothing about this server's disk, and may be sent immediately. `held` messages may be sent
+    only once all journal writes pending now are synced; then `synced` must be called with `term`.
     """
 
     free: list[tuple[str, Message]] = field(default_factory=list)
@@ -38,7 +39,7 @@ class Election(Driven):
         self._free: list[tuple[str, Message]] = []
         self._held: list[tuple[str, Message]] = []
         self._pre_votes: set[str] | None = None
-        """Servers that granted the pre-vote under way."""
+        """Servers that granted the current pre-vote."""
         self._votes: set[str] = set()
         """Servers that voted for this one in this term; a set, because a message may be delivered twice."""
         base, recovery = outside.base, outside.recovery
@@ -58,8 +59,8 @@ class Election(Driven):
         # A promise not to vote may have been given just before a crash; only a new server has given none.
         since = now if outside.silent_since is None else min(now, outside.silent_since)
         self._heard_at = since if self.term or self.first_index else NEVER
-        # A campaign is a vote for itself, so it waits for the end of that promise: the old leader may still serve
-        # reads under its lease. A longer wait would protect nobody, since the pre-vote protects a living leader.
+        # Campaigning is a vote for this server, so it waits until that promise expires: the old leader may still be
+        # serving reads under its lease. Waiting longer is unnecessary, since pre-vote protects a live leader.
         first_s = self._rng.uniform(2 * self.config.heartbeat_s, self.config.election_timeout_min_s)
         promised_until = self._heard_at + self.config.election_timeout_min_s
         first_at = max(now + first_s, promised_until + first_s - 2 * self.config.heartbeat_s)
@@ -67,7 +68,7 @@ class Election(Driven):
 
     @property
     def members(self) -> Members:
-        """The membership that counts: the newest in the log, committed or not."""
+        """The effective membership: the newest in the log, committed or not."""
         return self.memberships.value
 
     @property
@@ -76,7 +77,7 @@ class Election(Driven):
         return self.cluster_ids.value
 
     def _adopt_setting(self, index: int, term: int, command: bytes) -> None:
-        """Take an entry that is new in the log into account, if it changes a setting."""
+        """Apply a newly appended entry's membership or cluster ID, if it has one."""
         if command[:1] == CLUSTER_ID:
             self.cluster_ids.set(index, term, command[1:].decode())
         elif command[:1] == MEMBERS:

@@ -1,6 +1,6 @@
-"""A server's part of log replication: it takes the leader's entries, and commits and applies them.
+"""The follower's side of log replication: accepts the leader's entries, then commits and applies them.
 
-Raft paper 5.3. Replies carry a term and are dropped by a leader of another one.
+Raft paper 5.3. Replies carry a term, and a leader of another term drops them.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def _no_restore(*_: object) -> NoReturn:
 
 
 class Following(Election):
-    """The log of one server, as a leader extends it. The leader itself applies its entries in the same way."""
+    """One server's log, as a leader extends it. The leader applies its own entries the same way."""
 
     def __init__(self, outside: Outside) -> None:
         self._apply = outside.apply
@@ -38,7 +38,7 @@ class Following(Election):
         if not self._follow(peer, message.term, now):
             self._free.append((peer, HeartbeatReply(self.term, message.round)))
             return
-        # The leader never names more than it knows us to hold.
+        # The leader never sends a commit index beyond what it knows we have.
         self._follow_commit(min(message.commit, self.last_index), leader_commit=message.commit)
         self._free.append((peer, HeartbeatReply(self.term, message.round)))
 
@@ -53,7 +53,7 @@ class Following(Election):
 
     @property
     def caught_up(self) -> bool:
-        """Whether the state is no older than any that an earlier process of this server may have shown."""
+        """Whether the state is at least as new as any that an earlier process of this server may have served."""
         if self.is_leader:
             return self.applied >= self.noop_index
         return self.applied >= self._leader_commit_at_start
@@ -102,7 +102,7 @@ class Following(Election):
 
     @property
     def membership_index(self) -> int:
-        """Index of the log entry that made the present membership."""
+        """The index of the log entry that set the current membership."""
         return self.memberships.index
 
     # -- applying --------------------------------------------------------------------------------------------------
@@ -128,7 +128,7 @@ class Following(Election):
                 if waiting_term == term:
                     done(value, None)
                 else:
-                    done(None, UnknownOutcome("another leader's entry took the write's place: retry it"))
+                    done(None, UnknownOutcome("another leader's entry replaced the write: retry it"))
         self._after_apply()
         return self.applied < self.commit
 

@@ -23,8 +23,9 @@ log = logging.getLogger(__name__)
 
 @dataclass
 class Install:
-    """A snapshot that has fully arrived. The driver commits the writer, restores the machine from it, and then
-    calls `installed`; on failure the server stops."""
+    """A fully received snapshot. The driver commits the writer, restores the state machine from it, and then calls
+    `installed`. On failure the server stops.
+    """
 
     writer: Any
     index: int
@@ -44,7 +45,7 @@ class _Receiving:
     writer: Any
     next_chunk: int = 0
     ahead: dict[int, tuple[bytes, bool]] = field(default_factory=dict)
-    """Chunks that overtook others, (data, whether it is the last) by number: no more than may be under way."""
+    """Chunks that arrived out of order, as (data, is last) by number. Bounded by the chunks allowed in flight."""
 
 
 class Installing(Replication):
@@ -55,7 +56,7 @@ class Installing(Replication):
         self._receiving: _Receiving | None = None
         self._install: Install | None = None
         self.snapshot_wanted = False
-        """A follower needs a snapshot, and there is none that is whole and new enough: the driver should make one."""
+        """A follower needs a snapshot and none is intact and recent enough, so the driver should take one."""
         super().__init__(outside)
 
     # -- leader ----------------------------------------------------------------------------------------------------
@@ -83,7 +84,7 @@ class Installing(Replication):
         self.snapshot_wanted = True
         progress.snapshot = None
         progress.probe()
-        progress.probe_sent = True  # asked again at a later heartbeat
+        progress.probe_sent = True  # retried at a later heartbeat
 
     def _pump_snapshot(self, peer: str, progress: Progress) -> None:
         send = progress.snapshot
@@ -94,7 +95,7 @@ class Installing(Replication):
             try:
                 data, last = send.take()
             except SnapshotDamaged as error:
-                log.warning("raft: %s cannot be sent this snapshot, another is made: %s", peer, error.what)
+                log.warning("raft: cannot send the snapshot to %s, taking a new one: %s", peer, error.what)
                 self._want_snapshot(progress)
                 return
             message = InstallSnapshot(
@@ -129,7 +130,7 @@ class Installing(Replication):
             self._pump_snapshot(peer, progress)
 
     def _nudge_snapshot(self, peer: str, progress: Progress) -> None:
-        """Called at heartbeats: send chunks again that were not acknowledged in time."""
+        """Resend the chunks that were not acknowledged in time. Called on each heartbeat."""
         send = progress.snapshot
         assert send is not None
         progress.silent_rounds += 1
@@ -145,7 +146,7 @@ class Installing(Replication):
         if newest is not None and newest.index > old.index:
             progress.snapshot = self._sending(newest)
             return
-        # From the last acknowledged chunk on: when all are, its answer is what was lost.
+        # Resend from the last acknowledged chunk: if all were acknowledged, the final reply is what was lost.
         chunk = max(0, chunk - 1)
         if not old.rewind(chunk):
             old.reopen(islice(self._snapshots.open(old.meta), chunk, None), chunk)
@@ -160,7 +161,7 @@ class Installing(Replication):
             self._answer(peer, message, self._install.chunks)
             return
         if message.index <= self.commit:
-            # What is committed here is held here; but only what is durable may be promised.
+            # This server already has everything that it has committed, but may confirm only what is durable.
             self._drop_receiving()
             self._held.append((peer, SnapshotReply(self.term, message.index, 0, True, message.round)))
             return
@@ -178,7 +179,7 @@ class Installing(Replication):
             writer = self._snapshots.begin(message.index, message.snapshot_term, members, message.cluster_id)
             receiving = _Receiving(peer, message.term, message.index, message.snapshot_term, writer)
             self._receiving = receiving
-        # Sent again only after some heartbeats, a chunk that came too early would cost more than its place here.
+        # Buffer a chunk that arrives early: if dropped, it would be resent only after several heartbeats.
         if 0 <= message.chunk - receiving.next_chunk < self.config.snapshot_chunks_inflight:
             receiving.ahead[message.chunk] = message.data, message.last
         while (ready := receiving.ahead.pop(receiving.next_chunk, None)) is not None:
@@ -213,7 +214,7 @@ class Installing(Replication):
         return self._install
 
     def installed(self) -> None:
-        """The driver has made the snapshot durable and restored the state machine from it."""
+        """Record that the driver has made the snapshot durable and restored the state machine from it."""
         self.enter()
         install = self._install
         assert install is not None
@@ -234,15 +235,15 @@ class Installing(Replication):
     # -- compaction ------------------------------------------------------------------------------------------------
 
     def members_at(self, index: int) -> Members:
-        """The membership in force at an index at or above the newest snapshot's."""
+        """Return the membership at an index at or above the newest snapshot's."""
         return self.memberships.at(index)
 
     def compact(self, index: int) -> None:
-        """A snapshot up to `index` is durable: forget the log behind it, but for `trailing_entries`."""
+        """Drop the log up to `index`, which a durable snapshot now covers, except for `trailing_entries`."""
         self.enter()
         self.snapshot_wanted = False
         if index <= self.first_index:
-            return  # the leader's, which is newer, was put in place while this one was written
+            return  # a newer snapshot from the leader was installed while this one was being written
         keep = self._trailing_from(min(index, self.applied))
         if keep > self.first_index:
             self.log.compact_to(keep)
@@ -250,7 +251,7 @@ class Installing(Replication):
         self.cluster_ids.compact(index)
 
     def _trailing_from(self, index: int) -> int:
-        """Where the log may begin when a snapshot has it up to `index`."""
+        """Return the first index to keep when a snapshot covers the log up to `index`."""
         start = max(self.first_index, index - self.config.trailing_entries)
         size = 0
         for command, at, _ in reversed(self.entries(start + 1, index - start)):
@@ -271,5 +272,5 @@ def members_of(meta: Any) -> Members:
 
 
 def base_of(meta: Any) -> Base:
-    """What a snapshot's header says of the log and the cluster."""
+    """Return the log position and cluster settings in a snapshot's header."""
     return Base(meta.index, meta.term, members_of(meta), meta.cluster_id)

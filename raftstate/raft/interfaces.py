@@ -26,7 +26,7 @@ class Log(Protocol):
         least 1, as pysyncobj expects."""
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        """A hint for the next start; it makes nothing dirty."""
+        """Store a hint for the next start. It does not trigger a sync."""
 
     @property
     def first_index(self) -> int:
@@ -56,7 +56,7 @@ class Log(Protocol):
 
 
 class Position(Protocol):
-    """A place in the log."""
+    """A position in the log."""
 
     @property
     def index(self) -> int: ...
@@ -82,7 +82,7 @@ class Snapshots(Protocol):
 
 @dataclass(frozen=True)
 class Base:
-    """What the newest snapshot says of the log and the cluster; the defaults are those of an empty log."""
+    """The log position and cluster settings of the newest snapshot. The defaults are those of an empty log."""
 
     index: int = 0
     term: int = 0
@@ -104,4 +104,4 @@ class Outside:
     base: Base
     recovery: Recovery | None = None
     silent_since: float | None = None
-    """Since when, by `clock`, no earlier process of this server can have promised anything; None: since now."""
+    """The time, by `clock`, after which no earlier process of this server can have promised anything. None is now."""

@@ -1,4 +1,4 @@
-"""A setting that entries of the log change: the members, the cluster's id."""
+"""A setting that log entries change: the membership or the cluster ID."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ T = TypeVar("T")
 
 
 class LogSetting(Generic[T]):
-    """The values of one setting by the index of the entry that set them.
+    """The values of one setting, by the index of the entry that set them.
 
-    The newest entry counts from the moment it is in the log, committed or not; when it is truncated, the one before
-    it counts again.
+    The newest entry takes effect as soon as it is in the log, committed or not. If it is truncated, the previous one
+    applies again.
     """
 
     def __init__(self, index: int, value: T) -> None:
-        """`value` holds at `index`, where the newest snapshot ends."""
+        """`value` is the value at `index`, where the newest snapshot ends."""
         self.value = value
-        """What counts now."""
+        """The effective value."""
         self._values = [(index, value)]
         self._forced: tuple[int, T] | None = None
 
@@ -28,20 +28,20 @@ class LogSetting(Generic[T]):
 
     @property
     def forced(self) -> bool:
-        """Whether a forced value counts, which no entry of the log has."""
+        """Whether the effective value was forced, rather than set by a log entry."""
         return self._forced is not None
 
     def at(self, index: int) -> T:
-        """Return what held at an index at or above the newest snapshot's."""
+        """Return the value at an index at or above the newest snapshot's."""
         return next(value for start, value in reversed(self._values) if start <= index)
 
     def force(self, term: int, value: T) -> None:
-        """Let `value` count instead, until an entry of a later term than `term` sets another."""
+        """Override the value until an entry of a term later than `term` sets another."""
         self._forced = term, value
         self.value = value
 
     def set(self, index: int, term: int, value: T) -> None:
-        """Take an entry of the log into account."""
+        """Record the value that a log entry sets."""
         self._values.append((index, value))
         self._update(term)
 
@@ -55,12 +55,12 @@ class LogSetting(Generic[T]):
         return True
 
     def compact(self, index: int) -> None:
-        """Forget what held before `index` only."""
+        """Forget the values that were superseded at or before `index`."""
         while len(self._values) > 1 and self._values[1][0] <= index:
             self._values.pop(0)
 
     def reset(self, index: int, term: int, value: T, *, keep_later: bool) -> None:
-        """Replace the history by an installed snapshot; later entries stay if the log behind it does."""
+        """Replace the history with an installed snapshot's value. Later entries are kept if the log keeps them."""
         later = [kept for kept in self._values if kept[0] > index] if keep_later else []
         self._values = [(index, value), *later]
         self._update(term)

@@ -1,7 +1,7 @@
-"""Cluster membership: voters, learners, and the single-step changes that are safe (Raft thesis, chapter 4).
+"""Cluster membership: voters, learners, and safe single-server changes (Raft thesis, chapter 4).
 
-A membership entry in the log holds the whole membership, not a change, so that taking back an uncommitted one is
-falling back to the entry before it. It counts from the moment it is in the log.
+A membership entry holds the whole membership rather than a change, so undoing an uncommitted one means falling back
+to the previous entry. It takes effect as soon as it is in the log.
 """
 
 from __future__ import annotations
@@ -40,17 +40,17 @@ class Members(msgspec.Struct, frozen=True):
         return next((member for member in self.all if member.id == server), None)
 
     def put(self, member: Member) -> Members:
-        """With `member` added or changed."""
+        """Return the membership with `member` added or updated."""
         return Members.of((*self.all, member))
 
     def without(self, server: str) -> Members:
-        """With that server gone."""
+        """Return the membership without that server."""
         return Members(tuple(member for member in self.all if member.id != server))
 
     def refuse_step(self, after: Members) -> str | None:
-        """Why `after` may not follow this membership; None when it may.
+        """Return why `after` may not follow this membership, or None if it may.
 
-        Only steps that change at most one voter keep every old majority overlapping every new one.
+        Only a change of at most one voter guarantees that every old majority overlaps every new one.
         """
         if not after.voters:
             return "a cluster needs a voter: add another server before removing this one"
@@ -77,9 +77,9 @@ class Members(msgspec.Struct, frozen=True):
 
 
 class Recovery(msgspec.Struct, frozen=True, rename="pascal"):
-    """Settings that an operator forces on a cluster which has lost its quorum.
+    """Settings that an operator forces on a cluster that has lost its quorum.
 
-    They count until an entry of a later term than `term` (the server's term at that time) sets others; the next
+    They apply until an entry of a term later than `term` (the server's term at the time) replaces them. The next
     leader writes them to the log.
     """
 

@@ -28,14 +28,14 @@ class _Message(msgspec.Struct, frozen=True, array_like=True, tag_field="t"):
 
 
 class PreVote(_Message, frozen=True, tag=1):
-    """Question whether the receiver would vote for the sender in `term`; it changes no server's state."""
+    """Asks whether the receiver would vote for the sender in `term`. It changes no server's state."""
 
     last_index: Count
     last_term: Count
 
 
 class PreVoteReply(_Message, frozen=True, tag=2):
-    """`term` is the asked term when granted, the replier's own when refused."""
+    """`term` is the requested term if granted, and the replier's own otherwise."""
 
     granted: bool
 
@@ -53,14 +53,14 @@ class VoteReply(_Message, frozen=True, tag=4):
 
 
 class Heartbeat(_Message, frozen=True, tag=5):
-    """The leader lives. `commit` never exceeds what the receiver is known to hold."""
+    """The leader is alive. `commit` never exceeds what the receiver is known to have."""
 
     commit: Count
     round: Count
 
 
 class HeartbeatReply(_Message, frozen=True, tag=6):
-    """Promises nothing of the replier's disk, so it does not wait for it."""
+    """Promises nothing about the replier's disk, so it is sent without waiting for a sync."""
 
     round: Count
 
@@ -76,9 +76,9 @@ class AppendEntries(_Message, frozen=True, tag=7):
 
 
 class AppendReply(_Message, frozen=True, tag=8):
-    """Success: everything up to `match` is durable here and equal to the leader's log.
+    """On success, everything up to `match` is durable here and equal to the leader's log.
 
-    Refusal: `prev_index` did not match; the logs may agree at `hint_index`, whose term here is `hint_term`.
+    On failure, `prev_index` did not match; the logs may agree at `hint_index`, whose term here is `hint_term`.
     """
 
     round: Count

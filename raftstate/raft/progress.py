@@ -1,7 +1,7 @@
-"""Replication progress of one follower: what of the log it has, and how much may be sent without an answer.
+"""The replication progress of one follower: how much of the log it has, and how much may be in flight.
 
-The three states are etcd's: *probe* (one message at a time until a matching point is known), *replicate* (a
-pipeline with a bound), *snapshot* (its next entry is compacted away).
+The three states are etcd's: *probe* (one message at a time until a matching index is known), *replicate* (a bounded
+pipeline) and *snapshot* (its next entry has been compacted away).
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from raftstate.raft.config import RaftConfig
 
 @dataclass
 class SnapshotSend:
-    """A snapshot on its way to one follower.
+    """A snapshot that is being sent to one follower.
 
-    Chunks are kept until they are acknowledged: to send them again must not mean to read the file from its start.
+    Chunks are kept until they are acknowledged, so that resending them does not reread the file from its start.
     """
 
     index: int
@@ -46,14 +46,14 @@ class SnapshotSend:
         return (self._kept[at] if at < len(self._kept) else b""), self.finished
 
     def acknowledged(self, chunks: int) -> None:
-        """The follower has so many. The last of them is kept: its answer may be what was lost."""
+        """Record how many chunks the follower has. The last is kept, in case its reply is lost."""
         self.acked = chunks
         while self._first_kept < chunks - 1 and self._kept:
             self._kept.popleft()
             self._first_kept += 1
 
     def rewind(self, chunk: int) -> bool:
-        """Go on from this chunk; False if it is not kept any more."""
+        """Resume from this chunk; return False if it is no longer kept."""
         if chunk < self._first_kept:
             return False
         self.next_chunk = self.acked = chunk
@@ -61,7 +61,7 @@ class SnapshotSend:
         return True
 
     def reopen(self, chunks: Iterator[bytes], chunk: int) -> None:
-        """Go on from this chunk, the first of `chunks`."""
+        """Resume from this chunk, which is the first of `chunks`."""
         self._kept.clear()
         self.chunks, self._first_kept = chunks, chunk
         self.rewind(chunk)
@@ -73,26 +73,27 @@ class Progress:
 
     config: RaftConfig
     next: int
-    """The entry to be sent next. While probing the follower may lack the one before it; else that one is on its way,
-    if it is not there yet."""
+    """The next entry to send. While probing, the follower may lack the previous one; otherwise it has that one, or it
+    is in flight.
+    """
     match: int = 0
-    """Up to here the follower's log is durable and equal to ours. It never falls: a quorum of it is committed."""
+    """The follower's log is durable and equal to ours up to here. It never decreases, since commits rely on it."""
     probing: bool = True
-    """Whether it is unknown where the logs match. Nothing is in flight then but one probe."""
+    """Whether the matching index is unknown. At most one probe is then in flight."""
     probe_sent: bool = False
-    """Whether that probe waits for its answer; only while probing."""
+    """Whether that probe is awaiting its reply; only while probing."""
     snapshot: SnapshotSend | None = None
-    """While it is on its way no append is sent."""
+    """The snapshot being sent, if any. No append is sent meanwhile."""
     heard_at: float = 0.0
-    """Our clock when its last answer of our term came."""
+    """When its last reply in our term arrived, by our clock."""
     cut_off: bool = False
     """Whether its connection broke after that."""
     acked_round: int = 0
     silent_rounds: int = 0
-    """Heartbeat answers since its last answer to an append."""
+    """Heartbeat replies since its last reply to an append."""
     commit_sent: int = 0
     _inflight: deque[tuple[int, int]] = field(default_factory=deque)
-    """(last index, bytes) of appends without an answer. Indexes grow, and lie above `match` and below `next`."""
+    """(last index, bytes) of the appends in flight. Indexes increase, and lie between `match` and `next`."""
     _inflight_bytes: int = 0
     """Their sum."""
 
@@ -109,7 +110,7 @@ class Progress:
         )
 
     def sent(self, last_index: int, size: int) -> None:
-        """An append ending at `last_index` went out."""
+        """Record that an append ending at `last_index` was sent."""
         if self.probing:
             self.probe_sent = True
             return
@@ -127,12 +128,12 @@ class Progress:
         while self._inflight and self._inflight[0][0] <= match:
             self._inflight_bytes -= self._inflight.popleft()[1]
         if self.probing:
-            # Whatever was optimistic before is forgotten: the pipeline starts at the known matching point.
+            # Discard any optimistic progress: the pipeline starts at the known matching index.
             self.probing, self.probe_sent, self.next = False, False, self.match + 1
         return grown
 
     def refused(self, prev_index: int, candidate: int) -> bool:
-        """It lacks `prev_index`; the logs may agree at `candidate`. Returns whether to send again (not stale)."""
+        """Record that it lacks `prev_index` and may match at `candidate`. Return False if the reply is stale."""
         self.silent_rounds = 0
         if prev_index <= self.match or prev_index >= self.next:
             return False
@@ -150,6 +151,6 @@ class Progress:
         self._inflight_bytes = 0
 
     def lost(self) -> None:
-        """Messages to the follower were lost (connection broke, or no answer): start again behind `match`."""
+        """Restart after `match`, because messages to the follower were lost (a broken connection, or no reply)."""
         self.next = self.match + 1
         self.probe()

@@ -1,11 +1,11 @@
 """Adapter to pysyncobj's Raft state. The only module that imports pysyncobj.
 
-What of pysyncobj runs: the state (role, term, vote, leader, log, commit and applied index, callbacks that wait for
-a commit), how it is restored from the journal, term and vote persistence, role changes with the no-op of a new
-leader, and log access. What does not: its thread, poller, pipe, sockets, clock, randomness, files, fork, pickle, and
-the message handlers, whose faults `docs/design/raft.md` lists. Each would raise here.
+These parts of pysyncobj are used: its state (role, term, vote, leader, log, commit and applied index, commit
+callbacks), restoring that from the journal, term and vote persistence, role changes with a new leader's no-op, and
+log access. These are not, and would raise here: its thread, poller, pipe, sockets, clock, randomness, files, fork,
+pickle, and the message handlers, whose faults `docs/design/raft.md` lists.
 
-The adapter reaches private names (`self._SyncObj__raftLog`), so it is written against exactly one version.
+The adapter uses private names (`self._SyncObj__raftLog`), so it is pinned to exactly one version.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from raftstate.errors import JournalDamaged, StateDiverged
 from raftstate.raft.interfaces import Entry, Log, Position
 from raftstate.raft.membership import Members, encode_members
 
-# pysyncobj's import replaces this function, for everyone and on every system, by one that works on Windows only.
+# Importing pysyncobj replaces this function globally, on every platform, with one that works only on Windows.
 socket.inet_ntop = _socket.inet_ntop
 
 _PINNED = "0.3.17"
@@ -34,7 +34,7 @@ if VERSION != _PINNED:
     raise ImportError(f"the raft adapter overrides private parts of pysyncobj {_PINNED}, found {VERSION}: install it")
 
 REGULAR, NO_OP, MEMBERS, RESTORE, CLUSTER_ID = b"\x00", b"\x01", b"\x02", b"\x04", b"\x05"
-"""First byte of a command in the log; the values are pysyncobj's, but for RESTORE (`restore.py`) and CLUSTER_ID."""
+"""The first byte of a log entry. The values are pysyncobj's, except RESTORE (`restore.py`) and CLUSTER_ID."""
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 ROLES = ("follower", "candidate", "leader")
 
@@ -77,11 +77,11 @@ def _disused(name: str) -> Callable[..., NoReturn]:
 
 
 def prepare_log(log: Log, snapshot: Position | None, bootstrap: Members, cluster_id: str = "") -> None:
-    """Make `log` continue `snapshot`, or begin a new one; call before the core is made.
+    """Make `log` continue from `snapshot`, or start a new log. Call this before creating the core.
 
-    The log's first record only names a position (index and term) that is already in the snapshot. A new cluster's
-    founders begin with its members at index 1 and its id at index 2; a server that joins begins with nothing and is
-    sent all.
+    The log's first record only marks a position (index and term) that the snapshot already covers. Servers that
+    bootstrap a cluster start with its members at index 1 and its ID at index 2. A server that joins starts empty and
+    receives everything from the leader.
     """
     if not len(log):
         index, term = (snapshot.index, snapshot.term) if snapshot else (0, 0)
@@ -96,14 +96,14 @@ def prepare_log(log: Log, snapshot: Position | None, bootstrap: Members, cluster
     if first > base:
         raise JournalDamaged("the journal", 0, f"it begins at index {first}, but the newest snapshot ends at {base}")
     if snapshot and (last < base or log[base - first][2] != snapshot.term):
-        # A crash came between installing the leader's snapshot and resetting the log behind it.
+        # The server crashed between installing the leader's snapshot and resetting the log.
         log.reset_to(snapshot.index, snapshot.term)
 
 
 class Driven(SyncObj):  # type: ignore[misc]
     """SyncObj's state under plain names, with our log, clock and randomness. `log` is never empty.
 
-    `applied` is the index that the state machine stands at: the newest snapshot's, or 0.
+    `applied` is the state machine's current index: the newest snapshot's, or 0.
     """
 
     def __init__(self, server: str, log: Log, clock: Callable[[], float], rng: random.Random, applied: int) -> None:
@@ -116,8 +116,8 @@ class Driven(SyncObj):  # type: ignore[misc]
         self.enter()
         super().__init__(Node(server), [], conf, nodeClass=Node, transport=_NoTransport())
         self._SyncObj__raftLastApplied = applied
-        # Unlike pysyncobj's, the journal's index of what is committed was certified with the entries it speaks of
-        # (etcd's HardState keeps one for the same end): a server that hears no leader still stands where it stood.
+        # Unlike pysyncobj's, the journal's commit index is certified along with the entries it covers (like etcd's
+        # HardState), so a server that reaches no leader after a restart still recovers its previous state.
         known = log.getRaftCommitIndex()
         self._SyncObj__raftCommitIndex = max(applied, min(known, self.last_index) if known > 1 else 0)
 
@@ -137,7 +137,7 @@ class Driven(SyncObj):  # type: ignore[misc]
 
     @property
     def is_leader(self) -> bool:
-        """Whether this core believes that it leads; only a confirmed round or the lease proves it."""
+        """Whether this core believes that it is the leader; only a confirmed round or the lease proves it."""
         leads: bool = self._SyncObj__raftState == LEADER
         return leads
 
@@ -224,7 +224,7 @@ class Driven(SyncObj):  # type: ignore[misc]
     # -- term, vote, role --------------------------------------------------------------------------------------------
 
     def _set_term(self, term: int, vote: str | None) -> None:
-        assert term >= self.term, "a term never falls"
+        assert term >= self.term, "the term never decreases"
         self._SyncObj__setCurrentTerm(term, vote)
 
     def _set_role(self, role: int) -> None:
@@ -234,7 +234,7 @@ class Driven(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftLeader = None if server is None else Node(server)
 
     def _lead(self) -> None:
-        """Take the lead; pysyncobj adds the no-op and asks for appends to be sent."""
+        """Become the leader. pysyncobj appends the no-op and triggers the first appends."""
         self._SyncObj__onBecomeLeader()
 
     @property

@@ -1,7 +1,7 @@
-"""Linearizable reads: ReadIndex by quorum rounds, and the lease (Raft thesis 6.4).
+"""Linearizable reads: ReadIndex with quorum rounds, and the leader lease (Raft thesis 6.4).
 
-A *round* is a number the leader puts in what it sends and followers echo. It begins at a moment of the leader's
-clock; a quorum that echoes round r has seen this leader after r began. Many readers share one round.
+A *round* is a number that the leader includes in its messages and followers echo. A quorum that echoes round r has
+seen this leader after r began, by the leader's clock. Many reads share one round.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from collections.abc import Callable
 from raftstate.raft.membership import Members
 
 ReadDone = Callable[[int | None], None]
-"""Called with the index to have applied before answering, or None when leadership was lost."""
+"""Called with the index that must be applied before the read, or None if leadership was lost."""
 
 
 class Reads:
-    """The rounds of one leadership."""
+    """The read rounds of one term as leader."""
 
     def __init__(self, now: float) -> None:
         self.round = 0
@@ -34,11 +34,11 @@ class Reads:
 
     @property
     def wants_round(self) -> bool:
-        """Whether a round should begin now: reads are queued, and none waits for a round under way."""
+        """Whether a round should begin now: reads are queued, and none is waiting for a round in flight."""
         return bool(self._next) and not self._waiting
 
     def begin_round(self, now: float) -> int:
-        """Start a round; all reads queued so far are answered by it."""
+        """Start a round, which serves all reads queued so far."""
         self.round += 1
         self._began.append((self.round, now))
         for commit, done in self._next:
@@ -47,7 +47,7 @@ class Reads:
         return self.round
 
     def confirm(self, members: Members, echoed: Callable[[str], int]) -> list[tuple[int, ReadDone]]:
-        """Take note of new echoes. Returns the reads whose round a quorum has echoed."""
+        """Process new echoes, and return the reads whose round a quorum has echoed."""
         quorum_round = int(members.quorum_value(echoed))
         while len(self._began) > 1 and self._began[1][0] <= quorum_round:
             self._began.popleft()

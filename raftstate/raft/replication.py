@@ -18,7 +18,7 @@ from raftstate.raft.pysyncobj_adapter import CLUSTER_ID, MEMBERS, REGULAR, RESTO
 from raftstate.raft.reads import ReadDone, Reads
 
 ProposeDone = Callable[[Any, Any], None]
-"""Called once with (value, None) when applied, or (None, error) when the outcome cannot be known here."""
+"""Called once: with (value, None) when applied, or (None, error) if this server cannot know the outcome."""
 
 
 class Replication(Following):
@@ -26,7 +26,7 @@ class Replication(Following):
 
     def __init__(self, outside: Outside) -> None:
         self._progress: dict[str, Progress] = {}
-        """Every other member's, while this server leads."""
+        """The progress of every other member, while this server is the leader."""
         self._reads: Reads | None = None
         self._early_reads: list[ReadDone] = []
         """Reads that came before this leadership's no-op was committed."""
@@ -43,22 +43,24 @@ class Replication(Following):
     # -- leader: taking proposals ----------------------------------------------------------------------------------
 
     def propose(self, command: bytes, done: ProposeDone) -> int:
-        """Put a command in the log; return its index. `done` comes when it is committed and applied here.
+        """Append a command to the log and return its index. `done` is called once it is committed and applied here.
 
-        Raises NotLeader, TooBusy or CommandTooLarge; then nothing was proposed.
+        Raises NotLeader, TooBusy or CommandTooLarge, in which case nothing was proposed.
         """
         self.enter()
         self.refuse_unless_leading()
         size = len(command)
         if size > self.config.command_bytes_max:
             raise CommandTooLarge(
-                f"the command has {size} bytes, the bound is {self.config.command_bytes_max}: split it"
+                f"the command has {size} bytes, but the limit is {self.config.command_bytes_max}: split it"
             )
         if (
             self._waiting_count >= self.config.proposals_max
             or self._waiting_bytes + size > self.config.proposal_bytes_max
         ):
-            raise TooBusy(f"{self._waiting_count} writes wait for a quorum already: try again after a short wait")
+            raise TooBusy(
+                f"{self._waiting_count} writes are already waiting for a quorum: try again after a short wait"
+            )
         return self._propose(REGULAR + command, done)
 
     def propose_restore(self, payload: bytes, done: ProposeDone) -> int:
@@ -68,7 +70,7 @@ class Replication(Following):
         return self._propose(RESTORE + payload, done)
 
     def refuse_unless_leading(self) -> None:
-        """Raise NotLeader on a server that does not lead."""
+        """Raise NotLeader unless this server is the leader."""
         if not self.is_leader:
             raise NotLeader(self.leader)
 
@@ -109,7 +111,7 @@ class Replication(Following):
         for done in self._take_all_waiting():
             done(
                 None,
-                UnknownOutcome("leadership was lost while the write was on its way: retry with the same request id"),
+                UnknownOutcome("leadership was lost while the write was in flight: retry with the same request id"),
             )
 
     # -- leader: sending -------------------------------------------------------------------------------------------
@@ -135,9 +137,9 @@ class Replication(Following):
             self._notice_at = None  # the appends have carried it
 
     def _send_append(self, peer: str, made: dict[int, tuple[AppendEntries, int]] | None = None) -> None:
-        """Send what this follower lacks and may get. `made`: messages of this moment with their sizes, by index.
+        """Send a follower what it lacks, within its limits. `made` caches this pass's messages and sizes by index.
 
-        Followers that stand at the same index are sent one and the same message, which is then encoded once.
+        Followers at the same index get the same message object, so it is encoded only once.
         """
         progress = self._progress[peer]
         last = self.last_index
@@ -175,7 +177,7 @@ class Replication(Following):
         raise NotImplementedError
 
     def _on_heard(self, peer: str, round_: int, now: float) -> Progress | None:
-        """Note that a follower answered in this term. None if it is no longer a member."""
+        """Record that a follower replied in this term. Return None if it is no longer a member."""
         progress = self._progress.get(peer)
         if progress is None:
             return None
@@ -222,7 +224,7 @@ class Replication(Following):
             progress.silent_rounds, progress.probe_sent = 0, False
             self._send_append(peer)
         elif progress.match < progress.next - 1:
-            # It answers heartbeats but not appends: they were lost, or its disk is slow; one probe finds out.
+            # It replies to heartbeats but not to appends: they were lost, or its disk is slow. A probe tells which.
             progress.silent_rounds += 1
             if progress.silent_rounds >= 3:
                 progress.lost()
@@ -266,9 +268,9 @@ class Replication(Following):
     # -- leader: reads ---------------------------------------------------------------------------------------------
 
     def read_index(self, done: ReadDone) -> None:
-        """Ask for a linearizable read; `done` gets the index to have applied before answering, or None.
+        """Request a linearizable read. `done` gets the index that must be applied before the read, or None.
 
-        All reads asked for before the next round begins share it. Raises NotLeader.
+        All reads requested before the next round begins share it. Raises NotLeader.
         """
         self.enter()
         self.refuse_unless_leading()
@@ -317,12 +319,12 @@ class Replication(Following):
         self.cluster_ids.set(index, self.term, cluster_id)
 
     def _append_forced_settings(self) -> None:
-        """Write what an operator has forced on this cluster as the first entries of a new term."""
+        """Append the settings that an operator forced, as the first entries of a new term."""
         for command in (CLUSTER_ID + self.cluster_id.encode(), MEMBERS + encode_members(self.members)):
             self._adopt_setting(self._append_own(command), self.term, command)
 
     def _track_members(self) -> None:
-        """Follow the progress of every other member, and of nobody else."""
+        """Track the progress of exactly the other current members."""
         now = self._clock()
         wanted = {member.id for member in self.members.all if member.id != self.id}
         for gone in set(self._progress) - wanted:

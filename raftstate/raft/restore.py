@@ -1,13 +1,13 @@
-"""Backup restore through the log, so that every server replaces its state at the same index.
+"""Restores a backup through the log, so that every server replaces its state at the same index.
 
-A restore is a run of RESTORE entries of one term: begin, parts, end. A server builds the new state beside the old one
-as it applies the parts, and puts it in place when it applies the end: no step is long, and reads see the old state
-until then. No snapshot is made meanwhile, since it would not hold the parts; so what is given up on the way is made
-void by an entry that says so, or by a new leader's term. Parts do not name their restore: a leader lets one at a time
-into its log (`raftstate.replica.backup.OneRestore`).
+A restore is a sequence of RESTORE entries in one term: begin, parts, end. Each server builds the new state alongside
+the old one as it applies the parts, and swaps it in at the end, so no step is slow and reads see the old state until
+then. No snapshot is taken meanwhile, since it would not contain the parts. An abandoned restore is therefore
+cancelled, by a VOID entry or by a new term. Parts do not identify their restore, because a leader admits only one at
+a time (`raftstate.replica.backup.OneRestore`).
 
-Indexes only grow, and the restored rows carry indexes of the backup, whose log may have been further than
-this one. The state machine then counts ahead of the log from there on: `StateMachine.offset`, part of its state.
+Indexes must never decrease, but the restored rows carry the backup's indexes, which may be higher than this log's.
+From then on the state machine counts ahead of the log by `StateMachine.offset`, which is part of its state.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any, Protocol
 
 BEGIN, PART, END, VOID = b"b", b"p", b"e", b"v"
 PART_BYTES = 128 * 1024
-"""State in one log entry."""
+"""The maximum amount of state in one log entry."""
 
 
 class Restoring(Protocol):
@@ -33,22 +33,22 @@ class RestoreInLog:
     """Progress of a restore on one server, as it applies the entries."""
 
     def __init__(self, begin: Callable[[], Restoring], replaced: Callable[[Any], None]) -> None:
-        """`begin` starts a new state; `replaced` is called with what was in place before it."""
+        """`begin` starts a new state; `replaced` is called with the state that it replaces."""
         self._begin, self._replaced = begin, replaced
         self._term = 0
         self._fresh: Restoring | None = None
         self._chunk = bytearray()
 
     def under_way(self, term: int) -> bool:
-        """Whether a snapshot now would lose parts that still count; `term` is that of the last applied entry."""
+        """Whether a restore is in progress, which a snapshot would lose. `term` is that of the last applied entry."""
         if term != self._term:
             self.forget()
         return self._fresh is not None
 
     def apply(self, index: int, term: int, payload: bytes) -> bool:
-        """Take the payload of a RESTORE entry; return whether the state was replaced now.
+        """Apply the payload of a RESTORE entry, and return whether it replaced the state.
 
-        Raises SnapshotDamaged for what this server cannot read: it must stop rather than differ from the others.
+        Raises SnapshotDamaged if this server cannot read it, in which case it must stop rather than diverge.
         """
         kind = payload[:1]
         if kind == BEGIN:
@@ -76,6 +76,6 @@ class RestoreInLog:
 
 
 def parts_of(chunk: bytes) -> list[bytes]:
-    """Cut one snapshot chunk into payloads: the first byte says whether the chunk ends with it."""
+    """Split one snapshot chunk into payloads. A flag byte marks the last payload of the chunk."""
     cuts = [chunk[at : at + PART_BYTES] for at in range(0, len(chunk), PART_BYTES)] or [b""]
     return [PART + (b"\x01" if number == len(cuts) - 1 else b"\x00") + cut for number, cut in enumerate(cuts)]

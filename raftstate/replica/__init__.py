@@ -1,1 +1,1 @@
-"""A replica: one server's raft core driven over its storage and transport, with the state machine that it feeds."""
+"""A replica: one server's Raft core, together with its storage, transport and state machine."""

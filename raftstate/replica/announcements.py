@@ -1,4 +1,4 @@
-"""Announcements of what has changed in a raft core to those that depend on it."""
+"""Notifies other components of changes in a Raft core."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _ELECTIONS = counter(
 
 
 class Announcements:
-    """The members, leader, role and cluster id that were announced last. `make` announces what differs from them."""
+    """The members, leader, role and cluster ID last announced. `make` announces any changes to them."""
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers

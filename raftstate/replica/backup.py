@@ -17,11 +17,11 @@ READ_BYTES = 256 * 1024
 SPOOL_BYTES = 4 * 1024 * 1024
 """A backup up to this size is kept in memory while it is restored, a larger one in an unnamed temporary file."""
 IN_FLIGHT = 8
-"""Parts proposed at a time: enough to keep the disks busy, too few to crowd out other writes."""
+"""Parts proposed at a time: enough to keep the disks busy without crowding out other writes."""
 
 
 async def save(machine: StateMachine, header: SnapshotHeader) -> AsyncIterator[bytes]:
-    """Yield the machine's present state in the snapshot file's form; others get their turn between chunks."""
+    """Yield the current state in the snapshot file format, yielding to the event loop between chunks."""
     encoder = SnapshotEncoder(header)
     frozen = machine.snapshot()
     try:
@@ -35,10 +35,10 @@ async def save(machine: StateMachine, header: SnapshotHeader) -> AsyncIterator[b
 
 
 class OneRestore:
-    """Admission of one restore at a time to this server's log; a restore that fails on the way is made void."""
+    """Admits one restore at a time to this server's log, and cancels a restore that fails midway."""
 
     def __init__(self, abandon: Callable[[bytes], None]) -> None:
-        """`abandon` puts a step into the log, if this server still leads, and waits for nothing."""
+        """`abandon` appends a step to the log without waiting, if this server is still the leader."""
         self._abandon = abandon
         self._under_way = False
 
@@ -47,14 +47,14 @@ class OneRestore:
         """Raises TooBusy while another restore is in the log."""
         if self._under_way:
             raise TooBusy(
-                "another backup is being restored, and this one was not begun: wait until that is done, "
-                "then see whether this one is still wanted"
+                "another backup is being restored, so this restore was not started: wait for that one to finish, "
+                "then retry if you still need to"
             )
         self._under_way = True
         try:
             yield
         except BaseException:
-            self._abandon(VOID)  # else the servers would go on waiting for its end, and make no snapshot
+            self._abandon(VOID)  # otherwise the servers would keep waiting for its end, and take no snapshots
             raise
         finally:
             self._under_way = False
@@ -67,14 +67,14 @@ async def restore(
     admit: Callable[[Any], None],
     turn: Callable[[], AbstractContextManager[None]],
 ) -> None:
-    """Verify a whole backup, then propose it to the log. `trial` makes a state that is only read for the check.
+    """Verify a whole backup, then propose it to the log.
 
-    `admit` is given that state when all is read, and raises what it will if this one must not be restored; `turn` is
-    that of a `OneRestore`. Raises SnapshotDamaged or TooBusy before anything has changed; UnknownOutcome if
-    leadership was lost on the way.
+    `trial` creates a scratch state for the verification. `admit` receives that state once it is complete, and raises
+    if the backup must not be restored. `turn` is `OneRestore.turn`. Raises SnapshotDamaged or TooBusy before anything
+    has changed, or UnknownOutcome if leadership is lost midway.
     """
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
-        # What is no backup is refused with its first bytes, before it has filled the disk.
+        # Reject input that is not a backup on its first bytes, before it fills the disk.
         decoder = _decoder()
         async for piece in pieces:
             for _ in decoder.feed(piece):
@@ -95,8 +95,8 @@ def _keep(spool: IO[bytes], piece: bytes) -> None:
         spool.write(piece)
     except OSError as error:
         raise RaftError(
-            f"the leader cannot keep the backup in {tempfile.gettempdir()} until it is checked whole ({error}), and "
-            "nothing was changed: make room there, or start the servers with another TMPDIR"
+            f"the leader cannot buffer the backup in {tempfile.gettempdir()} to verify it ({error}); nothing was "
+            "changed: free up space there, or start the servers with another TMPDIR"
         ) from error
 
 
@@ -110,11 +110,11 @@ async def _propose_all(spool: IO[bytes], propose: Callable[[bytes], Awaitable[ob
                 await _all(propose, batch)
     await _all(propose, batch)
     if not await propose(END):
-        raise UnknownOutcome("another leader took over during the restore, so it is void: start it again")
+        raise UnknownOutcome("another leader took over during the restore, which cancelled it: start it again")
 
 
 async def _all(propose: Callable[[bytes], Awaitable[object]], batch: list[bytes]) -> None:
-    # They start in order; all have ended before anything else is said of this restore, also after a failure.
+    # The parts are proposed in order. Wait for all of them, even after a failure, before the restore's next step.
     outcomes = await asyncio.gather(*(propose(part) for part in batch), return_exceptions=True)
     batch.clear()
     for outcome in outcomes:
@@ -123,7 +123,7 @@ async def _all(propose: Callable[[bytes], Awaitable[object]], batch: list[bytes]
 
 
 def _check(spool: IO[bytes], trial: Callable[[], Restoring]) -> Restoring:
-    """Read all of it as the servers will: one that they cannot read would stop them all."""
+    """Read the whole backup as the servers will, because one that they cannot read would stop them all."""
     fresh = trial()
     for chunk in _chunks(spool):
         fresh.feed(chunk)

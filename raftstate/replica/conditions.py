@@ -15,7 +15,7 @@ class Conditions:
         self._waiting: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
 
     async def until(self, predicate: Callable[[], bool], timeout_s: float) -> None:
-        """Return once `predicate` holds. Raises NoQuorum after `timeout_s`, and what `fail` was given."""
+        """Return once `predicate` holds. Raises NoQuorum after `timeout_s`, or the error passed to `fail`."""
         if predicate():
             return
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()

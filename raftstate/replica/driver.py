@@ -1,14 +1,15 @@
-"""Driver of a RaftCore: passes messages, timers and disk syncs between the core and the event loop.
+"""Drives a RaftCore: passes messages, timers and disk syncs between the core and the event loop.
 
-Every input pokes the driver; one pump per turn of the loop then handles all of them together, so that many proposals
-travel in one append and share one disk sync. A message that promises something about the disk waits here: `held`
-messages leave when the sync that covers them has returned.
+Every input pokes the driver, and one pump per loop iteration handles all inputs together, so many proposals share one
+append and one disk sync. Messages that promise durability (`held`) wait here until the sync that covers them has
+returned.
 
-Work that nobody waits for comes last. A follower with a quick disk waits for the sync itself, and acknowledges before
-it applies. With a slower disk it returns to the event loop at once: the kernel syncs on the processor that asked for
-it, once that is free. The journal writes its certificate of a sync when there is nothing else to do (`Journal.rest`).
+Work that nobody waits for comes last. A follower with a fast disk syncs inline, and acknowledges before it applies.
+With a slower disk it returns to the event loop immediately, because the kernel syncs on the requesting CPU once that
+is free. The journal writes its sync certificate when idle (`Journal.rest`).
 
-The driver does not import asyncio: `Loop` is the part of an event loop that it uses; the simulation has one too.
+The driver does not import asyncio. `Loop` is the part of an event loop that it uses, which the simulation also
+implements.
 """
 
 from __future__ import annotations
@@ -23,16 +24,15 @@ from raftstate.storage.journal import Journal
 from raftstate.storage.journal_sync import Group, SyncDone
 
 TIMER_STEP_S = 0.001
-"""Timers of the loop count whole milliseconds: one asked for a part of it fires at once, again and again."""
+"""Loop timers have millisecond resolution; a shorter delay would fire immediately, in a busy loop."""
 APPLY_LATER_S = 0.002
-"""A follower whose sync takes longer applies meanwhile."""
+"""If a follower's sync takes longer than this, it applies entries in the meantime."""
 
 
 class RunSync(Protocol):
-    """Makes a group durable off the loop and then has the loop call `done(error or None)`.
+    """Makes a group durable off the loop, then calls `done(error or None)` on the loop.
 
-    With `here` it may also wait for the disk, on the loop: then it returns True, and `done` is not called. Raises
-    JournalFailed in that case.
+    With `here` it may instead sync inline. It then returns True or raises JournalFailed, and `done` is not called.
     """
 
     def __call__(self, group: Group, done: SyncDone, /, *, here: bool) -> bool: ...
@@ -71,11 +71,11 @@ class Driver:
         self._apply_timer: Handle | None = None
         self._poked = self._scheduled = False
         self._quiet = True
-        """Whether no sync has begun since the timer fired last."""
+        """Whether no sync has started since the timer last fired."""
         self._running = True
         self._held: list[tuple[str, Message]] = []
         self.syncing = False
-        """Whether a sync is under way; the journal must not be closed then."""
+        """Whether a sync is in flight. The journal must not be closed meanwhile."""
 
     def poke(self) -> None:
         """Schedule a pump in this iteration of the loop, because the core has new input."""
@@ -107,7 +107,7 @@ class Driver:
             return
         try:
             core = self._core
-            # First what others wait for: while the disks work, there is time to apply.
+            # Send and sync first, since others wait for that; apply while the disks are working.
             began = self._move()
             more = False
             if began and not apply_now and not core.is_leader:
@@ -130,7 +130,7 @@ class Driver:
         self._set_timer()
 
     def _apply_later(self) -> None:
-        """The end of the sync pumps, or the next message; on a slow disk, with none, this timer."""
+        """Apply after a delay, unless the end of the sync or the next message triggers a pump first."""
         if self._apply_timer is None:
             self._apply_timer = self._loop.call_later(APPLY_LATER_S, self._apply_due)
 
@@ -149,9 +149,9 @@ class Driver:
         return not self.syncing and self._sync()  # what is held during a sync waits for the next group
 
     def _set_timer(self) -> None:
-        """Have `_pump` called when the core has something to do. A timer that comes too early is left as it is.
+        """Schedule `_pump` for the core's next deadline. A timer that would fire too early is left in place.
 
-        Each message moves a follower's deadline away, and a timer costs as much as the message.
+        Each message postpones a follower's deadline, and resetting the timer would cost as much as the message.
         """
         deadline = self._core.next_deadline()
         if self._timer is not None:
@@ -193,7 +193,7 @@ class Driver:
         core = self._core
         term = core.term
         self._quiet = False
-        # A leader's heartbeats and its clients' reads must not wait for its disk, of which a quorum has no need.
+        # A leader's heartbeats and reads must not wait for its own disk, which a quorum can do without.
         if not self._run_sync(group, lambda error: self._synced(error, held, term), here=not core.is_leader):
             self.syncing = True
             return True
@@ -227,18 +227,18 @@ class Driver:
     def _release(self, held: list[tuple[str, Message]]) -> None:
         term = self._core.term
         for peer, message in held:
-            # An answer that waited while a new term began may name entries that were replaced meanwhile.
+            # A reply that was held across a term change may refer to entries that have since been replaced.
             if message.term == term:
                 self._send(peer, message)
 
     def fail(self, error: BaseException) -> None:
-        """Stop for good because of `error`."""
+        """Stop permanently because of `error`."""
         if self._running:
             self.stop()
             self._on_failure(error)
 
     def stop(self) -> None:
-        """Stop. A sync under way goes on, but its end has no effect."""
+        """Stop. A sync in flight continues, but its completion is ignored."""
         self._running = False
         for timer in (self._timer, self._apply_timer):
             if timer is not None:

@@ -1,4 +1,4 @@
-"""Changes of a cluster's members and its leader, each followed until it has taken effect."""
+"""Membership changes and leadership transfers, each awaited until it has taken effect."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ from raftstate.transport.link import server_address
 
 
 class Propose(Protocol):
-    """Has something proposed to a core, and returns once it is applied. Raises NotLeader, UnknownOutcome."""
+    """Submits a proposal to a core, and returns once it is applied. Raises NotLeader, UnknownOutcome."""
 
     async def __call__(self, propose: Callable[[RaftCore, ProposeDone], object], timeout_s: float, /) -> Any: ...
 
 
 class Membership:
-    """The servers of the cluster as one replica sees and changes them.
+    """One replica's interface to the cluster's membership.
 
-    `running` returns its core, and raises Stopped when it takes no part.
+    `running` returns its core, or raises Stopped if it is not running.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class Membership:
         self._poke, self._propose = poke, propose
 
     async def wait_leader(self, timeout_s: float) -> str:
-        """Wait until a leader is known (here: also ready to serve). Raises NoQuorum."""
+        """Wait until a leader is known and, if it is this server, ready to serve. Raises NoQuorum."""
         core = self._running()
 
         def known() -> bool:
@@ -56,7 +56,7 @@ class Membership:
         return core.leader
 
     async def wait_vote(self, timeout_s: float) -> bool:
-        """Wait until this server has caught up and votes; False when that takes longer."""
+        """Wait until this server has caught up and become a voter; return False on timeout."""
         core = self._running()
 
         def votes() -> bool:
@@ -70,9 +70,9 @@ class Membership:
         return True
 
     async def add(self, server: str, address: str, timeout_s: float = 60.0) -> None:
-        """Add a server: a learner first, with a vote once it has caught up.
+        """Add a server as a learner, and wait until it has caught up and become a voter.
 
-        Raises MembershipRefused, NotLeader, NoQuorum (it is a learner, and does not catch up).
+        Raises MembershipRefused, NotLeader, or NoQuorum if it does not catch up and remains a learner.
         """
         core = self._running()
         try:
@@ -93,14 +93,16 @@ class Membership:
             await self._conditions.until(votes, timeout_s)
         except NoQuorum:
             raise NoQuorum(
-                f"{server!r} is in the membership without a vote and has not caught up within {timeout_s:g} s: see "
-                f"that it runs and can be reached at {address}, or `lictor operator raft remove-peer -id {server}`"
+                f"{server!r} was added without a vote and has not caught up within {timeout_s:g} s: check that it "
+                f"is running and reachable at {address}, or run `lictor operator raft remove-peer -id {server}`"
             ) from None
         if not core.is_leader:
-            raise UnknownOutcome(f"leadership was lost while {server!r} was catching up: see the members and retry")
+            raise UnknownOutcome(
+                f"leadership was lost while {server!r} was catching up: check the membership and retry"
+            )
 
     async def remove(self, server: str, timeout_s: float = 10.0) -> None:
-        """Have a server out of the committed membership, this one included.
+        """Remove a server, which may be this one, and wait for the change to commit.
 
         Raises MembershipRefused, NotLeader, UnknownOutcome, NoQuorum.
         """
@@ -111,7 +113,7 @@ class Membership:
         await self._propose(lambda core, done: core.change_members(lambda all: all.without(server), done), timeout_s)
 
     async def _settled(self, core: RaftCore, timeout_s: float) -> None:
-        """Wait until the changes before this one are committed: another leader could still take them back.
+        """Wait until earlier changes are committed, since another leader could still undo them.
 
         Raises NotLeader, NoQuorum.
         """
@@ -120,7 +122,7 @@ class Membership:
             raise NotLeader(core.leader)
 
     async def transfer_leadership(self, to: str | None = None, timeout_s: float = 5.0) -> None:
-        """Hand leadership to `to`, or to the most advanced voter; return when another server is known to lead.
+        """Transfer leadership to `to`, or to the most up-to-date voter, and wait until another server is the leader.
 
         Raises NotLeader, TransferFailed.
         """
@@ -147,4 +149,6 @@ class Membership:
         except NoQuorum:
             raise TransferFailed(f"no server took over within {timeout_s:g} s: see `lictor status`") from None
         if leader == core.id:
-            raise TransferFailed("the server that was to take over did not win, and this one leads again: try again")
+            raise TransferFailed(
+                "the target server did not win the election, and this one is the leader again: try again"
+            )

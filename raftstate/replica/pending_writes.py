@@ -13,17 +13,17 @@ from raftstate.replica.submissions import Submission, Submissions
 _PROPOSALS = counter("lictor_raft_proposals_total", "Writes that this server proposed.", consul="consul.raft.apply")
 _COMMIT = timing(
     "lictor_raft_commit_seconds",
-    "Time from the proposal of a write until it was committed and applied here, or had failed.",
+    "Time from proposing a write until it was committed and applied here, or failed.",
     consul="consul.raft.commitTime",
 )
 EXPIRY_S = 0.05
-"""How often overdue writes are looked for."""
+"""The interval between checks for overdue writes."""
 
 Write = asyncio.Future[Any] | Submission
 
 
 class PendingWrites:
-    """Pending writes with their deadlines. One timer serves all: one each would cost more than a proposal."""
+    """Pending writes and their deadlines. They share one timer, because a timer costs more than a proposal."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -50,7 +50,7 @@ class PendingWrites:
             _PROPOSALS.labels().add()
 
     def fail_all(self, text: str) -> None:
-        """Give every write the outcome UnknownOutcome."""
+        """Fail every pending write with UnknownOutcome."""
         for write in self._deadlines:
             if not write.done():
                 write.set_exception(UnknownOutcome(text))

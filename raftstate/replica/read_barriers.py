@@ -1,4 +1,4 @@
-"""Read barriers: when a server's state may be read, by what the reader is promised."""
+"""Read barriers, which wait until a server's state satisfies a read's consistency mode."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftstate.replica.types import ReadMode, ReadStamp
 log = logging.getLogger(__name__)
 
 START_WAIT_S = 5.0
-"""How long after a start a stale read waits until a leader has sent the commit index."""
+"""How long after startup a stale read waits for a leader to send the commit index."""
 
 
 def contact_ms(core: RaftCore, now: float) -> int:
@@ -26,9 +26,9 @@ def contact_ms(core: RaftCore, now: float) -> int:
 
 
 class ReadBarriers:
-    """The barriers of one replica.
+    """The read barriers of one replica.
 
-    `running` returns its core, and raises Stopped when it takes no part. `applied_index` is the state's index.
+    `running` returns its core, or raises Stopped if it is not running. `applied_index` returns the state's index.
     """
 
     def __init__(
@@ -45,15 +45,17 @@ class ReadBarriers:
         self._caught_up, self._start_until = False, 0.0
 
     def started(self) -> None:
-        """Note that the server takes part in raft from now on."""
+        """Record that the server has started participating in Raft."""
         self._start_until = self._clock() + START_WAIT_S
 
     async def barrier(self, mode: ReadMode = "default", timeout_s: float = 5.0) -> ReadStamp:
-        """Return once the state may be read in this mode; read it without awaiting in between.
+        """Return once the state may be read in this mode. Read it without awaiting in between.
 
-        `stale`: on any server, at once but for the first seconds after its start. `default`: the leader under its
-        lease, else as consistent. `consistent`: the leader, after a quorum round that many readers share. Raises
-        NotLeader, NoQuorum, Stopped.
+        - `stale`: on any server, immediately, except in the first seconds after startup.
+        - `default`: on the leader under its lease; otherwise like `consistent`.
+        - `consistent`: on the leader, after a quorum round that many readers share.
+
+        Raises NotLeader, NoQuorum, Stopped.
         """
         core = self._running()
         if mode == "stale":
@@ -86,7 +88,7 @@ class ReadBarriers:
             raise NotLeader(core.leader)
 
     async def _catch_up(self, core: RaftCore) -> None:
-        """Wait until the state is no older than before this start; without a leader, give up after START_WAIT_S."""
+        """Wait until the state is as new as before the restart. Without a leader, give up after START_WAIT_S."""
         left_s = self._start_until - self._clock()
         try:
             if left_s > 0:
@@ -95,9 +97,13 @@ class ReadBarriers:
             member = core.members.get(core.id)
             if member is None or not member.voter:
                 raise NoQuorum(
-                    "this server started with an empty disk and has not received the cluster's state yet: ask another"
+                    "this server started with an empty disk and has not received the cluster's state yet: try "
+                    "another server"
                 ) from None
-            log.warning("raft: no leader %g s after the start: stale reads may go back a little", START_WAIT_S)
+            log.warning(
+                "raft: no leader %g s after startup: stale reads may return older data than before the restart",
+                START_WAIT_S,
+            )
         self._caught_up = True
 
     async def wait_applied(self, index: int, timeout_s: float = 5.0) -> None:

@@ -1,7 +1,7 @@
 """Replica: one server's copy of the replicated state.
 
 It runs RaftCore, Journal, SnapshotStore, StateMachine and Watches on asyncio. It does not forward requests: a server
-that is not the leader raises NotLeader, and `node` asks the leader.
+that is not the leader raises NotLeader, and `node` forwards to the leader.
 """
 
 from __future__ import annotations
@@ -43,11 +43,12 @@ CLUSTER_ID_TIMEOUT_S, RESTORE_TIMEOUT_S = 10.0, 60.0
 
 
 class Replica:
-    """One server of the cluster. All methods belong to the event loop that `start` ran on.
+    """One server of the cluster. All methods must be called on the event loop that `start` ran on.
 
-    `machine` and `watches` are public to read; `watches.notify(keys)` is called after each applied command. The
-    transport hands what arrives to `deliver` and broken connections to `peer_lost`. `on_failure(error)` is called
-    once if the replica must stop (a failed sync, a diverged log): the process should end then, loudly.
+    `machine` and `watches` are public for reading; `watches.notify(keys)` is called after each applied command. The
+    transport passes messages to `deliver` and reports broken connections to `peer_lost`. `on_failure(error)` is
+    called once if the replica must stop, as after a failed sync or a diverged log; the process should then exit with
+    an error.
     """
 
     def __init__(
@@ -105,7 +106,7 @@ class Replica:
         self.waits_for = ""
         """Why this server has not started yet, for errors."""
 
-    # -- life ------------------------------------------------------------------------------------------------------
+    # -- lifecycle -------------------------------------------------------------------------------------------------
 
     async def found(self, members: Members, cluster_id: str) -> None:
         """Write the first entries of a new cluster to an empty disk, durably; call it before `start`."""
@@ -115,7 +116,7 @@ class Replica:
         await asyncio.to_thread(group.sync)
 
     async def start(self) -> None:
-        """Restore the newest snapshot and begin to take part. Raises RaftError if the data on disk is damaged."""
+        """Restore the newest snapshot and start participating. Raises RaftError if the data on disk is damaged."""
         await self._snapshot_work.load(self._journal[0][1] if len(self._journal) else 0)
         self._core = RaftCore(
             self.id,
@@ -148,7 +149,7 @@ class Replica:
     async def stop(self) -> None:
         """Stop gracefully: transfer leadership if another voter can take it, sync, close the journal."""
         if self._driver is None:
-            if self._core is None:  # it never took part: only what was opened for it is closed
+            if self._core is None:  # it never started, so only the journal needs closing
                 await asyncio.to_thread(self._journal.close)
             return
         if self.failure is None and self.is_leader and len(self._running_core().members.voters) > 1:
@@ -162,20 +163,20 @@ class Replica:
         for task in tuple(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._wake_all(Stopped("this server is stopping: ask another one"))
+        self._wake_all(Stopped("this server is stopping: try another one"))
         await self._syncs.close(self._journal.close)
 
     def _fail(self, error: BaseException) -> None:
         self.failure = error
-        log.critical("raft: this server stops: %s", error, exc_info=error)
+        log.critical("raft: this server is stopping: %s", error, exc_info=error)
         self._wake_all(Stopped(f"this server has stopped: {error}"))
         if self._on_failure is not None:
             self._on_failure(error)
 
     def _running_core(self) -> RaftCore:
         if self._core is None or self._driver is None or self.failure is not None:
-            reason = self.failure or self.waits_for or "ask another server"
-            raise Stopped(f"this server takes no part in raft now: {reason}")
+            reason = self.failure or self.waits_for or "try another server"
+            raise Stopped(f"this server is not participating in raft: {reason}")
         return self._core
 
     # -- writes ----------------------------------------------------------------------------------------------------
@@ -188,13 +189,14 @@ class Replica:
         return await self._propose(lambda core, done: core.propose(envelope, done), timeout_s)
 
     def submit(self, envelope: bytes, on_outcome: OnOutcome, timeout_s: float = 10.0) -> None:
-        """As `apply`, for a caller without a task: ``on_outcome`` gets the outcome in a later turn of the loop.
+        """Like `apply`, for a caller without a task: ``on_outcome`` is called in a later loop iteration.
 
-        Raises NotLeader, TooBusy, CommandTooLarge, Stopped: nothing was proposed, and ``on_outcome`` is not called.
+        Raises NotLeader, TooBusy, CommandTooLarge or Stopped, in which case nothing was proposed and ``on_outcome``
+        is not called.
         """
         core = self._running_core()
         if core.transferring:
-            raise TooBusy("leadership is being handed over: try again after a short wait")
+            raise TooBusy("leadership is being transferred: try again after a short wait")
         submission = Submission(self._writes.submissions, on_outcome)
         core.propose(envelope, submission.settle)
         self._poke()
@@ -235,14 +237,14 @@ class Replica:
 
     @property
     def applied_index(self) -> int:
-        """The state's index here, as rows and `Applied` carry it; that of the log is in `status()`."""
+        """The state's index, as rows and `Applied` carry it. The log's index is in `status()`."""
         return 0 if self._core is None else self._core.applied + self.machine.offset
 
     # -- leadership and membership ---------------------------------------------------------------------------------
 
     @property
     def started(self) -> bool:
-        """Whether this server takes part in raft."""
+        """Whether this server is participating in Raft."""
         return self._core is not None and self._driver is not None
 
     @property
@@ -251,7 +253,7 @@ class Replica:
         return self.announcements.cluster_id
 
     async def set_cluster_id(self, cluster_id: str) -> None:
-        """Give a cluster of version 0.1.0, which has no id, one. Raises NotLeader, UnknownOutcome."""
+        """Assign an ID to a cluster created by release 0.1.0, which has none. Raises NotLeader, UnknownOutcome."""
         await self._propose(lambda core, done: core.propose_cluster_id(cluster_id, done), CLUSTER_ID_TIMEOUT_S)
 
     @property
@@ -265,11 +267,11 @@ class Replica:
         return self._core is not None and self._core.is_leader
 
     def on_leader(self, callback: Callable[[str | None], None]) -> None:
-        """Have `callback(leader)` called whenever the leader or its term changes."""
+        """Call `callback(leader)` whenever the leader or its term changes."""
         self.announcements.leader_callbacks.append(callback)
 
     def members(self) -> tuple[Member, ...]:
-        """The membership that counts now, sorted by id."""
+        """The effective membership, sorted by ID."""
         return self._running_core().members.all
 
     def status(self) -> RaftStatus:
@@ -314,7 +316,7 @@ class Replica:
         self._driver.heard()
 
     def delivered(self) -> None:
-        """Answer the messages delivered so far in this turn of the loop: the connection has no more for now."""
+        """Reply to the messages delivered in this loop iteration, now that the connection has no more."""
         if self._driver is not None:
             self._driver.pump_if_poked()
 
@@ -324,7 +326,7 @@ class Replica:
             self._core.peer_lost(peer)
 
     def _send(self, peer: str, message: Message) -> None:
-        if message is not self._encoded[0]:  # followers get one and the same append
+        if message is not self._encoded[0]:  # followers share the same append object
             self._encoded = message, encode_message(message)
         self._peers.send(peer, self._encoded[1])
 
@@ -346,7 +348,7 @@ class Replica:
 
     def _wake_all(self, error: RaftError) -> None:
         self._conditions.fail(error)
-        self._writes.fail_all("this server stopped while the write was on its way: retry with the same request id")
+        self._writes.fail_all("this server stopped while the write was in flight: retry with the same request id")
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
@@ -362,9 +364,9 @@ class Replica:
     # -- backups ---------------------------------------------------------------------------------------------------
 
     async def save_snapshot(self) -> AsyncIterator[bytes]:
-        """Yield a backup of the state as applied here, in the snapshot file's form, while work goes on.
+        """Yield a backup of the applied state in the snapshot file format, without blocking other work.
 
-        Await a read barrier first for the newest state.
+        To get the newest state, await a read barrier first.
         """
         core = self._running_core()
         header = SnapshotHeader(
@@ -379,10 +381,10 @@ class Replica:
         *,
         admit: Callable[[Any], None] = lambda _restorer: None,
     ) -> None:
-        """Replace the state on every server by a backup; the membership stays as it is. Only on the leader.
+        """Replace the state on every server with a backup, keeping the membership. Leader only, one at a time.
 
-        The backup is checked whole before anything changes; `admit` is shown what was read of it, and may raise. One
-        at a time. Raises SnapshotDamaged, NotLeader, TooBusy, UnknownOutcome.
+        The whole backup is verified before anything changes; `admit` receives it and may raise. Raises
+        SnapshotDamaged, NotLeader, TooBusy, UnknownOutcome.
         """
         self._running_core().refuse_unless_leading()
 
@@ -395,7 +397,7 @@ class Replica:
         try:
             self._running_core().propose_restore(step, lambda _value, _error: None)
         except RaftError:
-            return  # it ended with this leadership
+            return  # losing leadership has already cancelled it
         self._poke()
 
     def _replaced_by_backup(self, replaced: Any) -> None:

@@ -1,4 +1,4 @@
-"""Snapshots of a replica: when one is made, and how one is loaded at a start or installed from the leader."""
+"""A replica's snapshots: when to take one, loading one at startup, and installing one from the leader."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftstate.state.retire import retire
 from raftstate.state.store import Store
 
 SLICE_S, REST_S = 0.002, 0.001
-"""How long a snapshot may hold the loop, and how long it then leaves it to others."""
+"""How long writing a snapshot may block the loop, and how long it then pauses."""
 
 _SNAPSHOTS = timing(
     "lictor_snapshot_seconds",
@@ -30,10 +30,10 @@ _SNAPSHOTS = timing(
 
 
 class SnapshotMaker:
-    """One snapshot, from the state as applied now.
+    """Writes one snapshot of the currently applied state.
 
-    Call `step` until it returns False, then `commit` (blocks on the disk; any thread), then `finish` (loop's thread).
-    After an error, or to give up, call `abort`.
+    Call `step` until it returns False, then `commit` (blocks on the disk; any thread), then `finish` (on the loop).
+    To cancel, or after an error, call `abort`.
     """
 
     def __init__(self, core: RaftCore, machine: StateMachine, store: Snapshots) -> None:
@@ -63,7 +63,7 @@ class SnapshotMaker:
         self._writer.commit()
 
     def finish(self) -> None:
-        """Forget the log behind the snapshot."""
+        """Compact the log that the snapshot covers."""
         self._core.compact(self.index)
 
     def abort(self) -> None:
@@ -73,10 +73,10 @@ class SnapshotMaker:
 
 
 class SnapshotWork:
-    """The snapshots of one replica. One is made or installed at a time.
+    """The snapshots of one replica. Only one is taken or installed at a time.
 
-    ``on_made()`` is called when a snapshot was written, so that the log may be cut; ``on_replaced(old)`` when another
-    state has taken the old one's place, with what the old one held.
+    ``on_made()`` is called after a snapshot is written, so that the log can be compacted. ``on_replaced(old)`` is
+    called with the old state after another has replaced it.
     """
 
     def __init__(
@@ -91,7 +91,7 @@ class SnapshotWork:
         on_replaced: Callable[[Any], None],
     ) -> None:
         self.index = 0
-        """Of the newest snapshot."""
+        """The index of the newest snapshot."""
         self.logged = 0
         """Bytes of commands applied since then; the replica counts them."""
         self._machine, self._store, self._clock = machine, store, clock
@@ -99,13 +99,13 @@ class SnapshotWork:
         self._on_made, self._on_replaced = on_made, on_replaced
         self._size = 0
         self._restored = False
-        """Whether a backup was restored since the newest snapshot: the log holds all of it."""
+        """Whether a backup was restored since the newest snapshot, so that the log contains all of it."""
         self._making = self._installing = False
 
     async def load(self, first_entry: int) -> None:
-        """Read the newest snapshot, at a start. ``first_entry``: index of the journal's first entry, 0 without one.
+        """Load the newest snapshot at startup. ``first_entry`` is the index of the journal's first entry, or 0.
 
-        Raises JournalDamaged: entries before the first are in a snapshot only, and none reaches that far.
+        Raises JournalDamaged if no snapshot covers the entries before that one.
         """
         meta = await asyncio.to_thread(self._store.latest, first_entry)
         if meta is not None:
@@ -129,18 +129,18 @@ class SnapshotWork:
         return None
 
     def restored(self) -> None:
-        """Have a snapshot made soon: the log holds a whole backup."""
+        """Trigger a snapshot soon, because the log contains a whole backup."""
         self._restored = True
         self.logged = self._bytes + self._size
 
     def _grown(self, core: RaftCore) -> bool:
-        """Whether the log has grown enough; a large state is written again only for a log of some size beside it."""
+        """Whether the log has grown enough for a snapshot. The threshold rises with the size of the state."""
         new = core.applied - self.index
         grown = new >= self._entries or self.logged >= self._bytes
         if not core.snapshot_wanted and not (grown and self.logged >= self._size // 4):
             return False
         term = core.term_at(core.applied)
-        # One that is wanted may be wanted in the place of one that is damaged.
+        # A follower may need a new snapshot even without new entries, if the last one is damaged.
         return (new > 0 or core.snapshot_wanted) and term is not None and not core.backup.under_way(term)
 
     async def _make(self, core: RaftCore) -> None:
@@ -178,7 +178,7 @@ class SnapshotWork:
                 await asyncio.to_thread(_feed, fresh, self._store.open(meta))
         finally:
             self._installing = False
-        # Stale reads have seen the old state until now. From here on nothing may come in between.
+        # Stale reads have seen the old state until now. There must be no await from here on.
         replaced = fresh.finish()
         core.installed()
         self.index = install.index
@@ -186,7 +186,7 @@ class SnapshotWork:
 
 
 def _feed(fresh: Restoring, chunks: Iterable[bytes]) -> None:
-    """Read a snapshot into a new state, in a thread. The collector would walk all of it, again and again."""
+    """Read a snapshot into a new state, in a thread. The GC is paused, or it would traverse the state repeatedly."""
     collected = gc.isenabled()
     gc.disable()
     try:
@@ -194,14 +194,14 @@ def _feed(fresh: Restoring, chunks: Iterable[bytes]) -> None:
             fresh.feed(chunk)
         fresh.check()
     finally:
-        # Before the collector runs again: the new rows would all be young to it, and the loop would pay for that.
+        # Freeze before the GC resumes. Otherwise all new rows are young, and scanning them would stall the loop.
         gc.freeze()
         if collected:
             gc.enable()
 
 
 async def let_go(replaced: Any) -> None:
-    """Free a state that was replaced, off the loop: a large one takes its time."""
+    """Free a replaced state off the loop, because a large one takes time."""
     if isinstance(replaced, Store):
         held = [replaced]
         del replaced

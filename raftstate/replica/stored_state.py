@@ -22,7 +22,7 @@ from raftstate.storage.snapshots import SnapshotStore
 
 @dataclass(frozen=True)
 class StoredState:
-    """What a server's disk holds, up to the end of its log: the last entries may not have been committed."""
+    """The state on a server's disk, up to the end of its log. The last entries may not have been committed."""
 
     machine: StateMachine
     index: int
@@ -31,7 +31,7 @@ class StoredState:
     """Term of the last log entry."""
     current_term: int
     committed_index: int
-    """Up to here the server knew the entries to be committed."""
+    """The highest index that the server knew to be committed."""
     members: Members
     cluster_id: str
 
@@ -55,7 +55,7 @@ def read_stored_state(disk: Disk, directory: str) -> StoredState:
     try:
         found = recover(disk, journal_directory)
     except FileNotFoundError:
-        raise StateMissing(f"there is no raft data in {directory}: name the data directory of a server") from None
+        raise StateMissing(f"there is no raft data in {directory}: specify the data directory of a server") from None
     entries = found.state.entries
     store = SnapshotStore(disk, os.path.join(directory, "snapshots"))
     newest = store.latest(entries[0][1] if entries else 0)

@@ -16,7 +16,7 @@ OnOutcome = Callable[[Any, RaftError | None], None]
 
 
 class Submission:
-    """A pending write with a callback; it takes the place of a future in `Replica`."""
+    """A pending write with a callback, which `Replica` uses in place of a future."""
 
     __slots__ = ("_all", "_settled", "on_outcome")
 
@@ -40,10 +40,10 @@ class Submission:
 
 
 class Submissions:
-    """Queue of outcomes whose callbacks have not run yet.
+    """A queue of outcomes whose callbacks have not run yet.
 
-    The core settles writes while it applies entries. Callbacks write to sockets and propose more, so they must not
-    run inside of that: `deliver` runs them after the apply. Outcomes from elsewhere are delivered by the event loop.
+    The core settles writes while it applies entries. Callbacks write to sockets and propose further writes, so they
+    must not run during that: `deliver` runs them afterwards. The event loop delivers outcomes from other sources.
     """
 
     def __init__(self, forget: Callable[[Submission], object]) -> None:
@@ -68,4 +68,4 @@ class Submissions:
                 submission.on_outcome(applied, error)
             except Exception:
                 # An error in one callback must not keep the others from running.
-                log.exception("raft: a caller failed at its write's outcome")
+                log.exception("raft: the callback of a write raised an exception")

@@ -13,13 +13,13 @@ ReadMode = Literal["stale", "default", "consistent"]
 
 
 class Peers(Protocol):
-    """What the replica asks of the peer transport."""
+    """What the replica needs from the peer transport."""
 
     def send(self, peer: str, data: bytes) -> None:
         """Send one message, without blocking; drop it if there is no connection or its buffer is full."""
 
     def set_peers(self, addresses: dict[str, str]) -> None:
-        """The other members now, id -> host:port: connect to these, drop the rest."""
+        """Set the other members, as ID -> host:port. Connect to these and disconnect from the rest."""
 
 
 class ReadStamp(msgspec.Struct, frozen=True):
@@ -54,6 +54,6 @@ class RaftStatus:
     cluster_id: str = ""
     """Empty until the cluster has one."""
     silent_s: dict[str, float] = field(default_factory=dict)
-    """On the leader: seconds since each other member's last answer, or since the election if there was none."""
+    """On the leader: seconds since each other member last responded, or since the election if it has not."""
     cut_off: frozenset[str] = frozenset()
-    """On the leader: members whose connection broke and that have not answered since."""
+    """On the leader: members whose connection broke and that have not responded since."""

@@ -1,7 +1,7 @@
-"""Watches on changes of the state. A parked watcher is one future in a table: it costs nothing until it is woken.
+"""Watches on the state. A waiting watcher is one future in a table, and costs nothing until it is woken.
 
-Single-threaded: everything here runs on the event loop, so nothing is missed between a look at the state and
-parking, as long as no ``await`` stands between them.
+Everything here runs on the event loop, so no change is missed between reading the state and starting to wait, as long
+as there is no ``await`` between them.
 """
 
 from __future__ import annotations
@@ -53,10 +53,10 @@ class Watches:
             callback()
 
     def listen(self, keys: Iterable[WatchKey], callback: Callable[[], None]) -> Callable[[], None]:
-        """Call `callback` whenever any of ``keys`` is touched, from within the change; return how to stop.
+        """Call `callback` synchronously whenever any of ``keys`` is touched; return a function that unsubscribes.
 
-        For who would only park again: it takes no task and no future. The callback must only take note, and must not
-        call back here.
+        For long-lived watchers, as it needs no task or future. The callback must only record the event, and must not
+        call back into this object.
         """
         keys = tuple(keys)
         for key in keys:
@@ -96,10 +96,10 @@ class Watches:
         min_index: int,
         timeout_s: float | None = None,
     ) -> bool:
-        """Wait until ``index_of()`` exceeds ``min_index``; it is asked at once, and when any of ``keys`` is touched.
+        """Wait until ``index_of()`` exceeds ``min_index``, checking now and whenever any of ``keys`` is touched.
 
-        Return False when ``timeout_s`` (None: no bound) passed first. An index that went back, because the state
-        was replaced by a snapshot, ends the wait too.
+        Return False if ``timeout_s`` (None for no limit) passes first. The wait also ends if the index decreases
+        because a snapshot replaced the state.
         """
         loop = asyncio.get_running_loop()
         deadline = None if timeout_s is None else loop.time() + timeout_s

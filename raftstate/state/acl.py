@@ -1,8 +1,7 @@
-"""Commands and queries of access control: tokens (found by the hash of their secret), roles, policies.
+"""ACL commands and queries: tokens (looked up by the hash of their secret), roles and policies.
 
-What every cluster has is not stored: the policies ``global-management`` and ``builtin/global-read-only``, and, until
-it is changed, the anonymous token. A role or policy that is deleted leaves its id in what referred to it, where it
-means nothing from then on.
+Built-in objects are not stored: the policies ``global-management`` and ``builtin/global-read-only``, and the
+anonymous token until it is changed. References to a deleted role or policy remain, and are ignored.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ DESCRIPTION_MAX = 4096
 RULES_BYTES_MAX = 64 * 1024
 SEALED_BYTES_MAX = 4096
 LINKS_MAX = 256
-"""Policies, roles and identities that one token or role may have, of each."""
+"""The maximum number each of policies, roles and identities in one token or role."""
 
 BUILTIN_POLICIES = {
     id: Policy(id, name, f"Builtin policy that grants {what}", rules, create_index=1, modify_index=1)
@@ -56,8 +55,9 @@ BUILTIN_POLICIES = {
 }
 ANONYMOUS = Token(ANONYMOUS_ID, "", description="Anonymous Token", create_index=1, modify_index=1)
 ACL = ("acl",)
-"""Touched by every change here. A watcher of one token watches only that token's rows (`_rows_of`): an agent that
-knows many tokens must not ask for all of them again whenever one is made."""
+"""Touched by every ACL change. A watcher of one token watches only that token's rows (`_rows_of`), so that an agent
+with many cached tokens does not refetch them all whenever one is created.
+"""
 
 
 def upsert(step: Step, command: UpsertToken) -> bool:
@@ -96,7 +96,7 @@ def _check_token(store: Store, token: Token) -> None:
 def _store_token(step: Step, token: Token) -> None:
     tokens = step.store.tokens
     old = tokens.rows.get(token.accessor_id)
-    if not token.create_time:  # the log's time, so that a write that is sent again is the same
+    if not token.create_time:  # use the log's time, so that a retried write is identical
         token = msgspec.structs.replace(token, create_time=step.at if old is None else old.create_time)
     if old is not None and not token.sealed_secret and token.secret_hash == old.secret_hash:
         token = msgspec.structs.replace(token, sealed_secret=old.sealed_secret)
@@ -129,7 +129,7 @@ def delete(step: Step, command: DeleteToken) -> bool:
 
 
 def bootstrap(step: Step, command: BootstrapACL) -> bool:
-    """Write the first token, once; again only by the index of the time before. Value: whether it was written."""
+    """Write the first token, and return whether it was written. A reset must name the previous bootstrap's index."""
     held = step.store.acl_bootstrap.rows.get("")
     if held is not None and command.reset_index != held.modify_index:
         return False
@@ -141,7 +141,7 @@ def bootstrap(step: Step, command: BootstrapACL) -> bool:
 
 
 def upsert_policy(step: Step, command: UpsertPolicy) -> bool:
-    """Write a policy. Its rules are text here: what they mean is for those who enforce them."""
+    """Write a policy. Its rules are stored as text, and parsed where they are enforced."""
     policy, policies = command.policy, step.store.acl_policies
     old = policies.rows.get(policy.id)
     if not as_expected(command.cas_index, old):
@@ -259,7 +259,7 @@ def tokens(store: Store) -> Answer:
 
 
 def listed(store: Store) -> Answer:
-    """All tokens, the anonymous one among them, without what their secrets are known by."""
+    """All tokens, including the anonymous one, without the hashes of their secrets."""
     rows = in_order({ANONYMOUS_ID: ANONYMOUS} | store.tokens.rows)
     shown = [msgspec.structs.replace(row, secret_hash="") for row in rows]
     return store.answer(shown, ("tokens",))
@@ -271,7 +271,7 @@ def policy(store: Store, id: str = "", name: str = "") -> Answer:
 
 
 def policies(store: Store) -> Answer:
-    """All policies by name, the builtin ones among them."""
+    """All policies by name, including the built-in ones."""
     rows = [*BUILTIN_POLICIES.values(), *store.acl_policies.rows.values()]
     return store.answer(sorted(rows, key=lambda row: row.name), ACL)
 
@@ -287,5 +287,5 @@ def roles(store: Store) -> Answer:
 
 
 def bootstrapped(store: Store) -> Answer:
-    """That access control was begun, or None."""
+    """The record of the ACL bootstrap, or None."""
     return store.answer(store.acl_bootstrap.rows.get(""), ACL)

@@ -1,4 +1,4 @@
-"""What the bearer of a secret is granted: the token's policies, roles, identities and templated policies, opened."""
+"""Resolves an ACL token to its grants by expanding its policies, roles, identities and templated policies."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raftstate.state.store import Store
 
 
 def resolve(store: Store, secret_hash: str = "", datacenter: str = "") -> Answer:
-    """All that the bearer of a secret is granted in a datacenter, or None; without a secret: the anonymous token."""
+    """The grants of a token in a datacenter, or None. Without a secret, those of the anonymous token."""
     changed = store.index_of((ACL,))
     key = f"{datacenter}/{secret_hash}"
     known = store.tokens.resolved.get(key)
@@ -26,13 +26,13 @@ def resolve(store: Store, secret_hash: str = "", datacenter: str = "") -> Answer
     if row is not None:
         found = store.answer(grants_of(store, row, datacenter), watch, *_rows_of(store, row))
     if known is not None and known[1].index == found.index:
-        found = known[1]  # none of its own rows has changed: the same object, by which others know that
+        found = known[1]  # none of its rows changed: return the same object, so that callers can tell
     store.tokens.remember(key, changed, found)
     return found
 
 
 def _rows_of(store: Store, row: Token) -> list[WatchKey]:
-    """Return the watch keys of what a token links to, directly or by its roles; of deleted rows as well."""
+    """Return the watch keys of the roles and policies that a token links to, including deleted ones."""
     keys = [("acl-policy", policy_id) for policy_id in row.policies]
     for role_id in row.roles:
         keys.append(("acl-role", role_id))
@@ -43,7 +43,7 @@ def _rows_of(store: Store, row: Token) -> list[WatchKey]:
 
 
 def grants_of(store: Store, row: Token, datacenter: str) -> Grants:
-    """Open a token's roles and policies, leaving out what is for other datacenters."""
+    """Expand a token's roles and policies, omitting those scoped to other datacenters."""
     ids = dict.fromkeys(row.policies)
     services, nodes = list(row.service_identities), list(row.node_identities)
     templated = list(row.templated_policies)

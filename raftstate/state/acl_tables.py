@@ -1,4 +1,4 @@
-"""Tables of access control: tokens, roles and policies, indexed by id, name and secret."""
+"""ACL tables: tokens, roles and policies, indexed by ID, name and secret."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Tokens(Table[str, Token]):
         super().__init__(journal)
         self.by_secret_hash: dict[str, Token] = {}
         self.resolved: dict[str, tuple[int, Answer]] = {}
-        """Cache of resolved secrets, with the index of access control's last change then; not part of the state."""
+        """Cache of resolved secrets, each with the index of the last ACL change at the time. Not replicated."""
 
     def reindex(self, key: str, old: Token | None, new: Token | None) -> None:
         if old is not None:
@@ -30,7 +30,7 @@ class Tokens(Table[str, Token]):
             self.by_secret_hash[new.secret_hash] = new
 
     def remember(self, secret_hash: str, index: int, found: Answer) -> None:
-        """Cache the answer for a secret; the oldest one goes when there are too many."""
+        """Cache the result for a secret, evicting the oldest if the cache is full."""
         self.resolved.pop(secret_hash, None)
         if len(self.resolved) >= RESOLVED_MAX:
             del self.resolved[next(iter(self.resolved))]
@@ -64,6 +64,6 @@ class Roles(NamedRows[Role]):
 
 
 class Bootstraps(Table[str, Bootstrap]):
-    """At most one row, under "": that access control was begun."""
+    """The record of the ACL bootstrap: at most one row, under ""."""
 
     name, form, keyed_by = "acl-bootstrap", Bootstrap, ""

@@ -1,4 +1,4 @@
-"""Commands and queries of certificates that are issued by ACME. Only servers write them and read their keys."""
+"""Commands and queries of ACME certificates and accounts. Only servers write them and read their keys."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class AcmeCertificates(Table[str, AcmeCertificate]):
 
 
 class AcmeAccounts(Table[str, AcmeAccount]):
-    """Accounts by what they are for."""
+    """Accounts by ID."""
 
     name, form, since_level = "acme-accounts", AcmeAccount, 1
 
@@ -64,7 +64,7 @@ def list_all(store: Store) -> Answer:
 
 
 def challenges(store: Store) -> Answer:
-    """What gateways answer to authorities now, by host."""
+    """The pending challenges that gateways must serve, ordered by host."""
     rows = store.of(AcmeCertificates).rows.values()
     found = [challenge for row in rows for challenge in row.challenges]
     return store.answer(sorted(found, key=lambda one: (one.host, one.token)), CERTIFICATES)

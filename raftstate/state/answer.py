@@ -1,4 +1,4 @@
-"""Answers of queries."""
+"""Query results."""
 
 from __future__ import annotations
 
@@ -13,6 +13,6 @@ class Answer(msgspec.Struct, frozen=True):
     """A query's value as of ``index``; it cannot change unless one of the ``watch`` keys is touched."""
 
     index: int
-    """At least 1; only grows for the same query."""
+    """At least 1, and never decreases for the same query."""
     value: Any
     watch: tuple[WatchKey, ...]

@@ -1,4 +1,4 @@
-"""Commands and queries of auth methods and binding rules. What they mean is for the servers that log bearers in."""
+"""Commands and queries of auth methods and binding rules. They are interpreted by the server that handles a login."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def upsert_method(step: Step, command: UpsertAuthMethod) -> bool:
 
 
 def delete_method(step: Step, command: DeleteAuthMethod) -> bool:
-    """Delete an auth method with its binding rules, and the tokens that were given for it."""
+    """Delete an auth method with its binding rules and the tokens that it issued."""
     store, name = step.store, command.name
     if not step.remove(store.of(AuthMethods), name, METHODS):
         return False
@@ -95,7 +95,7 @@ def upsert_rule(step: Step, command: UpsertBindingRule) -> bool:
 
 
 def delete_rule(step: Step, command: DeleteBindingRule) -> bool:
-    """Delete a binding rule; tokens that were given by it stay."""
+    """Delete a binding rule. Tokens issued under it remain valid."""
     return step.remove(step.store.of(BindingRules), command.id, METHODS)
 
 

@@ -1,4 +1,4 @@
-"""Autopilot settings: one row, or none while the defaults count."""
+"""Autopilot settings: one row, or none while the defaults apply."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SERVERS_MAX = 99
 
 
 def put(step: Step, command: SetAutopilot) -> bool:
-    """Set them; with ``cas_index`` only if they are as old as that."""
+    """Store the settings, subject to ``cas_index``."""
     old = step.store.autopilot.rows.get("")
     if not as_expected(command.cas_index, old):
         return False
@@ -28,5 +28,5 @@ def put(step: Step, command: SetAutopilot) -> bool:
 
 
 def get(store: Store) -> Answer:
-    """The settings in force."""
+    """The current settings."""
     return store.answer(store.autopilot.rows.get("", AutopilotConfig()), ("autopilot",))

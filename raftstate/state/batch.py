@@ -1,4 +1,4 @@
-"""Batches: changes of intentions, configuration entries, keys, policies and roles, all or none."""
+"""Batches: atomic changes to intentions, configuration entries, keys, policies and roles."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftstate.state.store import Store
 
 
 def batch(step: Step, command: c.Batch) -> bool:
-    """Make the changes in their order; the first refusal refuses all."""
+    """Apply the changes in order. If one is rejected, the whole batch is."""
     before = config_entries.all_entries(step.store)
     changed: set[tuple[str, str]] = set()
     for change in command.changes:
@@ -38,7 +38,7 @@ def batch(step: Step, command: c.Batch) -> bool:
 
 
 def name_of(command: Any) -> str:
-    """Return what a change is made to, as users name it."""
+    """Return the user-facing name of the object that a change applies to."""
     match command:
         case c.UpsertIntention():
             return f"intention {intentions.described(command.intention)}"
@@ -59,7 +59,7 @@ def name_of(command: Any) -> str:
 
 
 def _modify_index(store: Store, command: Any) -> int:
-    """Return the ModifyIndex of the row that a change is made to; 0: there is none."""
+    """Return the ModifyIndex of the row that a change applies to, or 0 if it does not exist."""
     row: Any = None
     match command:
         case c.UpsertIntention():

@@ -1,7 +1,7 @@
 """Catalog commands: registrations and deregistrations.
 
-Source of the rules: Consul's ``/v1/catalog/register`` and ``deregister``. Writing what is stored already changes no
-index and wakes no watcher.
+Source of the rules: Consul's ``/v1/catalog/register`` and ``deregister``. A write that changes nothing leaves all
+indexes unchanged and wakes no watcher.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from raftstate.state.step import Step, equal_but_for_indexes
 from raftstate.state.table import in_order
 
 OUTPUT_MAX = 64 * 1024
-"""Characters of a check's output and notes; agents cut long before this."""
+"""Maximum characters of a check's output and notes. Agents truncate well below this."""
 TAGS_MAX = 256
 KINDS = frozenset(
     (KIND_TYPICAL, KIND_CONNECT_PROXY, "mesh-gateway", "terminating-gateway", "ingress-gateway", "api-gateway")
@@ -63,7 +63,7 @@ def register_check(step: Step, command: RegisterCheck) -> bool:
 
 
 def catalog_register(step: Step, command: CatalogRegister) -> bool:
-    """Register a node with an instance and checks; a refusal of any part undoes all."""
+    """Register a node with an instance and checks, atomically."""
     node = command.node
     if not (command.skip_node_update and node.node in step.store.nodes.rows):
         if command.external:
@@ -108,7 +108,7 @@ def deregister_check(step: Step, command: DeregisterCheck) -> bool:
 
 
 def _free_id(step: Step, node: Node) -> None:
-    """Remove the external node that has the id under another name: the registration renames it."""
+    """Remove an external node that has this ID under another name, which in effect renames it."""
     holder = step.store.nodes.name_by_id.get(node.id) if node.id else None
     if holder is not None and holder != node.node and (holder, SERF_HEALTH) not in step.store.checks.rows:
         remove_node(step, holder)
@@ -119,7 +119,7 @@ def put_node(step: Step, node: Node, *, needs_address: bool = True) -> None:
     nodes = step.store.nodes
     old = nodes.rows.get(node.node)
     if old is not None and equal_but_for_indexes(node, old):
-        return  # it was looked at when it was stored, and with most registrations of an instance the node comes again
+        return  # already validated; most instance registrations repeat their node unchanged
     require_name(node.node, "node name")
     if node.address or needs_address:
         require_name(node.address, f"address of node {node.node!r}")
@@ -220,20 +220,20 @@ def _valid_service(service: ServiceInstance) -> ServiceInstance:
 
 
 def _listed(step: Step, names: Iterable[str]) -> list[frozenset[str] | None]:
-    """Return what `catalog.services` shows of these services: their tags, None for one that has no instance."""
+    """Return what `catalog.services` lists for these services: their tags, or None for one without instances."""
     services = step.store.services
     return [frozenset(services.tags.get(name, ())) if name in services.by_name else None for name in names]
 
 
 def _lists(step: Step, row: ServiceInstance) -> bool:
-    """Whether `catalog.services` shows the same with this instance as without: its name and tags are there."""
+    """Whether `catalog.services` already lists this instance's service name and tags."""
     services = step.store.services
     known = row.service in services.by_name
     return known and (not row.tags or services.tags.get(row.service, {}).keys() >= set(row.tags))
 
 
 def touch_service(step: Step, row: ServiceInstance) -> None:
-    """Touch what shows an instance; call it once the tables are as they will be."""
+    """Touch the watch keys of an instance. Call this after updating the tables."""
     services = step.store.services
     step.mark(row.service in services.by_name, "service", row.service)
     if row.service not in services.by_name:
@@ -247,7 +247,7 @@ def touch_service(step: Step, row: ServiceInstance) -> None:
 
 
 def put_check(step: Step, check: Check) -> None:
-    """Store a check on a node, and on an instance if it names one; touch the instances whose health it decides."""
+    """Store a node or instance check, and touch the instances whose health it affects."""
     store = step.store
     require_name(check.node, "node of a check")
     require_name(check.check_id, "check id")
@@ -329,7 +329,7 @@ def remove_service(step: Step, service: ServiceInstance) -> None:
 
 
 def remove_node(step: Step, name: str) -> None:
-    """Remove a node that is stored, with all that is on it."""
+    """Remove a stored node with its instances, checks and sessions."""
     store = step.store
     sessions.end_by_node(step, name)
     for service in in_order(store.services.by_node.get(name, {})):

@@ -1,4 +1,4 @@
-"""Catalog and health queries. Lists are ordered by id, then node, so that equal states give equal answers."""
+"""Catalog and health queries. Lists are ordered by ID, then node, so that equal states give equal results."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from raftstate.state.store import Store
 
 
 def datacenters(store: Store) -> Answer:
-    """The one datacenter's name, as its nodes say it."""
+    """The name of the only datacenter, taken from its nodes."""
     names = sorted({node.datacenter for node in store.nodes.rows.values()})
     return store.answer(names or ["dc1"], ("nodes",))
 
@@ -68,7 +68,7 @@ def service(store: Store, service: str, tags: Iterable[str] = ()) -> Answer:
 
 
 def connect(store: Store, service: str) -> Answer:
-    """What answers for a service in the mesh: its proxies and native instances."""
+    """The mesh endpoints of a service: its proxies and native instances."""
     names = store.services.destination_spellings.of(service)
     rows = _named(store.services.by_destination, names)
     return store.answer([flat(store.nodes.rows[row.node], row) for row in rows], *_keys(("connect",), names))
@@ -91,7 +91,7 @@ def node_name(store: Store, id: str) -> Answer:
 
 
 def node_rows(store: Store, node: str) -> Answer:
-    """As `node`, for who follows it: the node, then each instance, so that a change is sent without the rest."""
+    """Like `node`, for watchers: the node and each instance are separate rows, so changes can be sent alone."""
     row = store.nodes.rows.get(node)
     value = [] if row is None else [row, *_in_order(store.services.by_node.get(node))]
     return store.answer(value, ("node", node))
@@ -115,15 +115,17 @@ def health_service(store: Store, service: str, tags: Iterable[str] = (), passing
 
 
 def health_services(store: Store, services: Iterable[str]) -> Answer:
-    """As `health_service`, for several services: a part of the whole catalog."""
+    """Like `health_service`, for several services at once."""
     by_name = store.services.by_name
     rows = [row for service in services for row in _in_order(by_name.get(service))]
     return _health(store, rows, False, ("service-places",), ("checks",))
 
 
 def health_connect(store: Store, service: str, passing: bool = False) -> Answer:
-    """As `health_service`, for what answers for the service in the mesh. Of a service outside those are the sidecars
-    of the terminating gateways that lead there."""
+    """Like `health_service`, for the service's mesh endpoints.
+
+    For an external service, these are the proxies of its terminating gateways.
+    """
     names = store.services.destination_spellings.of(service)
     gateways, watch = gateways_to(store, service)
     if gateways:
@@ -134,17 +136,19 @@ def health_connect(store: Store, service: str, passing: bool = False) -> Answer:
 
 @dataclass(frozen=True, slots=True)
 class ChangedInstances:
-    """What a health query of one service would answer differently than at a mark."""
+    """The changes to one service's health query since a mark."""
 
     index: int
     watch: tuple[WatchKey, ...]
     rows: Mapping[InstanceKey, InstanceHealth | None]
-    """Instances that may have changed; None: it is not among the service's, and perhaps never was."""
+    """Instances that may have changed. None means that it is not in the result, and may never have been."""
 
 
 def changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: Mark) -> ChangedInstances | None:
-    """Return what has changed since a mark for who follows a query, at a cost that follows the change. None: run the
-    whole query, as this is another one, or too much has changed."""
+    """Return the changes to a watched query since a mark, at a cost proportional to the changes.
+
+    None means that the whole query must be run: it is not supported here, or too much has changed.
+    """
     if params.keys() != {"service"}:
         return None
     services, service = store.services, params["service"]
@@ -193,7 +197,7 @@ def _with_health(store: Store, rows: list[ServiceInstance]) -> list[InstanceHeal
 def _of_services(checks: tuple[Check, ...]) -> tuple[Check, ...]:
     """Return a node's checks without its warnings."""
     if len(checks) < 2:
-        return checks  # its liveness, on most nodes
+        return checks  # most nodes have only their liveness check
     return tuple(check for check in checks if not check.check_id.startswith(NODE_WARNING))
 
 
@@ -242,7 +246,7 @@ def _named(groups: dict[str, dict[InstanceKey, ServiceInstance]], names: tuple[s
 
 
 def health_agents(store: Store) -> Answer:
-    """The check of each node that runs an agent: ``serfHealth``, which no other node has."""
+    """The ``serfHealth`` check of each node that runs an agent. Other nodes have none."""
     rows = store.checks.rows
     found = [rows[key] for node in sorted(store.nodes.rows) if (key := (node, SERF_HEALTH)) in rows]
     return store.answer(found, ("checks",), ("nodes",))

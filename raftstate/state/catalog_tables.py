@@ -1,4 +1,4 @@
-"""Tables of the catalog, indexed so that a query reads only rows of its answer."""
+"""Catalog tables, indexed so that a query reads only the rows that it returns."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ CheckKey = tuple[str, str]
 
 
 class Spellings:
-    """Names as they are registered, found by any spelling: Consul compares names without case."""
+    """A case-insensitive index of registered names, because Consul ignores case."""
 
     def __init__(self) -> None:
         self._names: dict[str, set[str]] = {}
@@ -87,7 +87,7 @@ class Services(Table[InstanceKey, ServiceInstance]):
         self.by_node: dict[str, dict[InstanceKey, ServiceInstance]] = {}
         self.by_name = ByName()
         self.by_destination = ByName()
-        """What answers for a service in the mesh: proxies by the service behind them, and native instances."""
+        """Mesh endpoints by service: proxies by their destination, and native instances."""
         self.spellings, self.destination_spellings = self.by_name.spellings, self.by_destination.spellings
         self.by_port: dict[int, dict[InstanceKey, ServiceInstance]] = {}
         """Typical instances only."""
@@ -98,7 +98,7 @@ class Services(Table[InstanceKey, ServiceInstance]):
         self.tags: dict[str, dict[str, int]] = {}
         """How many instances of a service have each tag; services without tags are not in it."""
         self.listing: tuple[int, dict[str, list[str]]] = (-1, {})
-        """The last answer to ``catalog.services``, and when that last changed; only that query writes it."""
+        """The cached result of ``catalog.services`` and its index. Only that query writes it."""
 
     def groups(self, row: ServiceInstance) -> Iterable[Group[InstanceKey, ServiceInstance]]:
         typical = row.kind == KIND_TYPICAL
@@ -161,7 +161,7 @@ class Checks(Table[CheckKey, Check]):
 
 
 def destination_of(service: ServiceInstance) -> str:
-    """Return the service that this instance answers for in the mesh; empty when for none."""
+    """Return the service for which this instance is a mesh endpoint, or an empty string."""
     if service.kind == KIND_CONNECT_PROXY:
         return service.proxy.destination_service_name if service.proxy else ""
     return service.service if service.connect_native else ""

@@ -1,4 +1,4 @@
-"""The authority's commands and queries: configuration, roots, sealed keys, revocations."""
+"""Commands and queries of the mesh CA: configuration, roots, encrypted keys and revocations."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ROOTS_MAX = 16
 
 
 def set_ca_config(step: Step, command: SetCAConfig) -> bool:
-    """Set the authority's configuration; the first trust domain stays."""
+    """Set the CA configuration. The trust domain never changes once it is set."""
     old = step.store.ca_config.rows.get("")
     if not as_expected(command.cas_index, old):
         return False
@@ -37,7 +37,7 @@ def set_ca_config(step: Step, command: SetCAConfig) -> bool:
 
 
 def add_ca_root(step: Step, command: AddCARoot) -> bool:
-    """Add or change a root; with ``make_active`` it takes the place of the one that signed."""
+    """Add or update a root. With ``make_active``, it becomes the signing root."""
     roots = step.store.ca_roots
     require_name(command.root.id, "root id")
     active = active_root(step.store)
@@ -69,7 +69,7 @@ def add_ca_root(step: Step, command: AddCARoot) -> bool:
 
 
 def retire_ca_root(step: Step, command: RetireCARoot) -> bool:
-    """Drop a root that does not sign, with its key."""
+    """Remove an inactive root and its key."""
     root = step.store.ca_roots.rows.get(command.root_id)
     if root is None:
         return False
@@ -83,7 +83,7 @@ def retire_ca_root(step: Step, command: RetireCARoot) -> bool:
 
 
 def revoke(step: Step, command: Revoke) -> bool:
-    """Withdraw an identity; repeating it with another reason changes the reason."""
+    """Revoke an identity. Revoking it again updates the reason."""
     if command.kind not in REVOCATION_KINDS:
         raise Refused(INVALID, f"kind must be one of {', '.join(REVOCATION_KINDS)}, not {command.kind!r}")
     require_name(command.value, f"{command.kind} to revoke")
@@ -100,7 +100,7 @@ def revoke(step: Step, command: Revoke) -> bool:
 
 
 def restore(step: Step, command: Restore) -> bool:
-    """Take a withdrawal back."""
+    """Lift a revocation."""
     return step.remove(step.store.revocations, (command.kind, command.service, command.value), ("revocations",))
 
 
@@ -119,12 +119,12 @@ def roots(store: Store) -> Answer:
 
 
 def ca_config(store: Store) -> Answer:
-    """The authority's configuration, or None before the first."""
+    """The CA configuration, or None if none has been set."""
     return store.answer(store.ca_config.rows.get(""), ("ca-config",))
 
 
 def signing_material(store: Store) -> Answer:
-    """The active root with its sealed key, or None. Not for the API: only the authority on a server asks this."""
+    """The active root and its encrypted key, or None. Only the CA on a server runs this; the API must not."""
     root = active_root(store)
     value = None
     if root is not None and (key := store.sealed_keys.rows.get(root.id)) is not None:
@@ -133,5 +133,5 @@ def signing_material(store: Store) -> Answer:
 
 
 def revocations(store: Store) -> Answer:
-    """All withdrawn identities, in order of their key."""
+    """All revocations, in key order."""
     return store.answer(in_order(store.revocations.rows), ("revocations",))

@@ -1,7 +1,8 @@
-"""Change index: for each watch key the log index of its last change, which only grows.
+"""The change index: the log index of each watch key's last change, which never decreases.
 
-A key whose rows are all gone is *buried*: its index stays as a tombstone. The oldest tombstones are removed; from
-then on their family's *floor* counts for such keys, so an index may be greater than needed but never goes back.
+A key whose rows are all deleted is *buried*: its index remains as a tombstone. The oldest tombstones are reaped,
+after which such keys report their family's *floor*. An index may therefore be higher than necessary, but never goes
+backwards.
 """
 
 from __future__ import annotations
@@ -11,7 +12,8 @@ from collections.abc import Mapping
 from raftstate.state.table import Journal, ValueTable
 
 WatchKey = tuple[str, ...]
-"""A family and what in it: ``("service", "web")``. ``("kv", key)`` also stands for every prefix of the key."""
+"""A family and a key within it, such as ``("service", "web")``. ``("kv", key)`` also matches every prefix of the key.
+"""
 
 BURIED_MAX = 8192
 
@@ -26,7 +28,7 @@ class Changes(ValueTable[WatchKey, int]):
         self.buried: dict[WatchKey, None] = {}
 
     def record(self, marks: Mapping[WatchKey, int]) -> None:
-        """Put what a command that is done has touched. Most is not buried, nor was: that needs no more than a row."""
+        """Record the keys that a command touched. Keys without tombstones, the common case, take a fast path."""
         rows, buried = self.rows, self.buried
         for key, index in marks.items():
             if index < 0 or key in buried or self._cursors:
@@ -53,7 +55,7 @@ class Floors(ValueTable[str, int]):
 
 
 def reap(changes: Changes, floors: Floors) -> None:
-    """Drop the older half of the tombstones when there are too many. By content only: replicas must agree."""
+    """Drop the older half of the tombstones if there are too many. Deterministic, so that replicas agree."""
     if len(changes.buried) <= BURIED_MAX:
         return
     oldest = sorted(changes.buried, key=lambda key: (-changes.rows[key], key))[: BURIED_MAX // 2]

@@ -1,8 +1,8 @@
-"""What can be written: one immutable struct per command.
+"""The commands that can be written to the log, one immutable struct each.
 
-Commands are encoded as MessagePack arrays led by the command's tag, which is its class name unless the class sets
-``tag=``. Logs and snapshots outlive versions, so a renamed class must keep its tag, and a field may only be added at
-the end, with a default. Ids and times are made by the proposer, so that every replica gets the same ones.
+A command is encoded as a MessagePack array that starts with its tag, which is its class name unless the class sets
+``tag=``. Logs and snapshots outlive releases, so a renamed class must keep its tag, and a field may only be added at
+the end, with a default. The proposer generates IDs and times, so that every replica gets the same ones.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ CasIndex = int | None
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """What every command is. `raftstate.state.families` has the functions that apply them."""
+    """Base class of all commands. `raftstate.state.families` maps each to the function that applies it."""
 
     @classmethod
     def tag(cls) -> str:
@@ -62,8 +62,9 @@ class CatalogRegister(Command, frozen=True):
     skip_node_update: bool = False
     """Leave a node that exists as it is."""
     external: bool = False
-    """The registration came through the catalog API: a node whose id is registered under another name is renamed, and
-    a node that is not to be updated needs no address."""
+    """The registration came through the catalog API. A node whose ID is registered under another name is renamed, and
+    with ``skip_node_update`` the node needs no address.
+    """
 
 
 class DeregisterNode(Command, frozen=True):
@@ -73,12 +74,12 @@ class DeregisterNode(Command, frozen=True):
 
 
 class RenameNode(Command, frozen=True):
-    """Give a node another name; its instances, checks and sessions stay with it. Value: whether it was there."""
+    """Rename a node, keeping its instances, checks and sessions. Value: whether it existed."""
 
     since_level: ClassVar[int] = 1
     node: str
     name: str
-    """The new name; refused (``conflict``) while another node has it."""
+    """The new name. Rejected (``conflict``) if another node has it."""
     id: str
     """The node's id."""
 
@@ -98,17 +99,17 @@ class DeregisterCheck(Command, frozen=True):
 
 
 class UpsertIntention(Command, frozen=True):
-    """Create or change an intention. Value: the stored intention as builtins (``value["ID"]``).
+    """Create or update an intention. Value: the stored intention as built-in types (``value["ID"]``).
 
-    An ``intention.id`` that is stored names the intention to change; otherwise the pair of source and destination
-    does, and ``id`` is taken for a new one. ``created_at``, ``updated_at`` and ``precedence`` are set here.
+    If ``intention.id`` exists, it identifies the intention to update. Otherwise the source and destination do, and
+    ``id`` is used if a new one is created. The state machine sets ``created_at``, ``updated_at`` and ``precedence``.
     """
 
     intention: Intention
     resolve: bool = True
-    """Resolve names that no service has to instances; False takes them as services (still to come)."""
+    """Resolve names that are not services to instances. False treats them as services that are not registered yet."""
     replace: bool = True
-    """False: refuse (``conflict``) when the pair has an intention already."""
+    """If False, reject (``conflict``) when the pair already has an intention."""
 
 
 class DeleteIntention(Command, frozen=True):
@@ -128,19 +129,19 @@ class SetEntryJwt(Command, frozen=True):
 
 
 class SetCAConfig(Command, frozen=True):
-    """Set the authority's configuration. Value: whether it was set (False: ``cas_index`` did not match)."""
+    """Set the CA configuration. Value: whether it was set (False: ``cas_index`` did not match)."""
 
     provider: str = "consul"
     config: dict[str, Any] = {}
     state: dict[str, str] = {}
     force_without_cross_signing: bool = False
     trust_domain: str = ""
-    """Taken when none is stored yet; ignored later."""
+    """Used only if none is stored yet."""
     cas_index: CasIndex = None
 
 
 class SetAutopilot(Command, frozen=True):
-    """Set how servers are judged and cleaned up. Value: whether it was set (False: ``cas_index`` did not match)."""
+    """Set the autopilot configuration. Value: whether it was set (False: ``cas_index`` did not match)."""
 
     config: AutopilotConfig
     cas_index: CasIndex = None
@@ -153,7 +154,7 @@ class AddCARoot(Command, frozen=True):
     sealed_key: bytes = b""
     make_active: bool = True
     expected_active_root_id: str | None = None
-    """Refuse (``conflict``) unless this root is active; "" : unless none is."""
+    """Reject (``conflict``) unless this root is active; "" expects that none is."""
 
 
 class RetireCARoot(Command, frozen=True):
@@ -163,7 +164,7 @@ class RetireCARoot(Command, frozen=True):
 
 
 class Revoke(Command, frozen=True):
-    """Withdraw an identity. ``kind``: ``instance``, ``service`` or ``serial``. Value: True."""
+    """Revoke an identity. ``kind``: ``instance``, ``service`` or ``serial``. Value: True."""
 
     kind: str
     value: str
@@ -172,7 +173,7 @@ class Revoke(Command, frozen=True):
 
 
 class Restore(Command, frozen=True):
-    """Take a withdrawal back. Value: whether there was one."""
+    """Lift a revocation. Value: whether there was one."""
 
     kind: str
     value: str
@@ -180,7 +181,7 @@ class Restore(Command, frozen=True):
 
 
 class KVSet(Command, frozen=True):
-    """Set a key; a lock on it stays. Value: True."""
+    """Set a key, keeping any lock on it. Value: True."""
 
     key: str
     value: bytes = b""
@@ -188,14 +189,14 @@ class KVSet(Command, frozen=True):
 
 
 class KVDelete(Command, frozen=True):
-    """Delete a key. Value: True, also when it is gone; False when ``cas_index`` is not the entry's ModifyIndex."""
+    """Delete a key. Value: True, even if it does not exist; False if ``cas_index`` did not match."""
 
     key: str
     cas_index: CasIndex = None
 
 
 class KVDeleteTree(Command, frozen=True):
-    """Delete every key that begins with ``prefix``, but those that begin with ``spared``. Value: True."""
+    """Delete every key that begins with ``prefix``, except those that begin with ``spared``. Value: True."""
 
     prefix: str
     spared: str = ""
@@ -221,7 +222,7 @@ class KVLock(Command, frozen=True):
 
 
 class KVUnlock(Command, frozen=True):
-    """Set a key and give up its lock. Value: False when the session does not hold it."""
+    """Set a key and release its lock. Value: False if the session does not hold it."""
 
     key: str
     value: bytes
@@ -230,7 +231,7 @@ class KVUnlock(Command, frozen=True):
 
 
 class SessionCreate(Command, frozen=True):
-    """Create a session; node and checks must be there and not critical. Value: its id."""
+    """Create a session. Its node and checks must exist, and the checks must not be critical. Value: its ID."""
 
     session: Session
 
@@ -287,7 +288,7 @@ TxnOp = TxnKV | TxnNode | TxnService | TxnCheck
 
 
 def named_row(op: TxnNode | TxnService | TxnCheck) -> str:
-    """Return the catalog row of an operation as its errors name it."""
+    """Return the name of an operation's catalog row, for error messages."""
     match op:
         case TxnNode():
             return f'node "{op.node.node}"'
@@ -298,7 +299,7 @@ def named_row(op: TxnNode | TxnService | TxnCheck) -> str:
 
 
 TXN_OPERATIONS_MAX = 128
-"""Consul's bound of a transaction."""
+"""Consul's limit for a transaction."""
 
 
 class Txn(Command, frozen=True):
@@ -343,7 +344,7 @@ class DeleteToken(Command, frozen=True):
 
 
 class BootstrapACL(Command, frozen=True):
-    """Write the first token. Value: True; False when that was done already and ``reset_index`` does not name it."""
+    """Write the first token. Value: True; False if already bootstrapped and ``reset_index`` does not match."""
 
     token: Token
     reset_index: int = 0
@@ -381,7 +382,7 @@ class UpsertPreparedQuery(Command, frozen=True):
 
     query: PreparedQuery
     new: bool = True
-    """Whether there must be none with this id; else there must be one."""
+    """If True, the ID must not exist yet; otherwise it must exist."""
 
 
 class DeletePreparedQuery(Command, frozen=True):
@@ -417,7 +418,7 @@ class DeleteBindingRule(Command, frozen=True):
 
 
 class SetAcmeCertificate(Command, frozen=True, tag="SetPublicCertificate"):
-    """Write what has become of an ``acme-certificate``. Value: True."""
+    """Store the certificate and order status of an ``acme-certificate``. Value: True."""
 
     since_level: ClassVar[int] = 1
     certificate: AcmeCertificate
@@ -451,13 +452,13 @@ class BatchChange(Command, frozen=True):
         | UpsertPolicy | DeletePolicy | UpsertRole | DeleteRole | SetEntryJwt
     )  # fmt: skip
     index: int | None = None
-    """Make it only if the row that it changes has this ModifyIndex; 0: only if there is none."""
+    """Apply it only if the row that it changes has this ModifyIndex; 0: only if the row does not exist."""
 
 
 class Batch(Command, frozen=True):
-    """Changes of what operators write, all or none. Value: True.
+    """Apply several operator changes atomically. Value: True.
 
-    Configuration entries are judged as they stand after all changes, so their order does not matter.
+    Configuration entries are validated together after all changes, so their order does not matter.
     """
 
     changes: tuple[BatchChange, ...]

@@ -1,6 +1,6 @@
-"""Configuration entries. Those that manage traffic are checked, alone and together with the others.
+"""Commands and queries of configuration entries, which are validated individually and in combination.
 
-``service-intentions`` has a module of its own.
+``service-intentions`` has its own module.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _OWN = ("Kind", "Name", "CreateIndex", "ModifyIndex")
 
 
 def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> bool:
-    """Write an entry. ``within_batch``: whether it goes with the others is checked once all changes are made."""
+    """Write an entry. ``within_batch`` defers the check against other entries to the end of the batch."""
     require_named(command.kind, command.name, level_of(step.store))
     if command.kind == service_intentions.KIND:
         return service_intentions.put(step, command.name, command.entry, command.cas_index)
@@ -59,10 +59,10 @@ def own_fields(entry: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def require_named(kind: str, name: str, level: int = LEVEL) -> None:
-    """Refuse a kind that is not there, and a name that no entry of it can have.
+    """Reject an unknown kind, or a name that is invalid for the kind.
 
-    Older servers let an unknown kind through to the log, where all replicas must refuse it alike: those of an older
-    release know the kinds of the cluster's level.
+    Older servers let an unknown kind through to the log, where all replicas must reject it identically, so only the
+    kinds of the cluster's level count as known.
     """
     known = kinds_at(level)
     if kind not in known:
@@ -73,7 +73,7 @@ def require_named(kind: str, name: str, level: int = LEVEL) -> None:
 
 
 def delete(step: Step, command: DeleteConfigEntry, *, within_batch: bool = False) -> bool:
-    """Delete an entry; one that is gone is deleted. ``within_batch``: see `put`."""
+    """Delete an entry; deleting a missing one succeeds. ``within_batch``: see `put`."""
     if command.kind == service_intentions.KIND:
         return service_intentions.delete(step, command.name, command.cas_index)
     key = (command.kind, command.name)
@@ -95,13 +95,13 @@ def all_entries(store: Store) -> dict[tuple[str, str], dict[str, Any]]:
 
 
 def require_together(step: Step, changes: Changes, entries: Entries) -> None:
-    """Refuse changes after which a service that has a plan by these entries would have none."""
+    """Reject changes that would break the plan of a service that has one with these entries."""
     if problem := problem_together(changes, entries, datacenter_of(step.store)):
         raise Refused(INVALID, problem)
 
 
 def datacenter_of(store: Store) -> str:
-    """Return the one datacenter's name, as the catalog's nodes say it."""
+    """Return the name of the only datacenter, taken from the catalog's nodes."""
     return min((node.datacenter for node in store.nodes.rows.values() if node.datacenter), default="dc1")
 
 
@@ -134,7 +134,7 @@ class StoredEntries:
 
 
 def chain(store: Store, service: str, datacenter: str = "") -> Answer:
-    """The plan of calls to a service; it depends on exactly the entries that it was made of.
+    """The discovery chain of a service. It watches exactly the entries that it was compiled from.
 
     A listener's plan is in the form that release 0.3.0 reads; `gateway_plan` has the compact one.
     """
@@ -177,7 +177,7 @@ def get(store: Store, kind: str, name: str) -> Answer:
 
 
 def list_kind(store: Store, kind: str = "") -> Answer:
-    """All entries of a kind, by name; without a kind all that are stored (which service-intentions are not)."""
+    """All entries of a kind, by name. Without a kind, all stored entries, which excludes service-intentions."""
     if kind == service_intentions.KIND:
         return service_intentions.list_all(store)
     rows = store.config_entries.by_kind.get(kind, {}) if kind else store.config_entries.rows

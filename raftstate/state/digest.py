@@ -1,4 +1,4 @@
-"""A fingerprint of the whole state: equal content gives equal digests, whatever the order it came in."""
+"""A digest of the whole state. Equal content gives equal digests, regardless of insertion order."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _encoder = msgspec.msgpack.Encoder(order="sorted")
 
 
 def digest(store: Store) -> Answer:
-    """The state's digest and the log index that it stands for. Reads everything: for tests and operators."""
+    """The state's digest and its log index. Reads every row, so it is meant for tests and operators."""
     return Answer(max(store.index, 1), {"Digest": digest_of(store), "Index": store.index}, ())
 
 
@@ -25,7 +25,7 @@ def digest_of(store: Store) -> str:
     whole.update(_encoder.encode((store.index, store.clock_us)))
     for table in store.tables():
         if table.since_level and not table.rows:
-            continue  # servers that do not have it yet agree with the others
+            continue  # so that the digest matches that of older servers, which lack the table
         whole.update(_encoder.encode((table.name, len(table.rows), _sum(table))))
     return whole.hexdigest()
 

@@ -1,4 +1,4 @@
-"""Envelope: the form in which a command travels through the log, and what it may contain."""
+"""The envelope in which a command is stored in the log, and the limits on its content."""
 
 from __future__ import annotations
 
@@ -30,19 +30,20 @@ from raftstate.state.families import handlers
 C = TypeVar("C", bound=Command)
 
 DEPTH_MAX = 32
-"""Nesting of free-form values (``config``, ``definition`` …). Far below the decoder's recursion limit, which
-differs between replicas: all of them must refuse the same commands."""
+"""Maximum nesting of free-form values such as ``config``. It is far below the decoder's recursion limit, which
+differs between replicas, so that all of them reject the same commands.
+"""
 
 
 class MalformedCommand(RaftError, ValueError):
-    """The bytes are not an envelope; the text names the place."""
+    """The bytes are not a valid envelope; the message says where."""
 
 
 class Envelope(msgspec.Struct, Generic[C], frozen=True, array_like=True):
-    """A command on its way through the log."""
+    """A command with its request ID and proposal time."""
 
     request_id: str
-    """The same for every attempt of one write; its effect happens once. Empty: not remembered."""
+    """The same for every retry of a write, so that it is applied once. Empty disables deduplication."""
     at: str
     """When it was proposed, RFC 3339 with an offset; the only time that the state machine knows."""
     command: C
@@ -69,7 +70,7 @@ def encode_envelope(envelope: Envelope[Any]) -> bytes:
 def command_fingerprint(data: bytes, envelope: Envelope[Any]) -> bytes:
     """Return the fingerprint of an encoded envelope's command, without its request id and time."""
     start = 1 + _text_bytes(envelope.request_id) + _text_bytes(envelope.at)
-    # A short piece is copied for less than a view of it costs.
+    # Copying a short slice is cheaper than creating a view.
     command = data[start:] if len(data) < _COPIED_BYTES else memoryview(data)[start:]
     return blake2b(command, digest_size=8).digest()
 
@@ -78,7 +79,7 @@ _COPIED_BYTES = 4096
 
 
 def _text_bytes(text: str) -> int:
-    """Bytes of a text in MessagePack."""
+    """Return the encoded size of a string in MessagePack."""
     size = len(text) if text.isascii() else len(text.encode())
     return size + (1 if size < 32 else 2 if size < 256 else 3 if size < 65536 else 5)
 
@@ -99,7 +100,7 @@ _TOO_DEEP = f"a free-form value is nested deeper than {DEPTH_MAX} levels or hold
 
 
 def _check_free_form(command: Any) -> None:
-    """Refuse free-form values that are too deep or hold what JSON cannot say, wherever a command has some."""
+    """Reject free-form values that are nested too deeply or cannot be represented in JSON."""
     check = _FREE_FORM.get(type(command))
     if check is not None:
         check(command)
@@ -164,4 +165,4 @@ _FREE_FORM: dict[type, Callable[[Any], None]] = {
     BootstrapACL: lambda command: _require_json(command.token.document),
     Batch: _check_batch,
 }
-"""By command, the check of its free-form values; commands without any are not here."""
+"""The check of each command that has free-form values."""

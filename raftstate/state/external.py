@@ -1,4 +1,4 @@
-"""Terminating gateways: which of them lead to a service outside of the mesh, and to which services one leads."""
+"""Queries that link terminating gateways and external services, in both directions."""
 
 from __future__ import annotations
 
@@ -21,19 +21,21 @@ KIND = TERMINATING_GATEWAY.name
 
 
 def gateways_to(store: Store, service: str) -> tuple[list[str], list[WatchKey]]:
-    """Return the gateways whose entries name a service, or ``*`` and the service has no sidecar; and what that
-    depends on."""
+    """Return the gateways that forward to a service, and the watch keys of that result.
+
+    An entry links a service by name, or through ``*`` if the service has no sidecar.
+    """
     watch: list[WatchKey] = [("config-kind", KIND)]
     wanted, entries = service.lower(), store.config_entries.by_external
     found = {gateway for _, gateway in entries.get(wanted, ())}
     if of_all := [gateway for _, gateway in entries.get(ALL, ()) if gateway.lower() != wanted]:
         watch += [("service", service), ("config", SERVICE_DEFAULTS.name, service)]
         found.update(of_all if _is_outside(store, service) else ())
-    return sorted(gateway for gateway in found if gateway.lower() != wanted), watch  # none leads to itself
+    return sorted(gateway for gateway in found if gateway.lower() != wanted), watch  # a gateway never links itself
 
 
 def _is_outside(store: Store, service: str) -> bool:
-    """Whether a service is known and nothing answers for it in the mesh."""
+    """Whether a service is known and has no mesh endpoint."""
     services = store.services
     if any(name in services.by_destination for name in services.destination_spellings.of(service)):
         return False
@@ -49,7 +51,7 @@ def _has_destination(store: Store, service: str) -> bool:
 
 
 def services_of(store: Store, gateway: str) -> Answer:
-    """The services to which a gateway leads calls, as its entry says; ``*`` stands for each that has no sidecar."""
+    """The services that a gateway's entry links, with ``*`` expanded to every service without a sidecar."""
     row = store.config_entries.rows.get((KIND, gateway))
     form = msgspec.convert(store.config_entries.readable(row) if row is not None else {}, TerminatingEntry)
     named = {one.name.lower(): one for one in form.services or () if one.name != ALL}

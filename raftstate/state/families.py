@@ -1,7 +1,6 @@
-"""What the replicated state is made of. Whoever adds a table adds its family to `FAMILIES`.
+"""The registry of the replicated state. To add a table, add its family to `FAMILIES`.
 
-All lists of tables, commands and queries follow from it: what can be written and asked, by whom, and what a snapshot
-holds.
+Everything else derives from it: which commands and queries exist, who may run them, and what a snapshot contains.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ from raftstate.state.table import Table
 Apply = Callable[[Step, Any], Any]
 """Applies a command. Returns its value, in builtins; raises Refused."""
 Query = Callable[..., Answer]
-"""Answers a query from the store and the query's parameters."""
+"""Runs a query, given the store and the query's parameters."""
 
 
 @dataclass(frozen=True)
@@ -60,8 +59,9 @@ class Family:
     """The permission that its commands need, such as ``operator``. Empty: `node.access.commands` has a rule for each,
     and one without a rule needs all permissions."""
     read: str = ""
-    """The same for its queries. Empty: `node.access.readable` has a rule for each, and one without a rule is for
-    servers alone."""
+    """The same for its queries. Empty: `node.access.readable` has a rule for each, and one without a rule is
+    restricted to servers.
+    """
 
 
 FAMILIES: dict[str, Family] = {
@@ -182,7 +182,7 @@ FAMILIES: dict[str, Family] = {
         },
         read="mesh",
     ),
-    "several at once": Family(
+    "transactions and batches": Family(
         commands={c.Txn: txn.txn, c.Batch: batch.batch},
     ),
     "the state itself": Family(
@@ -194,7 +194,7 @@ FAMILIES: dict[str, Family] = {
 
 @cache
 def handlers() -> dict[type[c.Command], Apply]:
-    """Return by command what applies it."""
+    """Return the function that applies each command."""
     return {command: apply for family in FAMILIES.values() for command, apply in family.commands.items()}
 
 
@@ -205,7 +205,7 @@ def queries() -> dict[str, Query]:
 
 
 class BadQuery(RaftError, ValueError):
-    """There is no such query, or it has no such parameter; the text lists those there are."""
+    """The query or one of its parameters does not exist; the message lists the valid ones."""
 
 
 @cache
@@ -219,7 +219,7 @@ def find_query(name: str) -> tuple[Query, dict[str, bool]]:
 
 
 def run_query(store: Store, name: str, params: Mapping[str, Any] | None = None) -> Answer:
-    """Answer a query. Raises BadQuery."""
+    """Run a query. Raises BadQuery."""
     query, known = find_query(name)
     params = params or {}
     if params.keys() != known.keys():

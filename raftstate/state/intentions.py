@@ -1,6 +1,6 @@
-"""Intention commands and queries: references are resolved when applied, and stored with what they meant.
+"""Intention commands and queries. References are resolved when the command is applied, and stored resolved.
 
-Source of shapes and order: Consul's ``/v1/connect/intentions``. The rule for instances is ours, see
+Source of shapes and order: Consul's ``/v1/connect/intentions``. Instance intentions are a Lictor extension; see
 ``docs/design/identity.md``.
 """
 
@@ -54,7 +54,7 @@ def upsert(step: Step, command: UpsertIntention, *, within_batch: bool = False) 
 
 
 def put(step: Step, command: UpsertIntention, wanted: Intention) -> Any:
-    """Store ``wanted``, which is the command's intention with all that is made here."""
+    """Store ``wanted``, which is the command's intention after resolution and validation."""
     intentions = step.store.intentions
     key = intention_key(wanted)
     at_pair = intentions.rows.get(key)
@@ -143,12 +143,12 @@ def remove(step: Step, row: Intention) -> None:
 
 
 def held_by_pair(store: Store, command: UpsertIntention) -> Intention | None:
-    """Return the intention that stands at the pair of a command's."""
+    """Return the stored intention that has the command's source and destination."""
     return store.intentions.rows.get(intention_key(resolved(store, command.intention, resolve=command.resolve)))
 
 
 def resolved(store: Store, wanted: Intention, *, resolve: bool) -> Intention:
-    """Return a valid intention whose sides say what they name."""
+    """Validate an intention, and resolve its source and destination."""
     source_service, source = _side(store, wanted.source_service, wanted.source_name, "source", resolve)
     destination_service, destination = _side(
         store, wanted.destination_service, wanted.destination_name, "destination", resolve
@@ -191,7 +191,7 @@ def _side(store: Store, service: str, name: str, what: str, resolve: bool) -> Si
 
 
 def resolve_reference(store: Store, reference: str, what: str = "reference") -> Side:
-    """Return what a reference means now: a service, an instance of one, ``*``, or a service still to come."""
+    """Resolve a reference to a service, an instance, ``*``, or a service that is not registered yet."""
     services = store.services
     if reference == WILDCARD or reference in services.by_name:
         return "", reference
@@ -268,9 +268,9 @@ def described(row: Intention) -> str:
 
 
 def find_exact(store: Store, source: str, destination: str) -> list[Intention]:
-    """Return the intentions that a pair of references names, those of the best fit only.
+    """Return the intentions that best match a pair of references.
 
-    A plain reference names a service first, then an instance by its id, whether or not it is still registered.
+    A plain reference matches a service first, then an instance ID, whether or not it is still registered.
     """
     found: dict[int, list[Intention]] = {}
     for source_service, source_name in _readings(source):
@@ -284,21 +284,21 @@ def find_exact(store: Store, source: str, destination: str) -> list[Intention]:
 
 
 def _readings(reference: str) -> list[tuple[str | None, str]]:
-    """Return the (service or None, name) that a reference may stand for."""
+    """Return the possible interpretations of a reference, as (service or None, name)."""
     service, colon, instance = reference.partition(":")
     plain: list[tuple[str | None, str]] = [(None, reference)]
     return [*plain, (service, instance)] if colon and service and instance else plain
 
 
 def _fit(wanted: str | None, service: str) -> int | None:
-    """Return how well a side fits: 0 exactly, 1 as a bare instance id, None not at all."""
+    """Return how well a side matches: 0 exactly, 1 as a bare instance ID, None not at all."""
     if wanted is not None:
         return 0 if wanted == service else None
     return 1 if service else 0
 
 
 def in_order(rows: Iterable[Intention]) -> list[Intention]:
-    """Return intentions by falling precedence, then by names."""
+    """Sort intentions by descending precedence, then by names."""
     return sorted(
         rows,
         key=lambda row: (
@@ -312,7 +312,7 @@ def in_order(rows: Iterable[Intention]) -> list[Intention]:
 
 
 def list_all(store: Store) -> Answer:
-    """All intentions by falling precedence."""
+    """All intentions, highest precedence first."""
     return store.answer(in_order(store.intentions.rows.values()), ("intentions",))
 
 
@@ -322,15 +322,15 @@ def get(store: Store, id: str) -> Answer:
 
 
 def exact(store: Store, source: str, destination: str) -> Answer:
-    """The intention of a pair as `find_exact` has it, or None. Any intention's change may wake its watcher."""
+    """The intention that `find_exact` finds for a pair, or None. A change to any intention may wake its watcher."""
     rows = find_exact(store, source, destination)
     return store.answer(rows[0] if rows else None, ("intentions",))
 
 
 def match(store: Store, by: str, name: str, instance: str = "") -> Answer:
-    """Intentions that may apply to a service as ``source`` or ``destination``, by falling precedence.
+    """The intentions that may apply to a service as ``source`` or ``destination``, highest precedence first.
 
-    With ``instance`` those on this instance of the service come too; ``*`` as instance: those on any of them.
+    With ``instance``, those of that instance are included; ``*`` includes those of every instance.
     """
     if by not in ("source", "destination"):
         raise ValueError(f"'by' must be source or destination, not {by!r}")

@@ -14,11 +14,11 @@ from raftstate.state.store import Store
 KEY_MAX = 2048
 """Characters of a key."""
 VALUE_MAX = 512 * 1024
-"""Bytes of a value; Consul's bound."""
+"""Maximum bytes of a value, as in Consul."""
 
 
 def kv_set(step: Step, command: KVSet) -> bool:
-    """Set a key; a lock on it stays."""
+    """Set a key, keeping any lock on it."""
     old = step.store.kv.rows.get(command.key)
     _write(step, command.key, command.value, command.flags, old, old.session if old else msgspec.UNSET)
     return True
@@ -34,7 +34,7 @@ def kv_cas(step: Step, command: KVCas) -> bool:
 
 
 def kv_lock(step: Step, command: KVLock) -> bool:
-    """Set a key and lock it; the holder may lock again, which changes no LockIndex."""
+    """Set a key and lock it. The holder may lock it again, which leaves LockIndex unchanged."""
     store = step.store
     if command.session not in store.sessions.rows:
         raise Refused(UNKNOWN_SESSION, f'invalid session "{command.session}": create one and use its id')
@@ -54,7 +54,7 @@ def kv_lock(step: Step, command: KVLock) -> bool:
 
 
 def kv_unlock(step: Step, command: KVUnlock) -> bool:
-    """Set a key and give up its lock, if the session holds it."""
+    """Set a key and release its lock, if the session holds it."""
     if not command.session:
         raise Refused(UNKNOWN_SESSION, 'invalid session "": name the session that holds the lock')
     old = step.store.kv.rows.get(command.key)
@@ -65,7 +65,7 @@ def kv_unlock(step: Step, command: KVUnlock) -> bool:
 
 
 def kv_delete(step: Step, command: KVDelete) -> bool:
-    """Delete a key, with ``cas_index`` only in that version; a key that is gone is deleted, as in Consul."""
+    """Delete a key, subject to ``cas_index``. Deleting a missing key succeeds, as in Consul."""
     old = step.store.kv.rows.get(command.key)
     if old is None:
         return True
@@ -91,7 +91,7 @@ def remove_key(step: Step, key: str) -> None:
 
 
 def release_key(step: Step, entry: KVEntry) -> None:
-    """Take the lock off an entry."""
+    """Release the lock on an entry."""
     row = msgspec.structs.replace(entry, session=msgspec.UNSET, modify_index=step.index)
     step.store.kv.put(entry.key, row)
     step.touched.add(("kv", entry.key))
@@ -140,7 +140,7 @@ def list_prefix(store: Store, prefix: str = "") -> Answer:
 
 
 def keys(store: Store, prefix: str = "", separator: str = "") -> Answer:
-    """Keys that begin with ``prefix``; with a separator, only up to its first place after the prefix, each once."""
+    """The distinct keys that begin with ``prefix``, each cut after the first separator that follows it."""
     rows = store.kv.rows
     found = _listed(store, prefix)
     index = _tree_index(store, prefix, [rows[key] for key in found])

@@ -18,7 +18,7 @@ _LAST_CHARACTER = "\U0010ffff"
 
 
 class SortedKeys(SortedList):  # type: ignore[misc]  # the package has no types
-    """A set of strings that can be walked in order from anywhere while it changes between steps."""
+    """A sorted set of strings whose iteration can resume from any key, even after the set has changed."""
 
     def after(self, key: str | None, count: int) -> list[str]:
         """Return up to ``count`` keys that come after ``key`` (None: from the start)."""
@@ -59,9 +59,10 @@ class Entries(Table[str, KVEntry]):
 
 
 class _OrderedCursor(TableCursor[str, KVEntry]):
-    """Walks in key order from where it is, because listing a million keys at once would stall the loop.
+    """Iterates incrementally in key order, because listing a million keys at once would stall the loop.
 
-    What lies behind the position needs no note; what lies before it and was removed is yielded at the end.
+    Changes to keys that were already visited are ignored. Keys that are removed before their turn are yielded at the
+    end.
     """
 
     def __init__(self, table: Entries) -> None:
@@ -76,7 +77,7 @@ class _OrderedCursor(TableCursor[str, KVEntry]):
     def __iter__(self) -> Iterator[tuple[str, KVEntry]]:
         rows, notes = self.table.rows, self.notes
         while keys := self._order.after(self._position, _WALK_KEYS):
-            # Rows are taken before anything is yielded: the walk's position then covers all of them.
+            # Read the rows before yielding any, because the position already covers all of them.
             self._position = keys[-1]
             found = [(key, notes.pop(key) if key in notes else rows[key]) for key in keys]
             for key, row in found:
@@ -104,7 +105,7 @@ class Tombstones(ValueTable[str, int]):
             self.order.remove(key)
 
     def reap(self, floors: Floors) -> None:
-        """Drop the older half when there are too many; lists are then as new as the newest that was dropped."""
+        """Drop the older half if there are too many. Listings then report at least the newest dropped index."""
         if len(self.rows) <= TOMBSTONES_MAX:
             return
         for key in sorted(self.rows, key=lambda key: (self.rows[key], key))[: len(self.rows) - TOMBSTONES_MAX // 2]:

@@ -1,4 +1,4 @@
-"""The cluster's feature level, and the one that a command needs. `raftstate.model.levels` says what a level is."""
+"""The cluster's feature level, and the level that a command needs. See `raftstate.model.levels`."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from raftstate.state.store import Store
 
 KEY = INTERNAL_PREFIX + "level"
 TXN_OPERATIONS_AT_0 = 64
-"""Operations of a transaction that servers of level 0 take."""
+"""The maximum number of operations in a transaction at level 0."""
 
 
 def level_of(store: Store) -> int:
-    """Return the level that the cluster has reached; 0 as long as one of its servers may know none."""
+    """Return the cluster's level. It is 0 while any server may predate feature levels."""
     row = store.kv.rows.get(KEY)
     return int(row.value) if row is not None and row.value is not None and row.value.isdigit() else 0
 
 
 def keep_level(restored: Store, replaced: Store) -> None:
-    """Have a restored backup keep the level of the state that it replaces: the servers still know it."""
+    """Keep the current level when an older backup is restored, since the servers still support it."""
     if level_of(restored) < level_of(replaced):
         restored.kv.put(KEY, replaced.kv.rows[KEY])
         restored.kv_tombstones.remove(KEY)
@@ -43,7 +43,7 @@ def needed_by(command: Any) -> Needed:
 def _needed_by_entry(command: SetConfigEntry) -> Needed:
     kind, name = command.kind, command.name
     if kind not in KINDS:
-        return NOTHING  # the state machine has the words for it, as for all that is wrong
+        return NOTHING  # the state machine rejects it, like any other invalid entry
     if level := KINDS[kind].level:
         return Needed(level, f"the kind {kind}")
     try:

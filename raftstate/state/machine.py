@@ -23,7 +23,7 @@ from raftstate.state.table import undo
 
 REQUESTS_MAX = 131_072
 REQUESTS_KEPT = 4_096
-"""The newest ones, which no age makes forgotten: a leader's wrong clock must not double a retry."""
+"""The newest requests never expire by age, so that a leader's wrong clock cannot make a retry apply twice."""
 REQUEST_WEIGHT_MAX = 64 * 1024 * 1024
 REQUEST_AGE_US_MAX = 10 * 60 * 1_000_000
 _SWEEP_EVERY = 1_024
@@ -35,21 +35,21 @@ class Applied(msgspec.Struct, frozen=True):
     index: int
     """The command's index; for a retry, the first attempt's."""
     value: Any
-    """Builtins only; see each command."""
+    """Built-in types only; see each command."""
     refusal: Refusal | None
     touched: frozenset[WatchKey]
-    """What to wake; empty when nothing changed."""
+    """The watch keys to wake; empty if nothing changed."""
 
 
 _NOTHING: frozenset[WatchKey] = frozenset()
 _REUSED = (
-    "the request id %r was used for another command, which was answered at index %d, so this one was not done: "
-    "use a new id for each write, and repeat one only with the same content"
+    "the request id %r was used for another command at index %d, so this one was not applied: use a new id for "
+    "each write, and repeat an id only with the same content"
 )
 
 
 class StateMachine:
-    """Applies the log in order. Only it changes its store; all others just read it."""
+    """Applies the log in order. It is the only writer of its store."""
 
     def __init__(self) -> None:
         self._last_at: tuple[str, int | None] = ("", None)
@@ -58,17 +58,15 @@ class StateMachine:
         """Read this attribute for each query: a restore replaces the store and never changes one in use."""
 
     def apply(self, index: int, data: bytes) -> Applied:
-        """Apply the command at a log index; indexes grow. Never raises for any ``data``.
+        """Apply the command at a log index. No ``data`` makes this raise.
 
-        Raises ValueError when the index does not grow: the log would be applied twice. Rows and `Applied` get the
+        Raises ValueError if the index does not increase, which would apply the log twice. Rows and `Applied` get the
         log index plus `offset`.
         """
         store = self.store
         index += store.offset
         if index <= store.index:
-            raise ValueError(
-                f"log index {index} is not above {store.index}, which is applied: this must not be repeated"
-            )
+            raise ValueError(f"log index {index} is not above {store.index}, which is already applied")
         store.index = index
         store.journal.clear()
         try:
@@ -96,7 +94,7 @@ class StateMachine:
         return Applied(index, value, refusal, touched)
 
     def _time_us(self, at: str) -> int | None:
-        """Parse a proposal's time; those of one moment have the same."""
+        """Parse a proposal's time. Consecutive proposals often share one, so the last is cached."""
         if at != self._last_at[0]:
             self._last_at = at, parse_time_us(at)
         return self._last_at[1]
@@ -107,7 +105,7 @@ class StateMachine:
         except Refused as refused:
             refusal = refused.refusal
         except (MemoryError, RecursionError):
-            raise  # one replica's trouble: it must stop rather than differ from the others
+            raise  # specific to this replica, which must stop rather than diverge
         except Exception as error:  # noqa: BLE001 a bug met by one command must not stop every server for good
             refusal = Refusal(INTERNAL, f"the state machine failed at {command.tag()}: {error!r}; report this")
         undo(step.store.journal)
@@ -115,7 +113,7 @@ class StateMachine:
         return None, refusal
 
     def _sweep(self, index: int) -> None:
-        """Keep what is remembered within bounds. By content and index only, so that replicas agree."""
+        """Bound the tombstones and remembered requests. This depends only on content and index, so replicas agree."""
         store = self.store
         if len(store.changes.buried):
             reap(store.changes, store.floors)
@@ -138,31 +136,32 @@ class StateMachine:
                 requests.remove(request_id)
 
     def snapshot(self) -> Snapshot:
-        """Open a snapshot of the state as it is now. Costs nothing yet; close it when done."""
+        """Open a copy-on-write snapshot of the current state. Close it when done."""
         return Snapshot(self.store)
 
     @property
     def offset(self) -> int:
-        """What is added to log indexes to make the state's; it never falls."""
+        """The amount added to log indexes to get state indexes. It never decreases."""
         return self.store.offset
 
     def restorer(self) -> Restorer:
-        """Begin to read a snapshot in slices; the state changes when it is finished."""
+        """Start reading a snapshot incrementally. The state is replaced when the restorer finishes."""
         return Restorer(self._install)
 
     def _install(self, fresh: Store, at: int | None) -> Store:
         replaced = self.store
         if at is not None:
-            # A backup, perhaps of a log that was further than ours: its rows keep their indexes.
+            # A backup may come from a log with higher indexes than ours, and its rows keep those indexes.
             fresh.offset = max(replaced.offset, fresh.index - at)
             keep_level(fresh, replaced)
         self.store = fresh
         return replaced
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state by a snapshot, in any thread while nothing is applied. Wake every watcher after this.
+        """Replace the state with a snapshot, then wake every watcher. Any thread may call this while nothing is
+        applied.
 
-        Raises SnapshotDamaged, and then nothing has changed.
+        Raises SnapshotDamaged, leaving the state unchanged.
         """
         restorer = self.restorer()
         for chunk in chunks:

@@ -1,4 +1,4 @@
-"""Validation of names, ids and metadata: bounded, and without control characters, as they are shown and logged."""
+"""Validation of names, IDs and metadata. They are displayed and logged, so length and characters are restricted."""
 
 from __future__ import annotations
 
@@ -10,29 +10,29 @@ from raftstate.state.refusal import INVALID, Refused
 NAME_MAX = 255
 """Characters of a node's, service's or check's name or id."""
 META_PAIRS_MAX, META_KEY_MAX, META_VALUE_MAX = 64, 128, 512
-"""Consul's bounds of node and service metadata."""
+"""Consul's limits for node and service metadata."""
 
 # Spelled out, because `str.isprintable` changes with Python's Unicode tables (beyond ASCII) and replicas must agree.
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]")
 
 
 def is_text(value: str, length_max: int = NAME_MAX) -> bool:
-    """Whether a text surely passes `require_text`: short, and printable ASCII. False: it must be looked at there.
+    """Whether a string certainly passes `require_text`, being short and printable ASCII.
 
-    For paths where to make the refusal's words would cost more than the look.
+    A fast path for callers where formatting the ``what`` argument would cost more than the check.
     """
     return len(value) <= length_max and value.isascii() and value.isprintable()
 
 
 def require_name(value: str, what: str, *, length_max: int = NAME_MAX) -> None:
-    """Refuse an empty, overlong or unprintable name."""
+    """Reject an empty, overlong or unprintable name."""
     if not value:
         raise Refused(INVALID, f"{what} must not be empty")
     require_text(value, what, length_max=length_max)
 
 
 def require_text(value: str, what: str, *, length_max: int = NAME_MAX) -> None:
-    """Refuse an overlong or unprintable text; empty is fine."""
+    """Reject an overlong or unprintable string; empty is allowed."""
     if is_text(value, length_max):
         return
     if len(value) > length_max:
@@ -42,12 +42,12 @@ def require_text(value: str, what: str, *, length_max: int = NAME_MAX) -> None:
 
 
 def require_description(value: str, what: str, length_max: int) -> None:
-    """Refuse an overlong description, and control characters other than tabs and line ends."""
+    """Reject an overlong description, or one with control characters other than tabs and line breaks."""
     require_text(re.sub(r"[\t\r\n]", " ", value), what, length_max=length_max)
 
 
 def require_service_name(value: str, what: str = "service name") -> None:
-    """Refuse what cannot name a service: ``*`` is the wildcard, ``:`` and ``/`` part references to services."""
+    """Reject an invalid service name: ``*`` is the wildcard, and ``:`` and ``/`` are separators in references."""
     if not value or not is_text(value):
         require_name(value, what)
     if value == "*" or ":" in value or "/" in value:
@@ -57,7 +57,7 @@ def require_service_name(value: str, what: str = "service name") -> None:
 
 
 def require_meta(meta: Mapping[str, str], what: str) -> None:
-    """Refuse metadata beyond Consul's bounds."""
+    """Reject metadata that exceeds Consul's limits."""
     if not meta:
         return
     if len(meta) > META_PAIRS_MAX:

@@ -119,7 +119,7 @@ def list_all(store: Store) -> Answer:
 
 
 def resolve(store: Store, name: str) -> Answer:
-    """The query that answers for an id or name, or None: by id, by name, else the longest template's."""
+    """The query for an ID or name, or None. It matches by ID, then by name, then by the longest template prefix."""
     queries, wanted = store.of(PreparedQueries), name.lower()
     found = queries.rows.get(wanted)
     if found is None and wanted:

@@ -1,4 +1,4 @@
-"""Which instances changed lately: who follows a service of thousands looks at these alone."""
+"""Tracks recently changed instances, so that a watcher of a large service need not reread all of them."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ class RecentInstances:
         self._count = 0
 
     def note(self, key: InstanceKey) -> None:
-        """Note a change. Without an instance's id it is one of all that the node has."""
+        """Record a change. An empty instance ID means every instance of the node."""
         self._count += 1
         self._keys.append(key)
 
     def mark(self) -> Mark:
-        """Return the present, for `since`."""
+        """Return the current position, for `since`."""
         return Mark(self, self._count)
 
     def since(self, mark: Mark) -> set[InstanceKey] | None:
@@ -37,7 +37,7 @@ class RecentInstances:
 
 
 class Mark(NamedTuple):
-    """A moment in the life of one store."""
+    """A position in one store's sequence of changes."""
 
     of: RecentInstances
     at: int

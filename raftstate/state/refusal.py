@@ -1,4 +1,8 @@
-"""A refusal by the state machine: a value with a code for programs and a text for people."""
+"""The state machine's rejection of a command: a code for programs and a message for people.
+
+A refusal is stored with its request, so that a retry gets the same outcome. Its message is therefore replicated
+state: rewording one makes the digests of old and new servers differ during an upgrade.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,7 @@ HTTP_STATUS: dict[str, int] = {
     REUSED: 409,
     INTERNAL: 500,
 }
-"""The HTTP status that Consul answers with for each kind of refusal (409 where Consul has no such refusal)."""
+"""The HTTP status that Consul returns for each kind of refusal (409 where Consul has no equivalent)."""
 
 
 class Refusal(msgspec.Struct, frozen=True):
@@ -49,7 +53,7 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 class Refused(Exception):
-    """Carries a refusal from where it is found to `StateMachine.apply`, which undoes the command; never leaves it."""
+    """Carries a refusal to `StateMachine.apply`, which catches it and undoes the command."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(message)

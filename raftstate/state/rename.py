@@ -1,6 +1,6 @@
-"""A node's new name: what is registered on it, and the sessions that hold its locks, go with it.
+"""Renames a node, along with its instances, checks and sessions.
 
-No row is made anew: each keeps its indexes, and only its node's name is another.
+Rows keep their indexes; only the node name in them changes.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def rename_node(step: Step, command: RenameNode) -> bool:
     services = in_order(store.services.by_node.get(old, {}))
     checks = in_order(store.checks.by_node.get(old, {}))
     sessions = in_order(store.sessions.by_node.get(old, {}))
-    store.nodes.remove(old)  # first, since its id is found by one name only
+    store.nodes.remove(old)  # first, because its ID can map to only one name
     store.nodes.put(new, replace(node, node=new))
     for service in services:
         store.services.remove((old, service.id))

@@ -1,4 +1,4 @@
-"""The table of remembered requests, whose outcome a retry gets again."""
+"""The outcomes of recent requests, so that a retry gets the original outcome."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     value: Any = None
     refusal: Refusal | None = None
     fingerprint: bytes = b""
-    """Of its command; empty for one that an older version remembered, which is taken for any."""
+    """The fingerprint of its command. Empty if an older release stored it, and then any command matches."""
 
 
 class Requests(Table[str, Request]):
@@ -30,7 +30,7 @@ class Requests(Table[str, Request]):
     def __init__(self, journal: Journal) -> None:
         super().__init__(journal)
         self.weight = 0
-        """Bytes of the values that are more than a flag."""
+        """The total size of the non-scalar values, in bytes."""
 
     def reindex(self, key: str, old: Request | None, new: Request | None) -> None:
         if old is not None:
@@ -39,7 +39,7 @@ class Requests(Table[str, Request]):
             self.weight += _weight(new)
 
     def surplus_weight(self, weight_max: int) -> int:
-        """Return how many of the oldest must go for the rest to weigh no more than ``weight_max``."""
+        """Return how many of the oldest rows must be dropped to get down to ``weight_max``."""
         weight, count = self.weight, 0
         for row in self.rows.values():
             if weight <= weight_max:

@@ -1,4 +1,4 @@
-"""Remembered requests: the command that forgets old ones, and the time of a proposal."""
+"""The command that expires remembered requests, and the parsing of proposal times."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def forget(step: Step, command: ForgetRequests) -> int:
 
 
 def parse_time_us(text: str) -> int | None:
-    """Return microseconds since the epoch of an RFC 3339 time with an offset; None when it is none."""
+    """Parse an RFC 3339 time with an offset into microseconds since the epoch; None if it is invalid."""
     try:
         moment = datetime.datetime.fromisoformat(text)
         return None if moment.tzinfo is None else (moment - _EPOCH) // _MICROSECOND

@@ -1,7 +1,6 @@
-"""Freeing of a large state that was replaced.
+"""Frees a large state that has been replaced.
 
-Freeing a million rows at once holds the interpreter, and so the event loop, for a good part of a second, in whatever
-thread it happens.
+Freeing a million rows at once, in any thread, holds the GIL and so blocks the event loop for much of a second.
 """
 
 from __future__ import annotations
@@ -12,10 +11,10 @@ SLICE_ROWS = 2_000
 
 
 def retire(store: Store) -> None:
-    """Free a replaced state in slices; call it in a thread. Readers that still use it may go on."""
+    """Free a replaced state in slices. Call it in a thread; readers that still use the state are unaffected."""
     tables = store.tables()
     rows = [list(table.rows.values()) for table in tables]
-    del store, tables  # with them go the tables, unless a backup still walks them; the rows are held here
+    del store, tables  # frees the tables, unless a backup is still reading them; `rows` keeps the rows alive
     for held in rows:
         while held:
             del held[-SLICE_ROWS:]

@@ -1,8 +1,8 @@
-"""``service-intentions`` configuration entries: another form of the intentions on one destination service.
+"""``service-intentions`` configuration entries: a view of the intentions of one destination service.
 
-An entry is not stored: writing one replaces the service's intentions, reading one shows them. Only its top-level
-``JWT`` has a table of its own, in `raftstate.state.entry_jwt`. Names in it are services (or ``service:instance``),
-never bare instance ids. Source of the form: Consul's service-intentions entry.
+The entry itself is not stored: writing one replaces the service's intentions, and reading one returns them. Only its
+top-level ``JWT`` has its own table, in `raftstate.state.entry_jwt`. Names in it are services or ``service:instance``,
+never bare instance IDs. Source of the form: Consul's service-intentions entry.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class _Entry(Wire, frozen=True):
 
 
 def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> bool:
-    """Make the intentions on service ``name`` those of the entry."""
+    """Replace the intentions of service ``name`` with those of the entry."""
     if cas_index is not None and cas_index != _modify_index(step.store, name):
         return False
     if name != WILDCARD:
@@ -97,13 +97,13 @@ def delete(step: Step, name: str, cas_index: int | None) -> bool:
 
 
 def _new_id(index: int, number: int) -> str:
-    """Return an id that is the same on every replica: it is made from the log index, which is used once."""
+    """Return an ID that is unique and the same on every replica, because it derives from the log index."""
     digest = hashlib.blake2b(f"{KIND}/{index}/{number}".encode(), digest_size=16).digest()
     return str(uuid.UUID(bytes=digest, version=4))
 
 
 def _rows(store: Store, name: str) -> list[Intention]:
-    """Return the intentions on a service by falling precedence, as Consul does, and as they were written."""
+    """Return a service's intentions by descending precedence, as Consul does, then in the order they were written."""
     rows = intentions.in_order(store.intentions.by_watch.get(("intention-destination", name), {}).values())
     return sorted(rows, key=lambda row: (-row.precedence, row.position))
 

@@ -1,7 +1,7 @@
-"""Sessions: claims on locks that end with their node, their checks, or by command.
+"""Sessions, which hold locks until their node or checks fail or they are destroyed.
 
-Source of the rules: Consul's session documentation. A TTL's end is seen by the leader, which proposes
-``SessionDestroy``; here it is only kept.
+Source of the rules: Consul's session documentation. The TTL is only stored here; the leader tracks it and proposes
+``SessionDestroy`` when it expires.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftstate.state.store import Store
 from raftstate.state.table import in_order
 
 LOCK_DELAY_NS_MAX = 60_000_000_000
-"""Consul's bound."""
+"""Consul's limit."""
 CHECKS_MAX = 128
 
 
@@ -58,7 +58,7 @@ def create(step: Step, command: SessionCreate) -> str:
 
 
 def destroy(step: Step, command: SessionDestroy) -> bool:
-    """End a session; ending one that is gone is fine."""
+    """Destroy a session; destroying a missing one succeeds."""
     session = step.store.sessions.rows.get(command.id)
     if session is not None:
         end(step, session)
@@ -94,14 +94,14 @@ def end(step: Step, session: Session) -> None:
 
 
 def end_by_check(step: Step, node: str, check_id: str) -> None:
-    """End the sessions that depend on a check which failed or went away."""
+    """End the sessions that depend on a check that failed or was removed."""
     for session_id in sorted(step.store.sessions.by_check.get((node, check_id), ())):
         if (session := step.store.sessions.rows.get(session_id)) is not None:
             end(step, session)
 
 
 def end_by_node(step: Step, node: str) -> None:
-    """End the sessions of a node that went away."""
+    """End the sessions of a node that was removed."""
     for session_id in sorted(step.store.sessions.by_node.get(node, ())):
         end(step, step.store.sessions.rows[session_id])
 

@@ -1,4 +1,4 @@
-"""Tables of what operators set: the certificate authority, autopilot, configuration entries."""
+"""Tables of operator settings: the mesh CA, autopilot and configuration entries."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CA_CONFIG = "ca-config"
 
 
 class CAConfigs(Table[str, CAConfig]):
-    """The authority's configuration: one row or none."""
+    """The CA configuration: one row or none."""
 
     name, form, keyed_by = CA_CONFIG, CAConfig, ""
 
@@ -31,7 +31,7 @@ class CARoots(Table[str, CARoot]):
 
 
 class SealedKeys(ValueTable[str, bytes]):
-    """Sealed private keys by root id; apart from the roots, so that no query shows one by accident."""
+    """Encrypted private keys by root ID, kept apart from the roots, so that no query returns one by accident."""
 
     name, form = "ca-sealed-keys", tuple[str, bytes]
 
@@ -41,7 +41,7 @@ RevocationKey = tuple[str, str, str]
 
 
 class Revocations(Table[RevocationKey, Revocation]):
-    """Withdrawn identities."""
+    """Revoked identities."""
 
     name, form, keyed_by = "revocations", Revocation, "kind service value"
 
@@ -53,7 +53,7 @@ class Autopilot(Table[str, AutopilotConfig]):
 
 
 class ConfigEntry(Row, frozen=True):
-    """A configuration entry: free-form, but for kind and name."""
+    """A configuration entry, which is free-form except for its kind and name."""
 
     kind: str
     name: str
@@ -71,7 +71,7 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
         self.by_external: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
         """``terminating-gateway`` entries by each service that they name, in lower case, ``*`` included."""
         self.listeners = ListenerCompiler()
-        """Caches the parts of gateways' plans. It is no part of the state: only queries use it."""
+        """Caches the parts of gateway plans. It is not replicated state: only queries use it."""
         self.trust = TrustCompiler()
         """Likewise for what services can trust from gateways."""
         self.sanitized: dict[tuple[str, str], dict[str, Any]] = {}

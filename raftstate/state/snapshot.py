@@ -48,7 +48,7 @@ _rows_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
 class Snapshot:
-    """The state as it was when this was made. Iterate once for the chunks; close it, or use it in a ``with``."""
+    """The state at the time this was created. Iterate once for the chunks, then close it or use ``with``."""
 
     def __init__(self, store: Store) -> None:
         self.index = store.index
@@ -76,7 +76,7 @@ class Snapshot:
         yield _encoder.encode(("end", _End(count)))
 
     def close(self) -> None:
-        """Forget what was kept for this snapshot; applies pay nothing for it any more."""
+        """Release the rows kept for this snapshot, so that writes no longer pay for copy-on-write."""
         for cursor in self._cursors:
             cursor.close()
 
@@ -88,13 +88,13 @@ class Snapshot:
 
 
 class Restorer:
-    """Reads a snapshot chunk by chunk into a fresh store. All of it may run in another thread than the queries.
+    """Reads a snapshot chunk by chunk into a new store. It may run in a different thread from the queries.
 
     `feed` and `finish` raise SnapshotDamaged.
     """
 
     def __init__(self, install: Callable[[Store, int | None], Store]) -> None:
-        """``install`` is given the store when it is whole, and returns the one that it replaces."""
+        """``install`` receives the complete store, and returns the one that it replaces."""
         self._install, self._fresh = install, Store(own_tables())
         self._tables = {table.name: table for table in self._fresh.tables()}
         self._header: _Header | None = None
@@ -108,7 +108,7 @@ class Restorer:
             if self._header is None:
                 self._begin(name, body)
             elif self._ended:
-                raise _damaged("something follows its end")
+                raise _damaged("data follows its end marker")
             elif name == "end":
                 if _end_decoder.decode(body).rows != self._count:
                     raise _damaged("rows are missing")
@@ -120,7 +120,7 @@ class Restorer:
 
     def _begin(self, name: str, body: msgspec.Raw) -> None:
         if name != "lictor-state":
-            raise _damaged("it does not begin as a snapshot of the state")
+            raise _damaged("it has no state snapshot header")
         header = _header_decoder.decode(body)
         if header.format not in FORMATS_READ:
             raise _damaged(f"its format is {header.format}, and this version reads {FORMAT}: use a newer version")
@@ -129,7 +129,9 @@ class Restorer:
     def _rows(self, name: str, body: msgspec.Raw) -> None:
         table = self._tables.get(name)
         if table is None:
-            raise _damaged(f"it holds the table {name!r}, which this version does not know: use a newer version")
+            raise _damaged(
+                f"it contains the table {name!r}, which this version does not support: use a newer version"
+            )
         for data in _rows_decoder.decode(body):
             key, row = table.unpack(data)
             table.put(key, row)
@@ -138,17 +140,17 @@ class Restorer:
 
     @property
     def store(self) -> Store:
-        """What has been read so far, to be looked at only."""
+        """The store read so far. It must not be modified."""
         return self._fresh
 
     def check(self) -> None:
-        """Raise SnapshotDamaged unless all was read. What is long is done here, so that `finish` is short."""
+        """Raise SnapshotDamaged unless the snapshot is complete. Slow work happens here, so that `finish` is fast."""
         if self._header is None or not self._ended:
             raise _damaged("it ends early")
         if self._checked:
             return
         self._checked = True
-        # A walk that ran beside writes yields removed rows last; the oldest must stand first to be forgotten first.
+        # A snapshot taken during writes lists removed rows last. Restore the order, so that the oldest expire first.
         requests = self._fresh.requests.rows
         found = list(requests.values())
         ordered = sorted(found, key=lambda request: request.index)
@@ -157,15 +159,16 @@ class Restorer:
             requests.update((request.request_id, request) for request in ordered)
 
     def discard(self) -> None:
-        """Free what was read, of a state that was only looked at. It takes its time: call it in a thread."""
+        """Free a state that was read only for inspection. This is slow, so call it in a thread."""
         read, self._fresh = self._fresh, Store(())
         self._tables = {}
         retire(read)
 
     def finish(self, at: int | None = None) -> Store:
-        """Hand over what was read; return what it replaced, for `raftstate.state.retire`. Wake every watcher then.
+        """Install the state, and return the one it replaced for `raftstate.state.retire`. Then wake every watcher.
 
-        ``at`` is the log index at which a backup replaces the state; without it, this log's own state comes back.
+        ``at`` is the log index at which a backup replaces the state. Omit it for a snapshot of this cluster's own
+        log.
         """
         self.check()
         assert self._header is not None
@@ -175,7 +178,7 @@ class Restorer:
 
 
 def trust_domain_of(store: Store) -> str:
-    """Return the trust domain of a state's authority; empty if it has none yet."""
+    """Return the trust domain of a state, or an empty string if it has none yet."""
     config = store.ca_config.rows.get("")
     return config.trust_domain if config is not None else ""
 
@@ -192,7 +195,7 @@ def trust_domain_in(chunk: bytes) -> str:
 
 
 def rows_in(chunk: bytes) -> tuple[str, int]:
-    """Return whose rows a chunk of a snapshot has, and how many; none if it is another chunk or malformed."""
+    """Return a chunk's table name and row count. The count is 0 for other chunks and malformed ones."""
     try:
         name, body = _decoder.decode(chunk)
         return name, 0 if name in ("lictor-state", "end") else len(_rows_decoder.decode(body))

@@ -24,31 +24,31 @@ class Step:
     def __init__(self, store: Store, index: int, at: str) -> None:
         self.store, self.index = store, index
         self.at = at
-        """The proposal time as it stands in the envelope, for rows that show it."""
+        """The proposal time from the envelope, for rows that store a timestamp."""
         self.touched: set[WatchKey] = set()
-        """Further watch keys to wake: their index is in their row."""
+        """Additional watch keys to wake, whose index is stored in their own row."""
         self.marks: dict[WatchKey, int] = {}
-        """What to wake, and to store as changed once the command is done; until then it sees the older indexes."""
+        """Watch keys to wake and record as changed when the command finishes. Until then it sees the old indexes."""
 
     def touch(self, *key: str) -> None:
-        """Note that what a watch key stands for changes with this command."""
+        """Mark a watch key as changed by this command."""
         self.marks[key] = self.index
 
     def bury(self, *key: str) -> None:
-        """As `touch`, when nothing is left under the key."""
+        """Like `touch`, for a key that has no rows left."""
         self.marks[key] = -self.index
 
     def mark(self, left: bool, *key: str) -> None:
-        """Note a change of what a watch key stands for; ``left``: whether there is still something under it."""
+        """Touch or bury a watch key, depending on whether it has any rows ``left``."""
         self.marks[key] = self.index if left else -self.index
 
     def forget(self) -> None:
-        """Take back what was noted: the command has no effect."""
+        """Discard the marks, because the command has no effect."""
         self.touched.clear()
         self.marks.clear()
 
     def settle(self) -> frozenset[WatchKey]:
-        """Store what was noted; return all keys to wake."""
+        """Record the marks, and return all watch keys to wake."""
         marks = self.marks
         if not marks:
             return frozenset(self.touched)
@@ -56,7 +56,7 @@ class Step:
         return frozenset(self.touched.union(marks)) if self.touched else frozenset(marks)
 
     def stamp(self, row: R, old: R | None) -> R | None:
-        """Return the row with its indexes, to be stored; None when the stored one is equal already."""
+        """Return the row with its indexes set, or None if the stored row is already equal."""
         if old is None:
             return replace(row, create_index=self.index, modify_index=self.index)
         if equal_but_for_indexes(row, old):
@@ -86,15 +86,15 @@ class Step:
 
 
 def as_expected(cas_index: int | None, old: Any) -> bool:
-    """Whether a check-and-set write of a row may be done; None: it is no such write."""
+    """Whether a check-and-set write may proceed. A ``cas_index`` of None means an unconditional write."""
     return cas_index is None or cas_index == (0 if old is None else old.modify_index)
 
 
 def equal_but_for_indexes(row: R, old: R) -> bool:
-    """Whether two rows are equal but for their indexes."""
+    """Whether two rows are equal except for their indexes."""
     return replace(row, create_index=old.create_index, modify_index=old.modify_index) == old  # type: ignore[attr-defined]
 
 
 def plain(row: msgspec.Struct) -> Any:
-    """Return a row as builtins in Consul's shape, as it looks after a trip over RPC or through a snapshot."""
+    """Return a row as built-in types in Consul's shape, as after a round trip through RPC or a snapshot."""
     return msgspec.msgpack.decode(msgspec.msgpack.encode(row))

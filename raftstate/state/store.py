@@ -27,7 +27,7 @@ class Store:
         self.index = 0
         """Index of the last command applied."""
         self.offset = 0
-        """How far indexes of the state are ahead of the log's, since backups of further logs were restored here."""
+        """How far the state's indexes are ahead of the log's, after a backup with higher indexes was restored."""
         self.clock_us = 0
         """Log time: the latest proposal time seen, microseconds since the epoch. Never goes back."""
         self.journal: Journal = []
@@ -67,11 +67,11 @@ class Store:
         return cast(T, self._own[kind])
 
     def answer(self, value: Any, *watch: WatchKey) -> Answer:
-        """Return the answer whose index is the last change under the watch keys (not for the ``kv`` families)."""
+        """Return a result whose index is the last change to the watch keys. Not for the ``kv`` families."""
         return Answer(self.index_of(watch), value, watch)
 
     def index_of(self, watch: Iterable[WatchKey]) -> int:
-        """Return the last change under watch keys, at least 1."""
+        """Return the index of the last change to the watch keys, at least 1."""
         index = 1
         rows = self.changes.rows
         for key in watch:
@@ -82,7 +82,7 @@ class Store:
         return index
 
     def changed_at(self, key: WatchKey) -> int:
-        """Return the index at which what ``key`` stands for last changed; 0 when never. Not for ``kv`` families."""
+        """Return the index of a watch key's last change, or 0 if it never changed. Not for the ``kv`` families."""
         index = self.changes.rows.get(key)
         return self.floors.rows.get(key[0], 0) if index is None else abs(index)
 

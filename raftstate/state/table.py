@@ -1,8 +1,8 @@
-"""A table of immutable rows: undo for a command that is refused, copy-on-write for snapshots that are open.
+"""A table of immutable rows, with undo for rejected commands and copy-on-write for open snapshots.
 
-Rows change only through `put` and `remove`. Both call the subclass's `reindex`, so that a row that is put back by
-an undo or read from a snapshot keeps the secondary indexes right by the same code. What always holds: the indexes are
-those that a fresh table has once it was given the same rows. `tests/property/test_state_laws.py` compares them.
+Rows change only through `put` and `remove`. Both call the subclass's `reindex`, so the same code maintains the
+secondary indexes for writes, undos and snapshot restores. Invariant: the indexes equal those of a new table that was
+given the same rows. `tests/property/test_state_laws.py` checks this.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ Journal = list[tuple["Table[Any, Any]", Any, Any]]
 
 
 class Table(Generic[K, R]):
-    """Rows by key. ``rows`` is read freely and changed by `put` and `remove` alone. Each table is a subclass."""
+    """Rows by key. Read ``rows`` freely, but change it only through `put` and `remove`. Each table is a subclass."""
 
     name: ClassVar[str]
-    """What snapshots call it."""
+    """The table's name in snapshots."""
     form: ClassVar[Any]
     """The type of a row in a snapshot."""
     keyed_by: ClassVar[str] = "id"
-    """The field of a row that is its key, or several; empty: there is one row, under ""."""
+    """The space-separated fields that form a row's key. Empty means a single row, under ""."""
     since_level: ClassVar[int] = 0
-    """The feature level from which on servers have it."""
+    """The feature level that introduced the table."""
 
     key_of: Callable[[R], K]
     """Returns the key of a row."""
@@ -71,14 +71,14 @@ class Table(Generic[K, R]):
         return old
 
     def groups(self, row: R) -> Iterable[Group[K, R]]:
-        """Return where a row stands in the secondary indexes: each index, and the group in it.
+        """Return the secondary indexes that contain a row, each with the row's group in it.
 
-        It stands in none of an index whose group is empty.
+        An empty group leaves the row out of that index.
         """
         return ()
 
     def reindex(self, key: K, old: R | None, new: R | None) -> None:
-        """Keep the secondary indexes; called after each change."""
+        """Update the secondary indexes. Called after each change."""
         if old is not None:
             for index, group in self.groups(old):
                 if group:
@@ -100,7 +100,7 @@ class Table(Generic[K, R]):
         return self.key_of(row), row
 
     def cursor(self) -> TableCursor[K, R]:
-        """Begin to read the rows as they are now; `TableCursor.close` ends it."""
+        """Open a cursor over the current rows; release it with `TableCursor.close`."""
         cursor = TableCursor(self)
         self._cursors.append(cursor)
         return cursor
@@ -127,18 +127,18 @@ class ValueTable(Table[K, R]):
 
 
 class TableCursor(Generic[K, R]):
-    """The rows of a table as they were when the cursor was made, however the table changes while it is read."""
+    """A table's rows at the time the cursor was opened, regardless of later changes."""
 
     def __init__(self, table: Table[K, R]) -> None:
         self.table = table
         self.notes: dict[K, R | None] = {}
 
     def note(self, key: K, old: R | None) -> None:
-        """Remember the row that a change is about to replace; the first note of a key counts."""
+        """Remember the row that a change is about to replace. Only the first change to a key matters."""
         self.notes.setdefault(key, old)
 
     def __iter__(self) -> Iterator[tuple[K, R]]:
-        # The keys are listed when the walk begins, not when the cursor is made: beginning must cost nothing.
+        # List the keys when iteration starts, so that opening a cursor costs nothing.
         rows, notes = self.table.rows, self.notes
         for key in [*rows, *(key for key in notes if key not in rows)]:
             row = notes[key] if key in notes else rows[key]
@@ -146,13 +146,13 @@ class TableCursor(Generic[K, R]):
                 yield key, row
 
     def close(self) -> None:
-        """Forget what was noted, and note no more."""
+        """Drop the remembered rows and stop tracking changes."""
         self.table.drop_cursor(self)
         self.notes.clear()
 
 
 def undo(journal: Journal) -> None:
-    """Put back everything that the journal's command changed."""
+    """Revert every change in the journal."""
     for table, key, old in reversed(journal[:]):
         if old is None:
             table.remove(key)
@@ -167,7 +167,7 @@ def in_order(rows: Mapping[Any, R]) -> list[R]:
 
 
 def group_remove(index: dict[G, dict[K, R]], group: G, key: K) -> None:
-    """Take a row out of a group; an empty group goes."""
+    """Remove a row from a group, and the group itself if it becomes empty."""
     rows = index[group]
     del rows[key]
     if not rows:

@@ -1,1 +1,1 @@
-"""Durable storage of the raft log and of snapshots: the journal, the snapshot files, and how both are synced."""
+"""Durable storage for Raft: the journal, the snapshot files, and how both are synced."""

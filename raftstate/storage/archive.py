@@ -1,11 +1,11 @@
-"""Archives of snapshots in the form of Consul's, so that its command saves, checks, inspects and restores them. Pure.
+"""Snapshot archives in Consul's format, so that the Consul CLI can save, verify, inspect and restore them. Pure.
 
-    gzip of a tar archive:  meta.json   where the state stands in the log
+    gzip of a tar archive:  meta.json   the state's log position
                             state.bin   the state
-                            SHA256SUMS  a line for each of them
+                            SHA256SUMS  the checksums of both
     state.bin:              a header, then records: a byte that names the type, and a value (msgpack)
 
-A record of Lictor's holds a part of a snapshot file (`raftstate.storage.snapshot_format`).
+Each Lictor record holds a part of a snapshot file (`raftstate.storage.snapshot_format`).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from raftstate.errors import SnapshotDamaged
 from raftstate.storage.snapshot_format import MAGIC, SnapshotDecoder, SnapshotHeader
 
 LICTOR_RECORD = 76
-"""The type of our records. Consul counts its own from 0 and shows those that it does not know by number."""
+"""The type of Lictor's records. Consul numbers its own from 0, and displays unknown types by number."""
 PIECE_BYTES = 256 * 1024
 META_BYTES_MAX = 1 << 20
 _GZIP = b"\x1f\x8b"
@@ -34,8 +34,10 @@ _META, _STATE, _SUMS = "meta.json", "state.bin", "SHA256SUMS"
 
 
 class ArchiveWriter:
-    """Makes the archive of a snapshot: ``add`` its parts, then send ``packed``. ``spool`` keeps the state meanwhile,
-    as its size stands before it."""
+    """Builds a snapshot archive: ``add`` the parts, then send ``packed``.
+
+    ``spool`` buffers the state meanwhile, because tar puts a file's size before its content.
+    """
 
     def __init__(self, spool: IO[bytes]) -> None:
         self._spool = spool
@@ -54,13 +56,13 @@ class ArchiveWriter:
 
     @property
     def index(self) -> int:
-        """Where the state stands in the log."""
+        """The state's log index."""
         return self._header.index
 
     @property
     def _header(self) -> SnapshotHeader:
         if (found := self._decoder.header) is None:
-            raise ValueError("the first part of a snapshot holds its header")
+            raise ValueError("the first part of a snapshot must contain its header")
         return found
 
     def _keep(self, data: bytes) -> None:
@@ -113,10 +115,10 @@ def _padded(data: bytes) -> bytes:
 
 
 class SnapshotReader:
-    """Takes the bytes of a saved file and gives those of the snapshot in it: packed or not, alone or in an archive.
+    """Extracts the snapshot from a saved file, which may be compressed, an archive, or both.
 
-    What it gives is for a `SnapshotDecoder` to check; ``finish`` checks the archive. Errors are SnapshotDamaged, and
-    name the source, ``where``.
+    A `SnapshotDecoder` must verify the output; ``finish`` verifies the archive. Errors are SnapshotDamaged, and name
+    the source as ``where``.
     """
 
     def __init__(self, where: str, *, advice: str) -> None:
@@ -127,7 +129,7 @@ class SnapshotReader:
         self._plain = False
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """Yield what of the snapshot is in ``data``."""
+        """Yield the snapshot bytes contained in ``data``."""
         if self._start is not None:
             data = self._start + data
             if len(data) < len(_GZIP):
@@ -140,12 +142,12 @@ class SnapshotReader:
             return
         while data:
             if self._gzip.eof:
-                raise self._damaged("bytes follow the end")
+                raise self._damaged("there is data after the end")
             try:
-                # Bounded output a step: a small file that unpacks to a huge one is taken in pieces, not at once.
+                # Bound the output of each step, so that a small file that expands to a huge one is read in pieces.
                 unpacked = self._gzip.decompress(data, _READ_BYTES)
             except zlib.error as error:
-                raise self._damaged(f"it cannot be unpacked ({error})") from None
+                raise self._damaged(f"it cannot be decompressed ({error})") from None
             data = self._gzip.unconsumed_tail or self._gzip.unused_data
             yield from self._unpacked(unpacked)
 
@@ -161,7 +163,7 @@ class SnapshotReader:
             yield from self._archive.feed(data)
 
     def finish(self) -> None:
-        """Nothing more comes. Raises SnapshotDamaged if the file is cut short, or the archive's sums are wrong."""
+        """End the input. Raises SnapshotDamaged if the file is truncated or the archive's checksums are wrong."""
         if self._start is not None or (self._gzip is not None and not self._gzip.eof):
             raise self._damaged("the end is missing")
         if self._archive is not None:
@@ -172,7 +174,7 @@ class SnapshotReader:
 
 
 class _Archive:
-    """The tar archive, read as it comes."""
+    """A streaming reader of the tar archive."""
 
     def __init__(self, damaged: Any) -> None:
         self._damaged = damaged
@@ -234,7 +236,7 @@ class _Archive:
 
 
 class _Records:
-    """The records of state.bin, read as they come."""
+    """A streaming reader of the records in state.bin."""
 
     def __init__(self, damaged: Any) -> None:
         self._damaged = damaged
@@ -250,8 +252,8 @@ class _Records:
                         return
                     if type_[0] != LICTOR_RECORD:
                         raise self._damaged(
-                            "it is a snapshot of Consul's servers, whose state has another form: carry over what a"
-                            " running Consul has with lictor import"
+                            "it is a Consul snapshot, whose state format Lictor cannot read: migrate from a "
+                            "running Consul with lictor import"
                         )
                     self._typed = True
                 value = self._values.unpack()

@@ -1,7 +1,7 @@
-"""File operations that durability needs: the interface, and its implementation by the operating system.
+"""The file operations that durability needs: an interface, and its implementation on the operating system.
 
-Everything in `raftstate` that must survive a crash goes through `Disk`, so that the simulation can put a
-disk beneath the journal that forgets and tears whatever was not synced.
+Everything in `raftstate` that must survive a crash goes through `Disk`, so that the simulation can substitute a disk
+that loses or tears whatever was not synced.
 """
 
 from __future__ import annotations
@@ -21,34 +21,34 @@ class DiskFile(Protocol):
         """fdatasync: what was appended survives a power cut once this returns. Raises OSError."""
 
     def descriptor(self, size: int) -> int:
-        """The file's number, for an fdatasync by another way than `sync`; -1 if it has none.
+        """Return the file descriptor, for an fdatasync that bypasses `sync`, or -1 if there is none.
 
-        Also -1 when `size` more bytes cannot be appended to the page cache alone: new room must be allocated.
+        Also -1 if appending `size` more bytes would need new space to be allocated, rather than only the page cache.
         """
 
     def close(self) -> None:
-        """Release the handle; syncs nothing."""
+        """Close the file without syncing."""
 
 
 class Disk(Protocol):
-    """A file system, reduced. Paths are plain strings; errors are OSError.
+    """A minimal file system. Paths are plain strings, and errors are OSError.
 
-    Durability is POSIX's: file contents need `DiskFile.sync`, and names (after create, rename, remove) need
-    `sync_dir` of their directory. Without these a crash may keep, lose or tear any of it, in any order.
+    Durability follows POSIX: file contents need `DiskFile.sync`, and names (after create, rename or remove) need
+    `sync_dir` of their directory. Without these, a crash may keep, lose or tear any of it, in any order.
     """
 
     def make_dir(self, path: str) -> None:
         """Create the directory with its parents, durably; fine if it exists."""
 
     def create(self, path: str, room: int = 0) -> DiskFile:
-        """A new, empty file; an old one of that name is replaced.
+        """Create an empty file, replacing any file of that name.
 
-        `room`: allocate so many bytes ahead at a time, so that most syncs need not change the file's size, which
-        costs a commit of the file system's own journal. Until it is closed, zeros may be read behind the end.
+        `room` preallocates this many bytes at a time, so that most syncs do not change the file's size, which would
+        cost a file system journal commit. Until the file is closed, zeros may follow its data.
         """
 
     def open_append(self, path: str, room: int = 0) -> DiskFile:
-        """An existing file, to append to behind its last byte; `room` as for `create`."""
+        """Open an existing file for appending; `room` is as for `create`."""
 
     def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
         """Up to `size` bytes (None: to the end) from `offset`; short at the end of the file."""
@@ -63,14 +63,14 @@ class Disk(Protocol):
         """Names of the files in a directory, sorted."""
 
     def remove(self, path: str) -> None:
-        """Remove a file's name."""
+        """Unlink a file."""
 
     def sync_dir(self, path: str) -> None:
         """Make the names in this directory durable."""
 
 
 def write_durably(disk: Disk, path: str, data: bytes) -> None:
-    """Write a whole small file; after a crash there is the old one or the new one. Raises OSError."""
+    """Atomically and durably replace a small file. Raises OSError."""
     file = disk.create(path + ".new")
     try:
         file.append(data)
@@ -82,11 +82,11 @@ def write_durably(disk: Disk, path: str, data: bytes) -> None:
 
 
 SYNC_BESIDE = True
-"""Whether files may be synced by the kernel's asynchronous I/O; a test whose disk is not the kernel's says no."""
+"""Whether files may be synced with the kernel's asynchronous I/O. Tests that simulate the disk turn it off."""
 
 
 def sync_data(fd: int) -> None:
-    """fdatasync of the file that `DiskFile.descriptor` named; blocks. Raises OSError."""
+    """fdatasync a descriptor from `DiskFile.descriptor`. Blocks. Raises OSError."""
     os.fdatasync(fd)
 
 
@@ -114,7 +114,7 @@ class _RealFile:
         except OSError as error:
             if error.errno not in _NO_ROOM_AHEAD:
                 raise
-            self._room = 0  # then it grows with each append; the last bytes of a full disk may still be enough
+            self._room = 0  # grow with each append instead; a nearly full disk may still have enough space
         else:
             self._allocated = self._end + room
 

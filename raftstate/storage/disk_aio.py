@@ -1,8 +1,8 @@
-"""fdatasync without a thread: Linux's asynchronous I/O (io_submit(2), IOCB_CMD_FDSYNC), completed on the loop.
+"""fdatasync without a thread, using Linux's asynchronous I/O (io_submit(2), IOCB_CMD_FDSYNC).
 
-A thread that syncs must take Python's interpreter lock twice, from a loop that is busy: that costs more than the sync
-of a small group, in CPU and in time. The kernel's own workers need no lock. Where there is no such call (another
-system, an old kernel, a sandbox), `DiskAio` cannot be made, and the caller syncs in a thread.
+A syncing thread must take the GIL twice from a busy loop, which costs more CPU and time than syncing a small group.
+The kernel's workers need no lock. Where the call is unavailable (another system, an old kernel, a sandbox), creating
+`DiskAio` fails and the caller syncs in a thread.
 """
 
 from __future__ import annotations
@@ -57,9 +57,9 @@ class _Event(ctypes.Structure):
 
 
 class DiskAio:
-    """One fdatasync at a time. Belongs to the loop it was made on; close it when no sync is under way.
+    """Runs one fdatasync at a time. It belongs to the loop that created it; close it when no sync is in flight.
 
-    Raises OSError when the system has no such call.
+    Raises OSError if the system does not support it.
     """
 
     def __init__(self) -> None:
@@ -78,13 +78,13 @@ class DiskAio:
 
     @property
     def busy(self) -> bool:
-        """Whether a sync is under way."""
+        """Whether a sync is in flight."""
         return self._done is not None
 
     def sync(self, fd: int, done: SyncDone) -> None:
-        """Begin to sync the file; `done` is called by the loop with the outcome.
+        """Start syncing the file; the loop calls `done` with the outcome.
 
-        Raises OSError, and then nothing was begun: EINVAL and ENOSYS say that this file's system cannot.
+        Raises OSError if the sync could not be started. EINVAL and ENOSYS mean that the file system lacks support.
         """
         assert self._done is None, "one sync at a time"
         self._request.fd = fd
@@ -92,7 +92,7 @@ class DiskAio:
         self._done = done
 
     def close(self) -> None:
-        """Release everything; waits for a sync under way."""
+        """Release all resources, waiting for any sync in flight."""
         if self._wake < 0:
             return
         if not self._loop.is_closed():

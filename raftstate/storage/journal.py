@@ -1,9 +1,9 @@
-"""Journal: the durable raft log, with pysyncobj's interface and group syncs that run off the event loop.
+"""Journal: the durable Raft log, with pysyncobj's interface and group syncs that run off the event loop.
 
-The event loop changes the log in memory (`add`, `deleteEntriesFrom`, `setCurrentTerm`, …) and calls
-`take_pending`; some thread calls `Pending.sync`, which writes everything taken in one go and returns when it
-is durable. Or, with no thread (`journal_sync.py`): `Pending.write`, an fdatasync that the kernel does beside the
-loop, `Pending.synced`. Nothing that depends on a change may leave the server before that.
+The event loop changes the log in memory (`add`, `deleteEntriesFrom`, `setCurrentTerm`, …) and calls `take_pending`. A
+thread then calls `Pending.sync`, which writes the whole group and returns once it is durable. Without a thread
+(`journal_sync.py`), the sequence is `Pending.write`, an asynchronous fdatasync, and `Pending.synced`. Nothing that
+depends on a change may leave the server before then.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ SEGMENT_BYTES = 16 << 20
 
 
 class Journal:
-    """One server's raft log, current term and vote, in a directory of its own.
+    """One server's Raft log, current term and vote, in a dedicated directory.
 
-    Opening reads the directory back: a torn tail that was never certified durable is cut with a log line;
-    damage before that raises JournalDamaged. Everything found at opening is durable when the constructor
-    returns. All methods belong to the event loop's thread; only `Pending.sync` may run in another.
+    Opening replays the directory. A torn tail that was never certified as durable is truncated with a warning;
+    earlier damage raises JournalDamaged. Everything found is durable when the constructor returns. All methods belong
+    to the event loop's thread; only `Pending.sync` may run in another.
 
-    Positions in `deleteEntriesFrom`, `deleteEntriesTo` and `[]` count from the first kept entry, as pysyncobj's.
+    As in pysyncobj, positions in `deleteEntriesFrom`, `deleteEntriesTo` and `[]` count from the first kept entry.
     """
 
     def __init__(
@@ -51,12 +51,12 @@ class Journal:
         self._commit_index = found.commit_index
         self._writer = Writer(disk, directory, found, segment_bytes, entropy)
         self._buffer: list[Record] = []
-        self._lock = threading.Lock()  # guards the three below: the loop's and the syncing thread's
+        self._lock = threading.Lock()  # guards the three fields below, which the loop and the sync thread share
         self._outstanding: list[Pending] = []
         self._durable_index = self.last_index
         self._durable_vote = (self._state.term, self._state.voted_for)
         self.torn_bytes = found.torn_bytes
-        """Bytes of an unfinished write that opening cut off."""
+        """The bytes of an unfinished write that were truncated on opening."""
 
     # --- reading ---
 
@@ -91,11 +91,11 @@ class Journal:
         return entries[position][2] if 0 <= position < len(entries) else None
 
     def getCurrentTerm(self) -> int:
-        """Current term; durable or not."""
+        """The current term, which may not be durable yet."""
         return self._state.term
 
     def getVotedForNodeId(self) -> str | None:
-        """Who got the vote in the current term."""
+        """The server that this one voted for in the current term."""
         return self._state.voted_for
 
     def getRaftCommitIndex(self) -> int:
@@ -109,7 +109,7 @@ class Journal:
         self._change(Record(Kind.ENTRY, term, idx, command))
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
-        """Remove the entries from this position on: the leader has others in their place."""
+        """Remove the entries from this position on, because they conflict with the leader's."""
         if entryFrom <= 0:
             self.clear()  # an empty log may start at any index
         elif entryFrom < len(self._state.entries):
@@ -117,7 +117,7 @@ class Journal:
             self._change(Record(Kind.CUT, 0, self._state.entries[entryFrom][1]))
 
     def deleteEntriesTo(self, entryTo: int) -> None:
-        """Remove the entries before this position: a snapshot has them."""
+        """Remove the entries before this position, because a snapshot covers them."""
         if entryTo >= len(self._state.entries):
             self.clear()
         elif entryTo > 0:
@@ -126,7 +126,8 @@ class Journal:
     def compact_to(self, index: int) -> None:
         """Remove the entries below `index`, which stays as the base so that its term is known.
 
-        Files go once the next group is durable. Does nothing below the base; raises ValueError above the log.
+        Files are deleted once the next group is durable. Does nothing below the base; raises ValueError above the
+        log.
         """
         if index > self.last_index:
             raise ValueError(f"cannot compact to {index}: the log ends at {self.last_index}")
@@ -134,7 +135,7 @@ class Journal:
             self._change(Record(Kind.COMPACT, 0, index))
 
     def reset_to(self, index: int, term: int) -> None:
-        """Restart the log behind (index, term): a snapshot up to there is installed, and durable already."""
+        """Restart the log after (index, term), which an installed and already durable snapshot covers."""
         self._forget_from(index)
         self._change(Record(Kind.RESET, term, index))
 
@@ -144,16 +145,16 @@ class Journal:
         self._change(Record(Kind.CLEAR, 0, 0))
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
-        """Set term and vote. A vote may leave only when this is durable."""
+        """Set the term and vote. The vote may be sent only once this is durable."""
         if (term, votedForNodeId) != (self._state.term, self._state.voted_for):
             self._change(Record(Kind.VOTE, term, 0, encode_vote(votedForNodeId)))
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        """A hint that travels with the next group; it never makes the journal dirty."""
+        """Store a hint that is written with the next group. It never makes the journal dirty."""
         self._commit_index = max(self._commit_index, raftCommitIndex)
 
     def onOneSecondTimer(self) -> None:
-        """Part of pysyncobj's interface; nothing is left for it to do."""
+        """Required by pysyncobj's interface; does nothing."""
 
     # --- durability ---
 
@@ -164,12 +165,12 @@ class Journal:
 
     @property
     def failed(self) -> JournalFailed | None:
-        """Why this journal takes no more writes; None while it is well."""
+        """Why this journal accepts no more writes; None while it is healthy."""
         return self._writer.failed
 
     @property
     def durable_index(self) -> int:
-        """Up to here the log in memory is on disk."""
+        """The highest index up to which the log in memory is on disk."""
         return self._durable_index
 
     @property
@@ -183,9 +184,9 @@ class Journal:
         return self._durable_vote[1]
 
     def take_pending(self) -> Pending | None:
-        """Hand over the changes made since the last call; None if there are none.
+        """Return the changes made since the last call, or None if there are none.
 
-        What is taken must be synced, in the order taken. Raises JournalFailed after a failed sync.
+        Groups must be synced in the order they were taken. Raises JournalFailed after a failed sync.
         """
         if self._writer.failed is not None:
             raise self._writer.failed
@@ -200,15 +201,15 @@ class Journal:
         return pending
 
     def rest(self) -> None:
-        """Write what the next group would take along, since there is none now; nothing while one is outstanding.
+        """Write the certificate that the next group would carry, while the journal is idle.
 
-        Raises JournalFailed.
+        Does nothing while a group is outstanding. Raises JournalFailed.
         """
         if not self._outstanding:
             self._writer.rest(self._known_index())
 
     def close(self) -> None:
-        """Sync what is left and release the files. A journal that has failed is just released."""
+        """Sync the remaining changes and close the files. A failed journal is only closed."""
         try:
             if self._writer.failed is None:
                 pending = self.take_pending()
@@ -225,11 +226,11 @@ class Journal:
         self._buffer.append(record)
 
     def _known_index(self) -> int:
-        """Up to here entries are committed, and durable here."""
+        """Return the highest index that is both committed and durable here."""
         return min(self._commit_index, self._durable_index)
 
     def _forget_from(self, index: int) -> None:
-        """Entries from `index` on are no longer what the disk holds, whatever is being synced now."""
+        """Mark the entries from `index` on as not durable, regardless of any sync in flight."""
         with self._lock:
             self._durable_index = min(self._durable_index, max(0, index - 1))
             for pending in self._outstanding:
@@ -268,9 +269,9 @@ class Pending:
         self.covers_index = covers_index
         self.vote = vote
         self.commit_index = commit_index
-        """Committed once this group is durable, as far as was known when it was taken …"""
+        """The index that is committed once this group is durable, as known when the group was taken."""
         self.known_index = known_index
-        """… and before it is."""
+        """The index that was already committed and durable before this group."""
 
     def sync(self) -> None:
         """Write and fdatasync; blocks. Raises JournalFailed, after which the server must stop."""
@@ -278,16 +279,16 @@ class Pending:
         self._journal._sync(self)
 
     def write(self) -> int:
-        """Write without syncing, if the page cache takes it at once; return the file that then must be synced.
+        """Write without syncing, if the page cache can take it immediately, and return the descriptor to sync.
 
-        `synced` must follow once it is. Returns -1, and nothing has been done, for a group that only `sync` can
-        write. Raises JournalFailed.
+        `synced` must follow the sync. Returns -1, having done nothing, for a group that only `sync` can write. Raises
+        JournalFailed.
         """
         self._require_turn()
         return self._journal._write(self)
 
     def synced(self, error: OSError | None = None) -> None:
-        """The file that `write` named is synced, or failed with `error`. Raises JournalFailed in that case."""
+        """Record that the sync after `write` finished. Raises JournalFailed if it ended with an `error`."""
         self._require_turn()
         self._journal._finish(self, error)
 

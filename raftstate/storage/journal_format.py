@@ -1,18 +1,18 @@
-"""File format of the journal: pure encoding and decoding.
+"""The journal's file format: pure encoding and decoding.
 
-A *segment* is a header followed by records. Each *record* carries length, kind, term, index and a CRC32 that
-is seeded with the CRC of the record before it, across segments: bytes that once stood elsewhere, or in an
-older life of the file, never pass for the next record.
+A *segment* is a header followed by records. Each *record* carries its length, kind, term, index and a CRC32 that is
+seeded with the previous record's CRC, across segments. Stale bytes from another position, or from an earlier use of
+the file, therefore never pass as the next record.
 
-A *certificate* is a record outside that chain. It is written after a sync has returned, so finding one at
-offset X says: everything before X was durable. It stands for itself (own CRC, own offset, the segment's
-nonce), so it can be found behind damage. That decides between the two reasons for an unreadable record:
+A *certificate* is a record outside that chain. It is written after a sync has returned, so one at offset X proves
+that everything before X was durable. It is self-contained (its own CRC and offset, and the segment's nonce), so it
+can be found after damage. This distinguishes the two causes of an unreadable record:
 
-- no certificate behind it: a torn tail of a write that was never synced, which may be cut;
-- a certificate behind it: something acknowledged is damaged, which must be refused.
+- no certificate follows it: the torn tail of a write that was never synced, which may be truncated;
+- a certificate follows it: acknowledged data is damaged, and the journal must be rejected.
 
-A *closing mark* is a certificate under the opposite nonce, at the end of a segment. It is written once the segment
-behind it is durable, so one without a next segment says: the newest segment has gone, and what it held with it.
+A *closing mark* is a certificate with the inverted nonce, at the end of a segment. It is written once the next
+segment is durable, so a closing mark without a next segment proves that the newest segment was lost.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ VERSION = 1
 
 
 class Kind(IntEnum):
-    """What a record says. Zero is no kind: a run of zero bytes must not parse."""
+    """The type of a record. Zero is unused, so that a run of zero bytes never parses."""
 
     ENTRY = 1  # append (payload, index, term)
     CUT = 2  # remove the entries from `index` on: they conflicted
@@ -57,7 +57,7 @@ FIRST_SEGMENT = struct.Struct("<Q")
 RECORD_OVERHEAD = _RECORD.size
 PAYLOAD_BYTES_MAX = 1 << 30
 
-# Where a record has its length stands 0xFFFFFFFF, which no record has.
+# The length field of a record holds 0xFFFFFFFF here, which no record can have.
 _CERTIFICATE_MAGIC = b"\x9dCRT\xff\xff\xff\xff"
 _CERTIFICATE = struct.Struct("<8s16sQQIQI")  # magic, nonce, segment, own offset, chain, commit index, crc
 CERTIFICATE_BYTES = _CERTIFICATE.size
@@ -87,7 +87,7 @@ def encode_record(record: Record, chain: int) -> tuple[bytes, int]:
 
 
 def decode_record(data: bytes, offset: int, chain: int) -> tuple[Record, int, int] | None:
-    """(record, offset behind it, chain) of the record at `offset`; None if none stands there whole."""
+    """Return (record, next offset, chain) for the record at `offset`, or None if there is no intact one."""
     start = offset + _RECORD.size
     if start > len(data):
         return None
@@ -105,10 +105,10 @@ def decode_record(data: bytes, offset: int, chain: int) -> tuple[Record, int, in
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """The start of a segment, with what is needed to replay from here when older segments are gone.
+    """The start of a segment, with what is needed to replay from here once older segments are deleted.
 
-    `previous_bytes` and `chain` seal the segment before: it ends there, with that chain value, and all of it was
-    durable before this header was written.
+    `previous_bytes` and `chain` seal the previous segment: it ends at that offset with that chain value, and all of
+    it was durable before this header was written.
     """
 
     segment: int
@@ -142,7 +142,7 @@ class Header:
 
 
 def decode_header(data: bytes) -> tuple[Header, int] | None:
-    """The header at the start of a segment's bytes and the offset behind it; None if it is not whole."""
+    """Return a segment's header and the offset after it, or None if it is not intact."""
     if len(data) < _HEADER.size:
         return None
     magic, version, segment, nonce, first, previous, chain, term, commit, vote_bytes = _HEADER.unpack_from(data)
@@ -157,7 +157,7 @@ def decode_header(data: bytes) -> tuple[Header, int] | None:
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """Says that everything before `offset` of `segment` was durable, and which index was committed then."""
+    """Proves that everything before `offset` of `segment` was durable, and records the commit index at that time."""
 
     nonce: bytes
     segment: int
@@ -174,7 +174,7 @@ class Certificate:
 
 
 def decode_certificate(data: bytes, offset: int) -> Certificate | None:
-    """The certificate at `offset`, if one stands there whole and speaks of that offset."""
+    """Return the certificate at `offset`, if it is intact and names that offset."""
     if not data.startswith(_CERTIFICATE_MAGIC, offset) or offset + CERTIFICATE_BYTES > len(data):
         return None
     _, nonce, segment, own, chain, commit, crc = _CERTIFICATE.unpack_from(data, offset)
@@ -184,7 +184,7 @@ def decode_certificate(data: bytes, offset: int) -> Certificate | None:
 
 
 def unknown_version(data: bytes) -> int | None:
-    """The format version of a segment that a later Lictor wrote; None if it is one of ours, or no segment."""
+    """Return the format version of a segment that a newer Lictor wrote; otherwise None."""
     if len(data) < _HEADER.size or not data.startswith(_HEADER_MAGIC):
         return None
     version: int = _HEADER.unpack_from(data)[1]
@@ -192,7 +192,7 @@ def unknown_version(data: bytes) -> int | None:
 
 
 def find_certificates(data: bytes, offset: int, segment: int, nonce: bytes | None) -> Iterator[Certificate]:
-    """Certificates of this segment at or behind `offset`. `nonce` None: the header is lost, any nonce will do."""
+    """Yield this segment's certificates at or after `offset`. If the header is lost, `nonce` None matches any."""
     at = data.find(_CERTIFICATE_MAGIC, offset)
     while at >= 0:
         found = decode_certificate(data, at)
@@ -202,12 +202,12 @@ def find_certificates(data: bytes, offset: int, segment: int, nonce: bytes | Non
 
 
 def closing_mark(header: Header, offset: int) -> bytes:
-    """What ends the segment of this header at `offset`: the next one is durable."""
+    """Return the mark that ends this header's segment at `offset`, once the next segment is durable."""
     return Certificate(_opposite(header.nonce), header.segment, offset, 0, 0).encode()
 
 
 def is_closed(data: bytes, offset: int, header: Header) -> bool:
-    """Whether a segment has a closing mark at or behind `offset`."""
+    """Whether a segment has a closing mark at or after `offset`."""
     return any(find_certificates(data, offset, header.segment, _opposite(header.nonce)))
 
 

@@ -1,7 +1,7 @@
-"""Recovery of a journal: replays its records when a server starts.
+"""Journal recovery: replays the records when a server starts.
 
-`LogState` is the meaning of the records; the running journal and the recovery both go through it, so what is
-in memory and what a restart finds cannot differ. `recover` reads a directory and changes nothing in it.
+`LogState` defines the meaning of the records. Both the running journal and recovery use it, so the state in memory
+cannot differ from the state after a restart. `recover` only reads the directory.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class LogState:
     voted_for: str | None = None
 
     def apply(self, record: Record) -> None:
-        """Make one change. Raises ValueError if an entry would leave a gap in the log."""
+        """Apply one record. Raises ValueError if an entry would leave a gap in the log."""
         kind, term, index, payload = record
         entries = self.entries
         if kind is Kind.ENTRY:
@@ -65,7 +65,7 @@ class LogState:
 
 @dataclass(slots=True)
 class SegmentMap:
-    """Which segment holds which entry, and from which segment on the files are needed."""
+    """Tracks which segment holds each entry, and the first segment that is still needed."""
 
     first_segment: int = 1
     _first_index: list[int] = field(default_factory=list)  # ascending, one per segment
@@ -78,7 +78,7 @@ class SegmentMap:
         self._segment.append(segment)
 
     def apply(self, record: Record) -> None:
-        """Follow one record written to the newest segment."""
+        """Account for one record written to the newest segment."""
         if record.kind is Kind.ENTRY:
             self._next_index = record.idx + 1
         elif record.kind is Kind.CUT:
@@ -104,21 +104,21 @@ class SegmentMap:
 
 @dataclass(slots=True)
 class Recovered:
-    """What a journal's directory holds. `header` None: nothing yet."""
+    """The contents of a journal directory. `header` is None if it is empty."""
 
     state: LogState = field(default_factory=LogState)
     segments: SegmentMap = field(default_factory=SegmentMap)
     commit_index: int = 0
     chain: int = 0
     header: Header | None = None  # of the newest segment
-    valid: bytes = b""  # the newest segment up to its last whole record
+    valid: bytes = b""  # the newest segment up to its last intact record
     certified_bytes: int = 0  # how much of that is certified, counting the certificate
-    torn_bytes: int = 0  # unreadable bytes behind it
-    leftovers: list[str] = field(default_factory=list)  # names of files that mean nothing any more
+    torn_bytes: int = 0  # unreadable bytes after it
+    leftovers: list[str] = field(default_factory=list)  # names of obsolete files
 
 
 def recover(disk: Disk, directory: str) -> Recovered:
-    """Read a journal back. Raises JournalDamaged if something that was once durable is not as it was written."""
+    """Replay a journal. Raises JournalDamaged if data that was once durable has changed."""
     names = disk.listdir(directory)
     numbers = sorted(number for name in names if (number := segment_number(name)) is not None)
     found = Recovered(leftovers=[name for name in names if name.endswith(TEMPORARY_SUFFIX)])
@@ -136,7 +136,7 @@ def recover(disk: Disk, directory: str) -> Recovered:
 
 
 def _newest_run(disk: Disk, directory: str, numbers: list[int], found: Recovered) -> list[int]:
-    """The segments without a gap that end with the newest, leaving out a newest one torn while it was made."""
+    """Return the consecutive segments that end with the newest, omitting one that was torn during creation."""
     if not numbers:
         return []
     newest = os.path.join(directory, segment_name(numbers[-1]))
@@ -169,7 +169,7 @@ def _replay(disk: Disk, directory: str, run: list[int], found: Recovered) -> Non
             raise JournalDamaged(path, 0, "the header fails its checksum")
         return data, *decoded
 
-    # Segments that the newest header no longer needs may be there still, in any condition.
+    # Segments that the newest header no longer needs may still exist, in any condition.
     needed = load(run[-1])[1].first_segment
     run[:] = [number for number in run if number >= needed] or run[-1:]
     data, header, offset = load(run[0])
@@ -189,7 +189,7 @@ def _replay(disk: Disk, directory: str, run: list[int], found: Recovered) -> Non
                 what = "the header fails its checksum" if gone in found.leftovers else "the segment is missing"
                 raise JournalDamaged(os.path.join(directory, gone), 0, what)
             found.header, found.valid = header, data[:end]
-            found.torn_bytes += len(data[end:].rstrip(b"\0"))  # zeros are room that was never written
+            found.torn_bytes += len(data[end:].rstrip(b"\0"))  # zeros are unused preallocated space
             return
         next_data, next_header, next_offset = load(following)
         end, _ = _replay_segment(path, data, header, offset, next_header.previous_bytes, found)
@@ -201,7 +201,7 @@ def _replay(disk: Disk, directory: str, run: list[int], found: Recovered) -> Non
 def _replay_segment(
     path: str, data: bytes, header: Header, offset: int, limit: int | None, found: Recovered
 ) -> tuple[int, int]:
-    """Apply the records up to `limit`, or to the first that is not whole. -> (end, certified end)."""
+    """Apply the records up to `limit` or the first damaged one. Return (end, certified end)."""
     certified = 0
     while limit is None or offset < limit:
         if (decoded := decode_record(data, offset, found.chain)) is not None:

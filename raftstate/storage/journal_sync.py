@@ -1,11 +1,11 @@
-"""Disk syncs of the journal: by the kernel's asynchronous I/O where that is quick, else in a thread.
+"""Journal syncs: through the kernel's asynchronous I/O where that is fast, otherwise in a thread.
 
-Neither blocks the event loop. For the kernel's asynchronous I/O the loop writes a group to the page cache itself,
-which takes microseconds as long as the disk keeps up; after a slow write or sync a thread does both for a while.
+Neither blocks the event loop. With asynchronous I/O, the loop writes a group to the page cache itself, which takes
+microseconds while the disk keeps up. After a slow write or sync, a thread does both for a while.
 
-There is one exception: a follower without other requests only waits for its disk, and a notification costs as much as
-the sync of a quick disk. So the loop itself waits if the disk is quick, no request has come since the last sync, and
-the caller allows it.
+There is one exception. A follower without other requests is only waiting for its disk, and a completion notification
+costs as much as a sync on a fast disk. The loop therefore syncs inline if the disk is fast, no request has arrived
+since the last sync, and the caller allows it.
 """
 
 from __future__ import annotations
@@ -31,12 +31,11 @@ SLOW_WRITE_S, SLOW_SYNC_S = 0.01, 0.1
 SLOW_FOR_S = 2.0
 """How long a thread does all writes and syncs of a slow disk."""
 CALM_S = 10.0
-"""How long the loop waits for no sync after one that took longer than SLOW_SYNC_S."""
+"""How long inline syncs are disabled after one took longer than SLOW_SYNC_S."""
 WAIT_S_MAX = 0.002
-"""The loop also stops waiting when more than half of the syncs take longer than this."""
+"""Inline syncs are also disabled when more than half of them take longer than this."""
 TRY_EVERY = 16
-"""Then it still waits for one sync in so many, to measure the disk: times by the other ways include the
-scheduler's."""
+"""One sync in this many then still runs inline to measure the disk, since other timings include scheduling delay."""
 _USUAL_S_MIN, _USUAL_S_MAX = WAIT_S_MAX / 8, WAIT_S_MAX * 2
 _STEP = 1 / 16
 
@@ -44,16 +43,16 @@ SyncDone = Callable[[BaseException | None], None]
 
 
 class Group(Protocol):
-    """Journal writes to be made durable together: by `sync` alone, or by `write`, an fdatasync, `synced`."""
+    """Journal writes that become durable together, through `sync`, or through `write`, fdatasync and `synced`."""
 
     def sync(self) -> None:
         """Write and fdatasync; blocks."""
 
     def write(self) -> int:
-        """Write, if that needs no more than the page cache; return the file to be synced, or -1: call `sync`."""
+        """Write if that only needs the page cache, and return the descriptor to sync. -1 means: call `sync`."""
 
     def synced(self, error: OSError | None) -> None:
-        """The fdatasync of what `write` returned has ended. Raises JournalFailed for an `error`."""
+        """Record that the fdatasync after `write` finished. Raises JournalFailed for an `error`."""
 
 
 _SYNC = timing(
@@ -64,7 +63,7 @@ _SYNC = timing(
 
 
 class GroupSync:
-    """One server's syncs, one at a time. `open` it on the loop that it then belongs to."""
+    """Runs one server's syncs, one at a time. It belongs to the loop on which `open` is called."""
 
     def __init__(self, load: LoopLoad = LOOP) -> None:
         self._load, self._served = load, load.requests
@@ -72,13 +71,13 @@ class GroupSync:
         self._aio: DiskAio | None = None
         self._quick_from = self._calm_from = self._began = 0.0
         self._usual_s = WAIT_S_MAX
-        """About the median of the waits; of a disk that is not known yet nothing bad is thought."""
+        """The approximate median of inline sync times. An unmeasured disk is assumed to be fast."""
         self._untried = 0
         self._ended: asyncio.Event = asyncio.Event()
         self._ended.set()
 
     def open(self) -> None:
-        """Take the quick way if there is one."""
+        """Use asynchronous I/O if it is available."""
         self._loop = asyncio.get_running_loop()
         try:
             self._aio = DiskAio()
@@ -86,14 +85,14 @@ class GroupSync:
             log.info("raft: the journal is synced by a thread: %s", error)
 
     def run(self, group: Group, done: SyncDone, *, here: bool = False) -> bool:
-        """Make the group durable; then the loop calls `done(error or None)`.
+        """Make the group durable, then call `done(error or None)` on the loop.
 
-        `here`: the caller would do nothing but wait. Then the loop may wait itself; if it did, True is returned, the
-        group is durable, and `done` is not called. Raises JournalFailed in that case.
+        `here` means that the caller would only wait, so the sync may run inline. In that case this returns True with
+        the group durable, or raises JournalFailed, and `done` is not called.
         """
         self._began = began = time.monotonic()
         before, self._served = self._served, self._load.requests
-        # Where requests came more may come meanwhile, and those who send them wait for the loop.
+        # If requests have arrived, more may follow, and an inline sync would delay them.
         waits = here and before == self._served and began >= self._calm_from and self._may_wait()
         if began < self._quick_from or (self._aio is None and not waits):
             self._in_thread(group.sync, done)
@@ -137,18 +136,18 @@ class GroupSync:
         try:
             aio.sync(fd, lambda error: self._synced(group, error, done))
         except OSError as error:
-            # Nothing was begun: this file's system has no such call.
+            # The sync was not started: this file system does not support the call.
             log.info("raft: the journal is synced by a thread: %s", error)
             self._aio = None
             aio.close()
             self._in_thread(lambda: disk.sync_data(fd), lambda failed: self._synced(group, failed, done))
 
     async def idle(self) -> None:
-        """Return once no sync is under way."""
+        """Return once no sync is in flight."""
         await self._ended.wait()
 
     async def close(self, last: Callable[[], None] = lambda: None) -> None:
-        """Wait for a sync under way, run `last` off the loop, release everything."""
+        """Wait for any sync in flight, run `last` off the loop, and release all resources."""
         await self.idle()
         try:
             await asyncio.get_running_loop().run_in_executor(self._thread, last)
@@ -169,7 +168,7 @@ class GroupSync:
     def _synced(self, group: Group, failed: BaseException | None, done: SyncDone) -> None:
         error: BaseException | None = None
         if failed is not None and not isinstance(failed, OSError):
-            failed = OSError(errno.EIO, f"the sync ended in {failed!r}")  # whatever it was, nothing was promised
+            failed = OSError(errno.EIO, f"the sync failed with {failed!r}")  # whatever it was, nothing was promised
         try:
             group.synced(failed)
         except RaftError as refused:

@@ -1,4 +1,4 @@
-"""Writer of the journal's files: appends and syncs groups of records, begins and removes segments."""
+"""Writes the journal's files: appends and syncs groups of records, and creates and removes segments."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ from raftstate.storage.journal_recovery import TEMPORARY_SUFFIX, Recovered
 log = logging.getLogger(__name__)
 
 ROOM_BYTES = 4 << 20
-"""What the newest segment is longer than its records at most: zeros that wait to be written over."""
+"""The maximum space preallocated in the newest segment."""
 QUICK_BYTES = 128 << 10
-"""A group up to this size is encoded and written to the page cache in less time than a thread takes to begin."""
+"""A group up to this size is encoded and written to the page cache faster than a thread can be woken."""
 
 
 class Writer:
-    """The files. After opening it belongs to whichever thread syncs, one at a time."""
+    """The journal's files. After opening, only the thread that is syncing may use it."""
 
     def __init__(
         self, disk: Disk, directory: str, found: Recovered, segment_bytes: int, entropy: Callable[[int], bytes]
@@ -52,9 +52,9 @@ class Writer:
             CERTIFICATE_BYTES if self._bytes and found.certified_bytes == self._bytes else 0
         )
         self._uncertified = False
-        """Whether something is durable that no certificate says so of."""
+        """Whether there is durable data that no certificate covers yet."""
         self._to_close: tuple[str, bytes] | None = None
-        """The segment before the newest, and what ends it, until that has been written."""
+        """The previous segment's path and its closing mark, until the mark has been written."""
         self._oldest = found.segments.first_segment
         try:
             self._open(found)
@@ -77,10 +77,10 @@ class Writer:
         self._disk.sync_dir(self._directory)
 
     def _rewrite(self, name: str, found: Recovered) -> None:
-        """Put a clean copy of the newest segment in its place.
+        """Replace the newest segment with a clean copy.
 
-        Records that no certificate covers may be in the page cache only, and after a failed sync the cache may
-        even call them clean: syncing the old file would prove nothing. Writing a copy does.
+        Records that no certificate covers may exist only in the page cache, and after a failed sync the kernel may
+        even consider those pages clean. Syncing the old file would prove nothing, but writing a copy does.
         """
         certificate = self._certificate(found.commit_index).encode()
         copy = self._disk.create(self._path(name + TEMPORARY_SUFFIX))
@@ -96,9 +96,9 @@ class Writer:
     def commit(
         self, records: list[Record], commit_index: int, known_index: int, on_durable: Callable[[], None]
     ) -> None:
-        """Append, sync, and call `on_durable`; blocks. Raises JournalFailed.
+        """Append, sync, and call `on_durable`. Blocks. Raises JournalFailed.
 
-        Up to `known_index` entries are committed and durable already; up to `commit_index` they are then.
+        Entries up to `known_index` are already committed and durable; those up to `commit_index` will be afterwards.
         """
         with self._busy:
             if self.failed is not None:
@@ -121,7 +121,7 @@ class Writer:
                 raise self._fail(error) from error
 
     def begin(self, records: list[Record], known_index: int) -> int:
-        """Append what needs no wait; return the file to sync before `finish`, or -1: `commit` these instead."""
+        """Append without blocking and return the descriptor to sync before `finish`, or -1 if `commit` is needed."""
         if self.failed is not None:
             raise self.failed
         file = self._file
@@ -130,7 +130,7 @@ class Writer:
         size = 2 * CERTIFICATE_BYTES  # that of the group before, and one for this group
         for record in records:
             if record.kind is Kind.COMPACT:
-                return -1  # files may have to go
+                return -1  # files may have to be deleted
             size += RECORD_OVERHEAD + len(record.payload)
         if size > QUICK_BYTES or (fd := file.descriptor(size)) < 0:
             return -1
@@ -151,7 +151,7 @@ class Writer:
         self._durable(on_durable)
 
     def rest(self, known_index: int) -> None:
-        """Certify what is durable, and what of it is committed. Not while a group is under way."""
+        """Certify the durable data and its commit index. Must not be called while a group is in flight."""
         if self.failed is not None or self._file is None:
             return
         try:
@@ -173,9 +173,9 @@ class Writer:
             self._bytes += len(certificate)
 
     def _due_certificate(self, known_index: int) -> bytes:
-        """What certifies the group before, to be written where its records end; b"" if that is done.
+        """Return the certificate of the previous group, to be written after its records; b"" if it is written.
 
-        Never a second one before the next sync: behind a first that was torn it would make a torn tail look damaged.
+        There is at most one per sync: a second one after a torn first would make a torn tail look like damage.
         """
         if not self._uncertified:
             return b""
@@ -183,7 +183,7 @@ class Writer:
         return self._certificate(known_index).encode()
 
     def close(self, known_index: int = 0) -> None:
-        """Certify as `rest` does, and release the files; nothing is written any more."""
+        """Certify as `rest` does and close the files. Nothing is written afterwards."""
         with self._busy:
             if self._file is not None:
                 try:
@@ -196,7 +196,7 @@ class Writer:
                 self.failed = JournalFailed("the journal is closed")
 
     def _begin_segment(self, commit_index: int) -> bytes:
-        """A new segment. Only called when the one before is durable as far as `_durable_bytes`: it certifies that."""
+        """Start a segment. Its header certifies the previous one, which must be durable up to `_durable_bytes`."""
         self._uncertified = False
         if self._file is not None:
             self._file.close()
@@ -219,7 +219,7 @@ class Writer:
         return self._header.encode()
 
     def _close_previous(self) -> None:
-        # Not synced, as certificates are not. Never before the new segment is durable: without that it is no loss.
+        # Not synced, like certificates. Written only once the new segment is durable, since the mark proves that.
         if self._to_close is not None:
             path, mark = self._to_close
             self._to_close = None

@@ -4,7 +4,7 @@
     per chunk:  u32 length, u32 crc, bytes       the crc is seeded with the crc before it
     trailer:    u32 0xFFFFFFFF, u64 chunks, u64 bytes, sha256 over all chunks (32 bytes), u32 crc
 
-The chained CRCs find damage as early as the chunk it is in; the SHA-256 stands for the whole.
+The chained CRCs detect damage at the chunk that contains it; the SHA-256 covers the whole snapshot.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True):
 
 
 class SnapshotSummary(msgspec.Struct, frozen=True):
-    """What a whole, verified snapshot holds."""
+    """A summary of a complete, verified snapshot."""
 
     header: SnapshotHeader
     chunks: int
@@ -88,10 +88,10 @@ class SnapshotEncoder:
 
 
 class SnapshotDecoder:
-    """Checks framed bytes as they come and gives the chunks back. `where` names the source in errors.
+    """Verifies framed bytes as they arrive, and yields the chunks. `where` names the source in errors.
 
-    Feed it everything, then call `finish`; a chunk given out is verified, but only `finish` says that the
-    snapshot is whole.
+    Feed it everything, then call `finish`. Each chunk is verified when it is yielded, but only `finish` confirms that
+    the snapshot is complete.
     """
 
     def __init__(self, where: str, *, advice: str | None = None) -> None:
@@ -105,9 +105,9 @@ class SnapshotDecoder:
         self.header: SnapshotHeader | None = None
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """Yield the chunks that are now whole. Raises SnapshotDamaged."""
+        """Yield the chunks that are now complete. Raises SnapshotDamaged."""
         if self._done and data:
-            raise self._damaged("bytes follow the end")
+            raise self._damaged("there is data after the end")
         self._buffer += data
         if self.header is None and not self._take_header():
             return
@@ -115,7 +115,7 @@ class SnapshotDecoder:
             yield chunk
 
     def finish(self) -> SnapshotSummary:
-        """Nothing more comes. Raises SnapshotDamaged unless the snapshot was whole."""
+        """End the input. Raises SnapshotDamaged unless the snapshot was complete."""
         if not self._done or self.header is None:
             raise self._damaged("the end is missing")
         return SnapshotSummary(self.header, self._chunks, self._bytes, self._sha256.hexdigest())
@@ -123,7 +123,7 @@ class SnapshotDecoder:
     def _take_header(self) -> bool:
         buffer = self._buffer
         if not buffer.startswith(MAGIC[: len(buffer)]):
-            raise self._damaged("it does not start as a snapshot of Lictor does")
+            raise self._damaged("it has no Lictor snapshot header")
         if len(buffer) < _LEAD.size:
             return False
         _, version, length = _LEAD.unpack_from(buffer)
@@ -175,9 +175,9 @@ class SnapshotDecoder:
         if _CRC.unpack_from(buffer, _TRAILER.size)[0] != crc32(body, self._crc):
             raise self._damaged("the trailer fails its checksum")
         if body != _TRAILER.pack(_END, self._chunks, self._bytes, self._sha256.digest()):
-            raise self._damaged("the whole fails its checksum")
+            raise self._damaged("the content fails its checksum")
         if len(buffer) > _TRAILER_BYTES:
-            raise self._damaged("bytes follow the end")
+            raise self._damaged("there is data after the end")
         buffer.clear()
         self._done = True
 

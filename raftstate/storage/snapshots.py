@@ -30,7 +30,7 @@ _INSPECT_ADVICE = "take another backup with `lictor snapshot save`, or use an ol
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True):
-    """A published snapshot: the log position it stands for, the members then, and its file."""
+    """A published snapshot: its log position, the members at that position, and its file."""
 
     index: int
     term: int
@@ -53,8 +53,8 @@ class SnapshotStore:
         for name in disk.listdir(directory):
             if name.endswith(_TEMPORARY):
                 disk.remove(self._path(name))
-        # A process that was killed may have left a snapshot whose name only the cache knows: the journal will be cut
-        # behind what is found here, so that must outlive a power cut.
+        # A killed process may have left a snapshot whose name is not durable yet. The journal will be compacted up to
+        # what is found here, so that must survive a power cut.
         disk.sync_dir(directory)
 
     def begin(self, index: int, term: int, members: dict[str, Any], cluster_id: str = "") -> SnapshotWriter:
@@ -65,11 +65,11 @@ class SnapshotStore:
         return SnapshotWriter(self, header, name, f"{name}.{self._begun}{_TEMPORARY}")
 
     def latest(self, min_index: int = 0) -> SnapshotMeta | None:
-        """The newest whole snapshot at or above `min_index`; None if there is none.
+        """Return the newest intact snapshot at or above `min_index`, or None.
 
-        `min_index` is the journal's base: entries below it are only in a snapshot, so an older snapshot would
-        leave a hole in history. Raises SnapshotDamaged if the only ones that new are damaged. The first look at
-        a file reads all of it.
+        `min_index` is the journal's base. Entries below it exist only in a snapshot, so an older snapshot would leave
+        a gap. Raises SnapshotDamaged if all recent enough snapshots are damaged. Each file is read in full the first
+        time.
         """
         damage: SnapshotDamaged | None = None
         for name in self._names():
@@ -87,9 +87,9 @@ class SnapshotStore:
         return None
 
     def open(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        """The snapshot's chunks, each verified; the whole is verified when the iterator ends.
+        """Return the snapshot's chunks, each verified; the whole is verified when the iterator ends.
 
-        The file stays as long as the iterator is not exhausted or closed. Raises SnapshotDamaged, OSError.
+        The file is kept until the iterator is exhausted or closed. Raises SnapshotDamaged, OSError.
         """
         chunks = self._chunks(meta.name)
         next(chunks)  # from here on, closing or losing the iterator releases the file
@@ -125,7 +125,7 @@ class SnapshotStore:
             if name in self._good:
                 return self._good[name]
             if name in self._bad:
-                raise SnapshotDamaged(path, "it was found damaged before")
+                raise SnapshotDamaged(path, "an earlier read found it damaged")
         try:
             summary = inspect(self._disk, path, advice=None)
         except SnapshotDamaged as error:
@@ -150,7 +150,7 @@ class SnapshotStore:
         return meta
 
     def _prune(self) -> None:
-        """Remove all but the newest two good ones, sparing what is being read. Damaged ones count for nothing."""
+        """Remove all but the newest two intact snapshots, sparing any that are being read."""
         with self._lock:
             kept = 0
             for name in self._names():
@@ -166,7 +166,7 @@ class SnapshotStore:
 
 
 class SnapshotWriter:
-    """A snapshot being written. Nothing shows until `commit`; a crash before leaves only what the store removes."""
+    """A snapshot being written. It is invisible until `commit`; the store cleans up after an earlier crash."""
 
     def __init__(self, store: SnapshotStore, header: SnapshotHeader, name: str, temporary: str) -> None:
         self._store, self._header, self._name, self._temporary = store, header, name, temporary
@@ -182,7 +182,7 @@ class SnapshotWriter:
         self.bytes += len(chunk)
 
     def commit(self) -> SnapshotMeta:
-        """Make it durable and give it its name; once this returns, a restart finds it. Raises OSError."""
+        """Sync and publish the snapshot, so that a restart finds it. Raises OSError."""
         file = self._require()
         file.append(self._encoder.finish())
         file.sync()
@@ -191,7 +191,7 @@ class SnapshotWriter:
         return self._store._published(self._header, self._temporary, self._name)
 
     def abort(self) -> None:
-        """Give up; harmless after `commit`."""
+        """Discard the snapshot. Does nothing after `commit`."""
         if self._file is not None:
             self._file.close()
             self._file = None
@@ -199,7 +199,7 @@ class SnapshotWriter:
 
     def _require(self) -> DiskFile:
         if self._file is None:
-            raise RaftError("the snapshot is committed or aborted already; begin another")
+            raise RaftError("the snapshot is already committed or aborted; begin another")
         return self._file
 
 

@@ -1,1 +1,1 @@
-"""Connections between the servers of a cluster, which carry raft's messages over mutual TLS."""
+"""The mTLS connections that carry Raft messages between servers."""

@@ -1,4 +1,4 @@
-"""One link of the peer transport, as asyncio protocols: a sender with lanes, and a receiver that cuts frames."""
+"""One link of the peer transport, as asyncio protocols: a sender with priority lanes, and a frame receiver."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ log = logging.getLogger(__name__)
 FRAME_BYTES_MAX = 16 << 20
 LANES = 3
 WRITE_BYTES = 64 << 10
-"""Bytes given to the TLS layer ahead of the network: what an urgent frame has to wait for at most, besides the
-frame under way."""
+"""The size of the TLS write buffer. An urgent frame waits for at most this much, plus the frame being written."""
 UNACKED_MS_MAX = 3000
-"""A link whose peer acknowledges nothing for this long is broken; raft's heartbeats are always under way."""
+"""A link is broken if the peer acknowledges nothing for this long. Raft's heartbeats keep data in flight."""
 
 HELLO = b"lictor-raft/1 ready\n"
-"""What the accepting side sends once. In TLS 1.3 a dialler's handshake ends before its certificate is judged, so
-only this says that the link is wanted."""
+"""Sent once by the accepting side. In TLS 1.3 the client's handshake ends before its certificate is verified, so only
+this confirms that the link was accepted.
+"""
 
 LaneOf = Callable[[bytes], int]
 _LENGTH_BYTES = 4
 
 
 class PeerRefused(RaftError):
-    """Who answered at a peer's address is not that peer; check the addresses and certificates of the servers."""
+    """The server at a peer's address is not that peer, or rejected the link; check addresses and certificates."""
 
 
 def _tag(message: type) -> int:
@@ -58,9 +58,9 @@ def server_address(text: str) -> tuple[str, int]:
 
 
 class Sender(asyncio.Protocol):
-    """A link that only sends: bounded lanes, many frames in one write.
+    """A send-only link with bounded lanes, which batches frames into one write.
 
-    `ready` is done once the peer has taken the link; `closed` ends with the reason, or None.
+    `ready` resolves once the peer has accepted the link; `closed` resolves with the error, or None.
     """
 
     def __init__(self, lane_of: LaneOf, queue_bytes_max: int, queue_frames_max: int) -> None:
@@ -68,7 +68,7 @@ class Sender(asyncio.Protocol):
         self.ready: asyncio.Future[None] = loop.create_future()
         self.closed: asyncio.Future[Exception | None] = loop.create_future()
         self.protocol = ""
-        """The application protocol that both sides speak."""
+        """The negotiated ALPN protocol."""
         self._heard = b""
         self._lane_of = lane_of
         self._bytes_max, self._frames_max = queue_bytes_max, queue_frames_max
@@ -92,7 +92,7 @@ class Sender(asyncio.Protocol):
         ):
             return False
         if not self._flushing and not self._paused and not self._frames:
-            # The first frame of a turn of the loop leaves at once, those after it together.
+            # The first frame of a loop iteration is sent immediately; later ones are batched.
             self._flushing = True
             self._loop.call_soon(self._flush)
             self._transport.write(len(frame).to_bytes(_LENGTH_BYTES, "big") + frame)
@@ -113,7 +113,7 @@ class Sender(asyncio.Protocol):
             self._transport.close()
 
     def abort(self) -> None:
-        """Close at once."""
+        """Close immediately."""
         if self._transport is not None:
             self._transport.abort()
 
@@ -132,7 +132,7 @@ class Sender(asyncio.Protocol):
                 self.ready.set_result(None)
         elif not HELLO.startswith(self._heard):
             if self.ready.done():
-                log.warning("raft: a peer answered on a link that is for sending only; closed it")
+                log.warning("raft: a peer sent data on a send-only link; closed it")
             self.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -178,7 +178,7 @@ class Receiver(asyncio.Protocol):
         on_closed: Callable[[Receiver], None],
         protocol: str = "",
     ) -> None:
-        """``protocol``: the application protocol that both sides speak."""
+        """``protocol`` is the negotiated ALPN protocol."""
         self.peer, self.protocol = peer, protocol
         self._frame_bytes_max = frame_bytes_max
         self._on_frame, self._on_read, self._on_open, self._on_closed = on_frame, on_read, on_open, on_closed
@@ -195,7 +195,7 @@ class Receiver(asyncio.Protocol):
         buffer = self._buffer
         body = len(data) - _LENGTH_BYTES
         if not buffer and 0 <= body <= self._frame_bytes_max and int.from_bytes(data[:_LENGTH_BYTES], "big") == body:
-            # Most often one whole frame comes.
+            # Fast path: the data is exactly one frame.
             if self._transport is not None and self._take(data[_LENGTH_BYTES:]):
                 self._on_read()
             return
@@ -218,7 +218,7 @@ class Receiver(asyncio.Protocol):
             self._on_read()
 
     def _take(self, frame: bytes) -> bool:
-        """Hand a frame on; False: it was none that may come, and the link is closed."""
+        """Deliver a frame. If it is invalid, close the link and return False."""
         try:
             self._on_frame(self.peer, frame)
         except RaftError as error:
@@ -235,7 +235,7 @@ class Receiver(asyncio.Protocol):
         self._on_closed(self)
 
     def abort(self) -> None:
-        """Close at once."""
+        """Close immediately."""
         if self._transport is not None:
             transport, self._transport = self._transport, None
             transport.abort()
@@ -246,13 +246,13 @@ class Receiver(asyncio.Protocol):
 
 
 def _tune(transport: asyncio.Transport) -> None:
-    """Small messages leave at once, and a peer that vanished is noticed by what it leaves unacknowledged."""
+    """Send small messages without delay, and detect a vanished peer by its unacknowledged data."""
     sock = transport.get_extra_info("socket")
     if sock is None or sock.family not in (socket.AF_INET, socket.AF_INET6):
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):
-        # What the kernel holds unsent cannot be overtaken by a heartbeat any more.
+        # A heartbeat cannot overtake data in the kernel's send buffer, so keep that small.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 2 * WRITE_BYTES)
     if hasattr(socket, "TCP_USER_TIMEOUT"):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKED_MS_MAX)

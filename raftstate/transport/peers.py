@@ -1,10 +1,10 @@
-"""Peer transport: carries raft messages between servers over mutual TLS.
+"""Peer transport: carries Raft messages between servers over mTLS.
 
-Each server dials one link to every other and uses it only to send; what it hears comes in on the links that the
-others dialled. So no two servers ever argue about which of two connections is the one, and a broken link is
-mended by the only side that knows it is needed. A frame is a 4-byte big-endian length and that many bytes.
+Each server dials one link to every other server and uses it only to send; it receives on the links that the others
+dial. Two servers therefore never have to agree on which of two connections to keep, and a broken link is
+re-established by the side that needs it. A frame is a 4-byte big-endian length followed by that many bytes.
 
-Nothing here promises delivery or order across lanes; Raft does not need it.
+Delivery and ordering across lanes are not guaranteed, and Raft does not need them.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ log = logging.getLogger(__name__)
 
 ALPN_RAFT = "lictor-raft/1"
 OTHER_CLUSTER_ALERT = "TLSV1_UNRECOGNIZED_NAME"
-"""OpenSSL's name of the alert with which a server refuses those of other clusters."""
+"""OpenSSL's name for the alert with which a server rejects servers of other clusters."""
 DIAL_TIMEOUT_S = 2.0
 READ_BYTES = 256 << 10
 CLOSE_TIMEOUT_S = 0.5
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.02, 0.5
 STEADY_S = 1.0
-"""A link that lived shorter than this counts as a failed dial, so that two sides that disagree do not spin."""
+"""A link that lasts less than this counts as a failed dial, so that two sides that disagree do not spin."""
 
 
 class TlsPeerTransport:
@@ -46,11 +46,11 @@ class TlsPeerTransport:
 
     - `context`: client context with this server's certificate, the cluster's CA and `RAFT_PROTOCOLS`.
     - `peer_name(ssl_object)`: node name of a verified certificate if it is a *server's*, else None.
-    - `on_frame(peer, frame)`: a message has come. If it raises RaftError, the link it came on is closed.
-    - `on_read()`: nothing more has come on a link for now.
+    - `on_frame(peer, frame)`: a message arrived. If it raises RaftError, that link is closed.
+    - `on_read()`: a link has no more data for now.
     - `on_connected(peer)`, `on_disconnected(peer)`: a link for sending is up, or lost.
     - `configured`: addresses by name that are tried as well, since a server may have moved after the log was written.
-    - `refuses(peer, protocol)`: why a server that speaks only this protocol may not take part, or "".
+    - `refuses(peer, protocol)`: why a server that supports only this protocol is rejected, or "".
     - `fault_filter(peer, direction)`: True drops a message, `direction` is "out" or "in"; only for test clusters.
 
     The listener passes incoming links on once it has checked ALPN and role: `accept` takes streams, and
@@ -98,7 +98,7 @@ class TlsPeerTransport:
         return {peer for peer, dialer in self._dialers.items() if dialer.sender is not None}
 
     def silent(self, for_s: float) -> set[str]:
-        """Return the peers that could not be reached for so long."""
+        """Return the peers that have been unreachable for at least `for_s` seconds."""
         since = asyncio.get_running_loop().time() - for_s
         return {peer for peer, one in self._dialers.items() if one.sender is None and one.down_since <= since}
 
@@ -121,9 +121,9 @@ class TlsPeerTransport:
         await asyncio.gather(*pumps, return_exceptions=True)
 
     def set_peers(self, addresses: Mapping[str, str]) -> None:
-        """The other servers now, id -> host:port: link to these, drop the rest.
+        """Set the other servers, as ID -> host:port. Connect to these and disconnect from the rest.
 
-        A peer whose address is none gets no link: the others must go on without it.
+        A peer with an invalid address gets no link, and the others continue without it.
         """
         self._addresses = {
             peer: address
@@ -141,9 +141,9 @@ class TlsPeerTransport:
                 self._dialers[peer] = _Dialer(self, peer, address)
 
     def send(self, peer: str, frame: bytes) -> None:
-        """Queue one message; never blocks. It is dropped without a link, or when the queue is full.
+        """Queue one message without blocking. It is dropped if there is no link or the queue is full.
 
-        Raises RaftError for a frame above the size bound: the peer would refuse it.
+        Raises RaftError for a frame above the size limit, which the peer would reject.
         """
         if len(frame) > self._frame_bytes_max:
             raise RaftError(
@@ -156,7 +156,7 @@ class TlsPeerTransport:
             self.frames_dropped += 1
 
     def drop_refused(self) -> None:
-        """End the links to peers that are refused by now."""
+        """Close the links to peers that are now rejected."""
         for peer, dialer in self._dialers.items():
             if dialer.sender is not None and self._refuses(peer, dialer.sender.protocol):
                 dialer.sender.abort()
@@ -165,7 +165,7 @@ class TlsPeerTransport:
                 receiver.abort()
 
     def incoming(self, peer: str, protocol: str = ALPN_RAFT) -> Receiver:
-        """A protocol for a connection that `peer` dialled, its ALPN and certificate checked by the caller."""
+        """Return a protocol for a connection that `peer` dialled. The caller has checked its ALPN and certificate."""
         return Receiver(
             peer,
             self._frame_bytes_max,
@@ -177,7 +177,7 @@ class TlsPeerTransport:
         )
 
     def accept(self, peer: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """The same for a connection that is a pair of streams already."""
+        """Like `incoming`, for a connection that is already a pair of streams."""
         task = asyncio.get_running_loop().create_task(self._pump(peer, reader, writer), name=f"raft-hear-{peer}")
         self._pumps.add(task)
         task.add_done_callback(self._pumps.discard)
@@ -229,7 +229,7 @@ class TlsPeerTransport:
                 if sender.protocol not in RAFT_PROTOCOLS:
                     raise PeerRefused("it does not speak raft")
                 if (name := self._peer_name(tls)) != peer:
-                    raise PeerRefused(f"its certificate is that of {f'server {name!r}' if name else 'no server'}")
+                    raise PeerRefused(f"its certificate belongs to {f'server {name!r}' if name else 'no server'}")
                 if why := self._refuses(peer, sender.protocol):
                     raise PeerRefused(why)
                 await asyncio.shield(sender.ready)
@@ -252,31 +252,31 @@ class TlsPeerTransport:
 
 
 class _Dialer:
-    """Link to one peer: dials, waits until it breaks, dials again with a jittered back-off."""
+    """The link to one peer: dials, waits until it breaks, and redials with jittered backoff."""
 
     def __init__(self, owner: TlsPeerTransport, peer: str, address: str) -> None:
         self.address = address
         self.sender: Sender | None = None  # set while the link is up
         self.down_since = asyncio.get_running_loop().time()
-        """When the link was lost; while it is up this means nothing."""
+        """When the link was lost; meaningless while it is up."""
         self._owner, self._peer = owner, peer
         self._hurry = asyncio.Event()
         self._task = asyncio.get_running_loop().create_task(self._run(), name=f"raft-dial-{peer}")
         self._task.add_done_callback(_report)
 
     def hurry(self) -> None:
-        """Dial at once instead of waiting out the back-off: the peer is alive."""
+        """Skip the backoff and dial now, because the peer is known to be alive."""
         self._hurry.set()
 
     def cancel(self) -> None:
-        """Give this peer up. What is queued is still written out."""
+        """Stop dialling this peer. Queued messages are still written."""
         self._task.cancel()
         if (sender := self.sender) is not None:
             # The peer may never answer the TLS close_notify.
             asyncio.get_running_loop().call_later(CLOSE_TIMEOUT_S, sender.abort)
 
     async def stop(self) -> None:
-        """Cancel, and wait until what is queued is written and the link closed, for a moment at most."""
+        """Cancel, and wait briefly for queued messages to be written and the link to close."""
         sender = self.sender
         self._task.cancel()
         await asyncio.wait([self._task])
@@ -315,7 +315,7 @@ class _Dialer:
                 pass
 
     def _next_address(self, failures: int) -> str:
-        """Alternate between the address in the log and the configured one: the certificate proves who answers."""
+        """Alternate between the address in the log and the configured one; the certificate identifies the peer."""
         return self._owner.configured.get(self._peer, self.address) if failures % 2 else self.address
 
     async def _use(self, sender: Sender) -> None:
@@ -331,8 +331,8 @@ class _Dialer:
 
 def _cause(error: Exception) -> object:
     if isinstance(error, ssl.SSLError) and error.reason == OTHER_CLUSTER_ALERT:
-        return "it belongs to another cluster than this server"
-    return "no answer in time" if isinstance(error, TimeoutError) else error
+        return "it belongs to another cluster"
+    return "the connection timed out" if isinstance(error, TimeoutError) else error
 
 
 def _is_address(peer: str, address: str) -> bool:

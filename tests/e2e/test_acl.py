@@ -119,7 +119,7 @@ def test_the_command_line_manages_policies_roles_and_tokens(cluster: Guarded) ->
     )
     assert "keys of a team" in cluster.lictor("acl", "policy", "list")
     assert 'key_prefix "team/"' in cluster.lictor("acl", "policy", "read", "-name", "team")
-    assert "'lots' is no access" in cluster.lictor(
+    assert "'lots' is not a valid access" in cluster.lictor(
         "acl", "policy", "create", "-name", "bad", "-rules", 'key "a" { policy = "lots" }', fails=True
     )
     cluster.lictor("acl", "role", "create", "-name", "devs", "-policy-name", "team", "-node-identity", "client-1:dc1")

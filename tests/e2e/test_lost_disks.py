@@ -135,7 +135,7 @@ async def test_the_only_disk_with_the_state_goes_on_with_it_once_an_operator_say
         shutil.copytree(tmp_path / "kept", data_dir)
         back = await running.start_server("server-1")
         await eventually(lambda: f"it belongs to cluster {old_id}, but this server" in caplog.text, 15)
-        await eventually(lambda: "it belongs to another cluster than this server" in caplog.text, 15)
+        await eventually(lambda: "it belongs to another cluster" in caplog.text, 15)
         assert back.replica.leader is None
 
 

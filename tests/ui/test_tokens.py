@@ -52,7 +52,7 @@ async def test_a_policy_a_role_and_a_token_are_made(node: Node, manager: Page) -
     rules, verdict = page.get_by_label("Rules", exact=True), page.get_by_role("region", name="Validation")
     await expect(verdict).to_contain_text("The server accepts these rules.")
     await rules.fill('service "web" { polcy = "read" }')
-    await expect(verdict).to_contain_text("there is no field 'polcy'")
+    await expect(verdict).to_contain_text("unknown field 'polcy'")
     await rules.fill('key_prefix "app/" { policy = "write" }')
     await page.get_by_role("button", name="Create").click()
     await expect(page.get_by_text("0 tokens and 0 roles")).to_be_visible()

@@ -54,7 +54,7 @@ async def test_it_is_checked(tmp_path: Path) -> None:
 async def test_a_kind_of_consuls_that_is_absent_is_refused_with_what_to_do_instead(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         status, text = await put(node, {"Kind": "exported-services", "Name": "default", "Services": []})
-        assert (status, "no exported-services entries here: Lictor has one datacenter" in text) == (400, True), text
+        assert (status, "exported-services entries are not supported: Lictor has one" in text) == (400, True), text
 
 
 async def test_it_is_guarded(tmp_path: Path) -> None:

@@ -39,7 +39,7 @@ def test_keys_are_taken_in_any_spelling() -> None:
         ({"Hosts": ["shop"]}, "not a fully qualified hostname"),
         ({"Hosts": ["https://shop.example/"]}, "not a fully qualified hostname"),
         ({"Hosts": [f"h{n}.example" for n in range(101)]}, "the maximum is 100"),
-        ({"TermsAgreed": False}, "terms that https://acme-v02.api.letsencrypt.org/directory names"),
+        ({"TermsAgreed": False}, "termsOfService in https://acme-v02.api.letsencrypt.org/directory"),
         ({"Directory": "http://ca.example/dir"}, "not an https:// URL"),
         ({"DirectoryCACert": "/etc/ca.pem"}, "not in PEM format"),
         ({"KeyType": "dsa"}, "is not one of ec256, ec384, rsa2048, rsa4096"),

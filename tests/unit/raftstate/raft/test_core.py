@@ -269,13 +269,13 @@ def test_reads_wait_for_the_leaders_own_entry_and_a_round_after_they_came() -> N
 def test_membership_changes_one_at_a_time() -> None:
     node = Lone()
     node.lead()
-    with pytest.raises(MembershipRefused, match="under way"):
+    with pytest.raises(MembershipRefused, match="in progress"):
         node.core.change_members(lambda members: members.without("c"), lambda _value, _error: None)
     node.core.receive("b", AppendReply(node.core.term, 0, True, node.core.last_index))
     with pytest.raises(MembershipRefused, match="one voter"):
         node.core.change_members(lambda members: members.without("b").without("c"), lambda _value, _error: None)
     node.core.change_members(lambda members: members.without("c"), lambda _value, _error: None)
-    with pytest.raises(MembershipRefused, match="under way"):
+    with pytest.raises(MembershipRefused, match="in progress"):
         node.core.change_members(lambda members: members.without("b"), lambda _value, _error: None)
 
 

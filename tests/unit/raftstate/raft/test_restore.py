@@ -122,7 +122,7 @@ async def test_a_backup_that_the_servers_could_not_read_changes_nothing(tmp_path
         assert cluster.failures.empty()
 
 
-@pytest.mark.parametrize("what", ["its format is 3", "it holds the table 'moods'"])
+@pytest.mark.parametrize("what", ["its format is 3", "it contains the table 'moods'"])
 async def test_a_backup_of_a_later_version_changes_nothing_and_says_what_it_takes(tmp_path: Path, what: str) -> None:
     chunks = list(far_machine(10).snapshot())
     if "format" in what:
@@ -277,7 +277,7 @@ async def test_a_backup_for_which_there_is_no_room_is_refused_with_what_to_do(
         leader = await cluster.leader()
         with monkeypatch.context() as patch:
             patch.setattr("tempfile.SpooledTemporaryFile", Full)
-            with pytest.raises(RaftError, match=r"No space left.*nothing was changed: make room there"):
+            with pytest.raises(RaftError, match=r"No space left.*nothing was changed: free up space there"):
                 await leader.restore_snapshot(pieces(as_backup(machine, machine.store.index)))
         await leader.restore_snapshot(pieces(as_backup(machine, machine.store.index)))
         assert kv(leader) == machine.store.kv.rows

@@ -128,7 +128,7 @@ async def test_bounds_are_kept(tmp_path: Path) -> None:
     )
     async with ReplicaCluster(tmp_path, 3, config=config) as cluster:
         leader = await cluster.leader()
-        with pytest.raises(CommandTooLarge, match="bound is 100"):
+        with pytest.raises(CommandTooLarge, match="limit is 100"):
             await leader.apply(b"x" * 101)
         cluster.wire.isolate(leader.id)
         stuck = [asyncio.ensure_future(leader.apply(command(f"r{n}", "k", "v"), 1)) for n in range(2)]
@@ -294,9 +294,7 @@ async def test_an_address_belongs_to_one_server(tmp_path: Path) -> None:
 async def test_a_server_that_does_not_come_is_named_with_what_to_do(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 1) as cluster:
         leader = await cluster.leader()
-        with pytest.raises(
-            NoQuorum, match=r"'server-9' is in the membership without a vote.*remove-peer -id server-9"
-        ):
+        with pytest.raises(NoQuorum, match=r"'server-9' was added without a vote.*remove-peer -id server-9"):
             await leader.membership.add("server-9", "server-9:8300", timeout_s=0.2)
         await leader.apply(command("r1", "k", "v"))  # it has no vote, so nobody waits for it
         await leader.membership.remove("server-9")
@@ -328,7 +326,7 @@ async def test_a_transfer_whose_target_loses_is_not_called_done(tmp_path: Path) 
         await turns_until(lambda: not leader.is_leader)
         cluster.wire.cut -= {(other, leader.id)}
         cluster.replicas[other]._running_core()._deadline += 60
-        with pytest.raises(TransferFailed, match="leads again"):
+        with pytest.raises(TransferFailed, match="is the leader again"):
             await moving
         cluster.wire.cut.clear()
 
@@ -355,7 +353,7 @@ async def test_a_failed_sync_stops_the_server(
             async with asyncio.timeout(PATIENCE_S):
                 failure = await cluster.failures.get()
         assert "disk" in str(failure)
-        with pytest.raises(RaftError, match="takes no part"):
+        with pytest.raises(RaftError, match="not participating"):
             await cluster.replicas[leader.id].apply(command("r2", "k", "v"))
         for replica in cluster.replicas.values():
             replica._journal.close()

@@ -162,7 +162,7 @@ def test_chunks_are_bounded() -> None:
     [
         (lambda chunks: chunks[:-1], "ends early"),
         (lambda chunks: [], "ends early"),
-        (lambda chunks: chunks[1:], "does not begin"),
+        (lambda chunks: chunks[1:], "no state snapshot header"),
         (lambda chunks: [*chunks[:1], *chunks[2:]], "rows are missing"),
         (lambda chunks: [*chunks, chunks[-1]], "follows its end"),
         (lambda chunks: [chunks[0], chunks[1][:-5]], "cannot be read"),

@@ -78,7 +78,7 @@ def _packed(**files: bytes) -> bytes:
     ("saved", "text"),
     [
         (_packed(meta_json=b"{}", state_bin=msgpack.packb({"LastIndex": 7}) + b"\x02" + msgpack.packb({"Key": "a"})),
-         "a snapshot of Consul's servers"),
+         "a Consul snapshot"),
         (_packed(other=b"1"), "unknown file 'other'"),
         (_packed(meta_json=b"{}", state_bin=msgpack.packb({"LastIndex": 7})), "fails its checksums"),
         (b"junk" * 1000, "neither a snapshot nor an archive"),

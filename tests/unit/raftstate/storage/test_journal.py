@@ -171,7 +171,7 @@ def test_failed_sync_ends_the_journal_for_good() -> None:
     assert pending is not None
     disk.fail_next_sync()
     syncs = disk.syncs
-    with pytest.raises(JournalFailed, match="this server stops"):
+    with pytest.raises(JournalFailed, match="this server is stopping"):
         pending.sync()
     assert log.durable_index == 3
     with pytest.raises(JournalFailed):

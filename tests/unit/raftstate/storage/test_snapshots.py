@@ -203,7 +203,7 @@ def test_every_damaged_byte_and_every_cut_is_found() -> None:
                 decode(whole[:offset] + bytes([whole[offset] ^ mask]) + whole[offset + 1 :])
         with pytest.raises(SnapshotDamaged):
             decode(whole[:offset])
-    with pytest.raises(SnapshotDamaged, match="bytes follow the end"):
+    with pytest.raises(SnapshotDamaged, match="data after the end"):
         decode(whole + b"\0")
     assert decode(whole) == [b"first chunk", b"second"]
 

@@ -196,7 +196,11 @@ async def test_bodies_as_go_writes_them(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("path", "body", "told"),
     [
-        ("policy", {"Name": "p", "Rules": 'key "a" { policy = "lots" }'}, "Rules: key \"a\": 'lots' is no access"),
+        (
+            "policy",
+            {"Name": "p", "Rules": 'key "a" { policy = "lots" }'},
+            "Rules: key \"a\": 'lots' is not a valid access",
+        ),
         ("policy", {"Name": "p", "Rules": "foo = 1"}, "Rules: 'foo' is not a resource"),
         ("policy", {"Rules": ""}, "no Name is set"),
         ("policy", {"Name": "a b"}, "Name 'a b' is invalid"),
