@@ -126,7 +126,7 @@ class CertificateOrders:
             return self._order(name, replace(form, challenge=challenge), entry.modify_index) if listeners else None
         if row.certificate and now - self._asked_at.get(name, 0.0) > ASK_RENEWAL_EVERY_S:
             self._asked_at[name] = now
-            return self._ask_renewal_time(name, form)
+            return self._poll_renewal_time(name, form)
         return None
 
     def _listeners(self, name: str) -> list[Listener]:
@@ -226,7 +226,7 @@ class CertificateOrders:
                 await self._write(SetAcmeCertificate(replace(self._row(name), problem=why)))
             await asyncio.sleep(POLL_S)
 
-    async def _ask_renewal_time(self, name: str, form: AcmeEntry) -> None:
+    async def _poll_renewal_time(self, name: str, form: AcmeEntry) -> None:
         """Bring a renewal forward if the CA suggests an earlier time."""
         from node.acme.directory import Directory
 

@@ -27,7 +27,7 @@ class Departures:
 
     @property
     def services(self) -> set[str]:
-        """The services whose instances must be followed."""
+        """The services whose instances must be watched."""
         return {endpoint.service for endpoint in self._left.values()}
 
     @property
@@ -50,7 +50,7 @@ class Departures:
             self._left[key] = endpoint
 
     def follow(self, routed_to: Instances, registered: Mapping[str, Instances]) -> None:
-        """Update with the instances that are routed to now, and the registered ones of each followed service."""
+        """Update with the instances that are routed to now, and the registered ones of each watched service."""
         before, self._routed_to = self._routed_to, routed_to
         departed = before.keys() - routed_to.keys() if before is not routed_to else set()
         left = self._left | {key: before[key] for key in sorted(departed)}

@@ -68,7 +68,7 @@ class GatewayCertificates:
         """The keys in the last response, by certificate."""
         self._pending: set[CertificateRef] = set()
         self._tasks = Tasks("gateway certificates")
-        self._asking = False
+        self._fetching = False
         self._retry_s = RETRY_MIN_S
 
     async def close(self) -> None:
@@ -131,7 +131,7 @@ class GatewayCertificates:
             self._ready[one] = (found,)
         else:
             self._keyless[one] = certificate
-            self._ask_for_keys()
+            self._start_fetch()
         return self._ready.get(one)
 
     def _key(self, one: CertificateRef, view: View, certificate: str) -> str:
@@ -161,9 +161,9 @@ class GatewayCertificates:
     def _forget(self, one: CertificateRef) -> None:
         self._ready.pop(one, None)
 
-    def _ask_for_keys(self) -> None:
-        if not self._asking:
-            self._asking = True
+    def _start_fetch(self) -> None:
+        if not self._fetching:
+            self._fetching = True
             self._tasks.spawn(self._fetch_keys())
 
     async def _fetch_keys(self) -> None:
@@ -179,7 +179,7 @@ class GatewayCertificates:
             self._changed()  # the keys that did arrive need not wait
             await asyncio.sleep(self._retry_s)
             self._retry_s = min(2 * self._retry_s, RETRY_MAX_S)
-        self._asking = False
+        self._fetching = False
         self._changed()
 
 

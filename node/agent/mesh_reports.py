@@ -62,7 +62,7 @@ class MeshReports:
         self._since = time.time()
         self._extra: asyncio.Task[None] | None = None
         self._watched = False
-        traffic.on_calls, traffic.on_failure = self._take, self._report_now
+        traffic.on_calls, traffic.on_failure = self._queue_calls, self._report_now
 
     async def run(self) -> None:
         """Report until cancelled."""
@@ -80,12 +80,12 @@ class MeshReports:
 
     async def _report(self) -> None:
         """Send a report and apply the response's instructions. Raises NodeError, msgspec.ValidationError."""
-        answer = await self._backend.operator(REPORT, {"report": to_msgpack(self.report())})
-        wanted = msgspec.convert(answer, Wanted)
+        response = await self._backend.operator(REPORT, {"report": to_msgpack(self.report())})
+        wanted = msgspec.convert(response, Wanted)
         self._watched = wanted.every_s < REPORT_EVERY_S
         self._traffic.watch(Watch(wanted.every_s, wanted.taps))
-        for trial in wanted.trials:
-            self._tasks.spawn(self._try(trial))
+        for request in wanted.trials:
+            self._tasks.spawn(self._probe(request))
 
     def _report_now(self) -> None:
         """Send an extra report if a user is watching. Its response is delayed too, so at most one is in flight."""
@@ -101,7 +101,7 @@ class MeshReports:
         """Probe other instances from an instance on this host, and return the results. Raises NodeError."""
         return await run_probes(self._backend, self._leaves, self._probes, request)
 
-    async def _try(self, request: TrialRequest) -> None:
+    async def _probe(self, request: TrialRequest) -> None:
         """Run the probes that `lictor why` requested, and report the results."""
         try:
             tried = await self.run_probes(request)
@@ -113,7 +113,7 @@ class MeshReports:
         """Cancel the probes in flight."""
         await self._tasks.close()
 
-    def _take(self, calls: Sequence[TappedCall]) -> None:
+    def _queue_calls(self, calls: Sequence[TappedCall]) -> None:
         self._calls.extend(calls)
         self._called.set()
 

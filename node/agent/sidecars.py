@@ -112,7 +112,7 @@ class SidecarFeed:
         self._shortener = Shortener()
         self._shares: tuple[LimitShare, ...] = ()
         """The sidecar's shares of shared rate limits."""
-        self._trials: list[ProbeRequest] = []
+        self._probe_requests: list[ProbeRequest] = []
         """Probe requests that have yet to be sent to the sidecar."""
         self._wake = asyncio.Event()
         self._closed = False
@@ -213,9 +213,9 @@ class SidecarFeed:
             self._shares = shares
             self._wake.set()
 
-    def ask(self, trial: ProbeRequest) -> None:
+    def request_probes(self, request: ProbeRequest) -> None:
         """Ask the sidecar to run probes."""
-        self._trials.append(trial)
+        self._probe_requests.append(request)
         self._wake.set()
 
     def close(self, *, deregistered: bool = False) -> None:
@@ -306,8 +306,8 @@ class SidecarFeed:
                     self._sent.update(changed)
                     yield self._shortener.shorten(self._update(changed), self.accepts)
                     continue
-                if self._trials:
-                    trials, self._trials = tuple(self._trials), []
+                if self._probe_requests:
+                    trials, self._probe_requests = tuple(self._probe_requests), []
                     yield self._update({"trials": trials})
                     continue
                 pause_s = self._options.heartbeat_s

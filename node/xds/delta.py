@@ -25,7 +25,7 @@ class Push:
 NAMES_MAX = 10_000
 """Names that one subscriber may subscribe to or report, for one type."""
 TYPES_MAX = 32
-ANEW = ""
+RESEND = ""
 """Version that matches no resource."""
 PENDING_MAX = 1024
 """Maximum unacknowledged responses. Beyond it, the oldest are forgotten."""
@@ -117,7 +117,7 @@ class Subscriber:
         if (one := self._types.get(type_url)) is not None:
             for name in names:
                 if name in one.sent:
-                    one.sent[name] = ANEW  # the subscriber may have it, so a removal must still be sent
+                    one.sent[name] = RESEND  # the subscriber may have it, so a removal must still be sent
 
     def has(self, type_url: str, name: str) -> bool:
         """Whether the subscriber has ACKed or NACKed a resource."""

@@ -47,17 +47,17 @@ class Checks:
         """Connections with no new request since their held one failed: Envoy may not have acted yet."""
         self._acknowledged: dict[str, set[str]] = {}
         self._changed: dict[str, Callable[[], None]] = {}
-        self._unasked: dict[str, set[str]] = {}
+        self._unchecked: dict[str, set[str]] = {}
         self._log = LimitedLog(log)
 
     def follow(self, envoy: str, changed: Callable[[], None]) -> None:
-        """Call ``changed`` when :meth:`acknowledged` grows, and when :meth:`unasked` becomes empty."""
+        """Call ``changed`` when :meth:`acknowledged` grows, and when :meth:`unchecked` becomes empty."""
         self._changed[envoy] = changed
 
     def forget(self, envoy: str) -> None:
         """Forget an Envoy's instances: its stream has ended."""
         self.withdraw(envoy, ())
-        for table in (self._withdrawn, self._acknowledged, self._changed, self._unasked):
+        for table in (self._withdrawn, self._acknowledged, self._changed, self._unchecked):
             table.pop(envoy, None)
 
     def withdraw(self, envoy: str, labels: Collection[str]) -> None:
@@ -80,19 +80,19 @@ class Checks:
 
     def expect(self, envoy: str, labels: Collection[str]) -> None:
         """Wait for the first checks of these instances."""
-        self._unasked[envoy] = self._unasked.get(envoy, set()) | set(labels)
+        self._unchecked[envoy] = self._unchecked.get(envoy, set()) | set(labels)
 
-    def unasked(self, envoy: str) -> set[str]:
+    def unchecked(self, envoy: str) -> set[str]:
         """Return the expected instances that have not been checked yet."""
-        return self._unasked.get(envoy, set())
+        return self._unchecked.get(envoy, set())
 
     def fails(self, name: Name, connection: CheckConnection) -> bool:
         """Record a check that is about to get its response, and return whether it fails."""
         envoy, one = name
-        unasked = self._unasked.get(envoy, set())
-        if one in unasked:
-            unasked.discard(one)
-            if not unasked and (changed := self._changed.get(envoy)) is not None:
+        unchecked = self._unchecked.get(envoy, set())
+        if one in unchecked:
+            unchecked.discard(one)
+            if not unchecked and (changed := self._changed.get(envoy)) is not None:
                 changed()
         if one not in self._withdrawn.get(envoy, ()):
             return False

@@ -283,13 +283,13 @@ class Session:
         sent = self._subscriber.was_sent(types.CLUSTER)
         self._ready &= clusters
         awaited = {}
-        unasked = self._checks.unasked(self._sidecar_id)
+        unchecked = self._checks.unchecked(self._sidecar_id)
         for name in (clusters & sent) - self._ready:
             if name not in self._awaited and upstream_of(name) in self._withdrawn_endpoints.checked:
                 self._checks.expect(self._sidecar_id, self._withdrawn_endpoints.labels_of(name))
-                unasked = self._checks.unasked(self._sidecar_id)
+                unchecked = self._checks.unchecked(self._sidecar_id)
             since = self._awaited.get(name, now)
-            made = self._subscriber.has(types.ENDPOINTS, name) and unasked.isdisjoint(
+            made = self._subscriber.has(types.ENDPOINTS, name) and unchecked.isdisjoint(
                 self._withdrawn_endpoints.labels_of(name)
             )
             if made or now - since >= READY_S:
@@ -298,7 +298,7 @@ class Session:
                 awaited[name] = since
         self._awaited = awaited
         if not awaited:
-            unasked.clear()  # an instance may have been removed before its first check
+            unchecked.clear()  # an instance may have been removed before its first check
         return {upstream_of(name) for name in awaited}
 
     def closed(self) -> list[Any]:

@@ -44,7 +44,7 @@ def certificate_of(view: View) -> str:
 
 
 class SavedView:
-    """Follows a view and keeps its file current. ``restored``: the file that the agent found when it started."""
+    """Watches a view and keeps its file current. ``restored``: the file that the agent found when it started."""
 
     def __init__(
         self, views: Views, files: CacheFiles, name: str, params: Mapping[str, Any], restored: ViewFile | None = None
@@ -96,12 +96,12 @@ class SavedView:
             self._files.put(FOLDER, self.id, self._content)
 
     def close(self) -> None:
-        """Stop following the view. The file stays."""
+        """Stop watching the view. The file stays."""
         self._stop_listening()
         self._views.release(self.live)
 
     def remove(self) -> None:
-        """Stop following the view, and remove the file."""
+        """Stop watching the view, and remove the file."""
         self.close()
         self._files.put(FOLDER, self.id, None)
 

@@ -1,6 +1,6 @@
 """The views that each sidecar's configuration is built from, cached on disk.
 
-They are followed and saved for as long as the sidecar is registered, whether it runs or not, so the files are as
+They are watched and saved for as long as the sidecar is registered, whether it runs or not, so the files are as
 current as the agent is. They are read only for a sidecar that starts while the restarted agent has reached no server.
 A running sidecar keeps its own configuration, and DNS and the HTTP API never answer from the files.
 """
@@ -74,7 +74,7 @@ class SidecarCache:
         return sidecar_id in self._sidecars
 
     async def start(self) -> None:
-        """Read the files, and follow their views."""
+        """Read the files, and watch their views."""
         sidecars = await asyncio.to_thread(self._files.load, FOLDER, SidecarFile)
         self._sidecars = {one.id: _Sidecar(one) for one in sidecars}
         users = Counter(view_id for one in sidecars for view_id in one.views)
@@ -91,7 +91,7 @@ class SidecarCache:
         self._tasks.spawn(self._sweep())
 
     async def stop(self) -> None:
-        """Stop following the views. The files stay."""
+        """Stop watching the views. The files stay."""
         self._stopped = True
         await self._tasks.close()
         for saved in self._saved.values():
@@ -129,7 +129,7 @@ class SidecarCache:
             self._saved.pop(view_id).remove()
 
     def keep(self, file: SidecarFile) -> None:
-        """Keep these views for a sidecar, in place of those kept so far. All of them are in use."""
+        """Keep these views for a sidecar, replacing those kept so far. All of them are in use."""
         known = self._sidecars.get(file.id)
         if known is None or known.file == file:
             return

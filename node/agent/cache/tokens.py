@@ -60,7 +60,7 @@ class SidecarTokens:
     def watch(
         self, access: AccessControl, sidecar_id: str, secret: str, bearer: Bearer, needs: tuple[Need, ...]
     ) -> None:
-        """Watch the token of a stream that has opened, in place of the sidecar's previous one."""
+        """Watch the token of a stream that has opened, replacing the sidecar's previous one."""
         hashed = access.hash_for(secret)
         grants = self._saved_grants(hashed)
         self._begin(access, TokenFile(sidecar_id, hashed, bearer.accessor_id, needs, not secret, grants))

@@ -25,7 +25,7 @@ class ConnectedSidecar:
     service: str
     requested: ServiceDefinition
     """The registration as the sidecar sent it, without what it inherits from its instance."""
-    answered_at: float
+    acked_at: float
     """Loop time of the last acknowledgement."""
     silent: bool = False
     draining: bool = False

@@ -62,24 +62,24 @@ class StreamHealth:
         self._set_check(stream_check(sidecar_id), CRITICAL, f"the sidecar gets no configuration: {error}")
         self._publish(sidecar_id)
 
-    def take(self, sidecar: ConnectedSidecar, answer: SidecarAck) -> None:
+    def record_ack(self, sidecar: ConnectedSidecar, ack: SidecarAck) -> None:
         """Update the check from an acknowledgement."""
         if sidecar.silent:
             sidecar.silent = False
             log.info("sidecar %s is responding again", sidecar.id)
             self.report_unapplied(sidecar.id, sidecar.trouble)
-        if answer.traffic is not None and answer.traffic.mode != sidecar.mode:
-            sidecar.mode = answer.traffic.mode
+        if ack.traffic is not None and ack.traffic.mode != sidecar.mode:
+            sidecar.mode = ack.traffic.mode
             self._set(sidecar.id, PASSING, _healthy_output(sidecar))
             self._publish(sidecar.id)
-        trouble = answer.trouble
+        trouble = ack.trouble
         if sidecar.feed.is_older and (text := sidecar.feed.unsupported_configuration):
             trouble = f"{text}, because this sidecar runs an older release; restart it"
         if trouble != sidecar.trouble:
             sidecar.trouble = trouble
             self.report_unapplied(sidecar.id, trouble)
             self._publish(sidecar.id)
-        if answer.draining:
+        if ack.draining:
             sidecar.draining = True
             self._set(sidecar.id, CRITICAL, "the sidecar is shutting down and accepts no new calls")
 
@@ -95,14 +95,14 @@ class StreamHealth:
         loop = asyncio.get_running_loop()
         allowed_s = self._options.sidecar_silence_s
         pause_s = allowed_s / SILENCE_CHECKS
-        sidecar.answered_at = checked_at = loop.time()
+        sidecar.acked_at = checked_at = loop.time()
         while True:
             await asyncio.sleep(pause_s)
             now = loop.time()
             # If this process was stopped or starved, acknowledgements may be waiting unread.
-            sidecar.answered_at += max(0.0, now - checked_at - 2 * pause_s)
+            sidecar.acked_at += max(0.0, now - checked_at - 2 * pause_s)
             checked_at = now
-            silent_s = now - sidecar.answered_at
+            silent_s = now - sidecar.acked_at
             if not sidecar.silent and silent_s > allowed_s:
                 sidecar.silent = True
                 log.warning("sidecar %s (%s) has not responded for %.0f s", sidecar.id, sidecar.holder, silent_s)

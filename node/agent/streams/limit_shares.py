@@ -28,10 +28,10 @@ class LimitShares:
     def __init__(self, connected: Connected) -> None:
         self._connected = connected
 
-    def take(self, sidecar: ConnectedSidecar, answer: SidecarAck) -> None:
+    def record_ack(self, sidecar: ConnectedSidecar, ack: SidecarAck) -> None:
         """Add up the demand in an acknowledgement."""
-        if answer.demands:
-            sidecar.demands = joined_demands(sidecar.demands, answer.demands)
+        if ack.demands:
+            sidecar.demands = joined_demands(sidecar.demands, ack.demands)
 
     async def run(self, backend: Backend, node: str) -> None:
         """Share the limits until cancelled."""
@@ -39,15 +39,15 @@ class LimitShares:
             pause_s = EVERY_S
             if demands := self._collect():
                 try:
-                    answer = await ask(backend, ShareLimits(node, demands))
+                    response = await ask(backend, ShareLimits(node, demands))
                 except (BadRequest, Refused) as error:
                     log.debug("agent: the servers do not support shared rate limits: %s", error)
                     pause_s = UNKNOWN_RETRY_S
                 except NodeError as error:
                     log.debug("agent: cannot update shared rate limits, keeping the last shares: %s", error)
                 else:
-                    self._distribute(msgspec.convert(answer["shares"], Shares))
-                    pause_s = answer["every_s"]
+                    self._distribute(msgspec.convert(response["shares"], Shares))
+                    pause_s = response["every_s"]
             await asyncio.sleep(pause_s)
 
     def _collect(self) -> dict[str, ProxyDemands]:

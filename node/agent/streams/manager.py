@@ -137,19 +137,19 @@ class SidecarStreams:
             if service_id in (one.id, one.instance) and one.holder.pid != pid:
                 raise StreamHeld(f"{service_id} stays registered: another sidecar has taken over ({one.holder})")
 
-    def answered(self, sidecar_id: str, pid: str, answer: SidecarAck = SidecarAck()) -> bool:  # noqa: B008 - frozen
+    def answered(self, sidecar_id: str, pid: str, ack: SidecarAck = SidecarAck()) -> bool:  # noqa: B008 - frozen
         """Process a sidecar's acknowledgement. Return whether it came from the process that holds the stream."""
         sidecar = self._connected.get(sidecar_id)
         if sidecar is None or sidecar.holder.pid != pid:
             return False
-        sidecar.answered_at = asyncio.get_running_loop().time()
-        sidecar.applied = answer.version or sidecar.applied
-        sidecar.feed.remember(answer.left)
-        sidecar.feed.miss_keys(answer.unknown_keys)
-        self.probes.take(answer)
-        self.limit_shares.take(sidecar, answer)
-        self.traffic.take(sidecar, answer)
-        self.health.take(sidecar, answer)
+        sidecar.acked_at = asyncio.get_running_loop().time()
+        sidecar.applied = ack.version or sidecar.applied
+        sidecar.feed.remember(ack.left)
+        sidecar.feed.miss_keys(ack.unknown_keys)
+        self.probes.record_ack(ack)
+        self.limit_shares.record_ack(sidecar, ack)
+        self.traffic.record_ack(sidecar, ack)
+        self.health.record_ack(sidecar, ack)
         return True
 
     def follow(self, sidecar_id: str) -> None:

@@ -26,21 +26,21 @@ class SidecarProbes:
         sidecar = of_instance(self._connected, instance)
         if sidecar is None or sidecar.feed.watch is None:
             return None
-        trial = ProbeRequest(uuid.uuid4().hex, tuple(callees))
+        request = ProbeRequest(uuid.uuid4().hex, tuple(callees))
         result: asyncio.Future[tuple[ProbeResult, ...]] = asyncio.get_running_loop().create_future()
-        self._pending[trial.id] = result
-        sidecar.feed.ask(trial)
+        self._pending[request.id] = result
+        sidecar.feed.request_probes(request)
         try:
             async with asyncio.timeout(PROBE_WAIT_S):
                 return await result
         except TimeoutError:
             return None
         finally:
-            del self._pending[trial.id]
+            del self._pending[request.id]
 
-    def take(self, answer: SidecarAck) -> None:
+    def record_ack(self, ack: SidecarAck) -> None:
         """Deliver the results in an acknowledgement."""
-        for outcome in answer.tried:
+        for outcome in ack.tried:
             result = self._pending.get(outcome.id)
             if result is not None and not result.done():
                 result.set_result(outcome.tried)

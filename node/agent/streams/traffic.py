@@ -47,17 +47,17 @@ class TrafficReports:
                     self.subscribe(sidecar)
                     sidecar.feed.refresh()
 
-    def take(self, sidecar: ConnectedSidecar, answer: SidecarAck) -> None:
+    def record_ack(self, sidecar: ConnectedSidecar, ack: SidecarAck) -> None:
         """Record the report in an acknowledgement."""
-        if answer.calls:
-            self.on_calls(answer.calls)
-        sidecar.copied, sidecar.outside = answer.copied, answer.outside
-        if answer.traffic is None:
+        if ack.calls:
+            self.on_calls(ack.calls)
+        sidecar.copied, sidecar.outside = ack.copied, ack.outside
+        if ack.traffic is None:
             return
-        sidecar.left_out = answer.traffic.left_out
-        if self.ledger.take(sidecar.id, sidecar.service, answer.traffic, sidecar.answered_at):
+        sidecar.left_out = ack.traffic.left_out
+        if self.ledger.take(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at):
             self.on_failure()
-        if answer.traffic.whole:
+        if ack.traffic.whole:
             self._complete.add(sidecar.id)
         else:
             self._complete.discard(sidecar.id)
