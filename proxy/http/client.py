@@ -45,7 +45,8 @@ class Client:
         """The IP address that the connection came from; empty if unknown."""
         if self._address is None:
             peer = self.peer
-            self._address = plain_address(peer[0]) if peer is not None else ""
+            address = peer[0] if peer is not None else ""
+            self._address = plain_address(address) if ":" in address else address  # IPv4 is normalized already
         return self._address
 
     @property

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import Any
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.errors import StreamClosed
@@ -17,13 +18,12 @@ CONNECTIONS_MAX = 20_000
 """Connections of the app to one upstream. The configuration limits connections to instances, and requests."""
 
 
+def _ignore_abort(error: Exception | None) -> None:
+    """Nothing is left to release of a connection that sent no request."""
+
+
 class HttpAppConnection(SocketChannel):
     """A connection of our app. Its requests choose their instances one by one."""
-
-    __slots__ = ("_connections", "_serve_http", "_served", "_stats", "_takes_http2", "_telemetry")
-
-    instance = None
-    """The connection itself has no instance."""
 
     def __init__(
         self,
@@ -34,6 +34,7 @@ class HttpAppConnection(SocketChannel):
     ) -> None:
         """``serve_http`` serves a connection's requests, by HTTP/2 or HTTP/1.1; the channel gets its peer."""
         super().__init__()
+        self.on_close: Callable[[HttpAppConnection], None] | None = None
         self._telemetry = telemetry
         self._connections = connections
         self._serve_http = serve_http
@@ -41,13 +42,13 @@ class HttpAppConnection(SocketChannel):
         self._stats = telemetry.stats
         self._served: DownstreamConnection | None = None
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+    def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
         self._stats.total += 1
         self._stats.active += 1
         self._connections.add(self)
         if self._takes_http2:
-            ProtocolDetector(self, self._serve, lambda error: None)
+            ProtocolDetector(self, self._serve, _ignore_abort)
         else:
             self._serve(False)
         if len(self._connections) > CONNECTIONS_MAX:
@@ -66,6 +67,13 @@ class HttpAppConnection(SocketChannel):
         self._stats.bytes_out += self.sent
         self._connections.discard(self)
         self._served = None  # the two refer to each other
+        if self.on_close is not None:
+            self.on_close(self)
+
+    @property
+    def instance(self) -> None:
+        """The connection itself has no instance."""
+        return None
 
     @property
     def served(self) -> DownstreamConnection | None:

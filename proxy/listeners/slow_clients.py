@@ -3,9 +3,9 @@ is short, the client with the most waiting connections loses them."""
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Callable
-from typing import NamedTuple
+from itertools import takewhile
 
 from proxy.channels.peername import source_address
 from proxy.limits.fair_shares import client_of
@@ -20,44 +20,40 @@ PATIENCE_S = 5.0
 """How long a request may wait for its client while memory is short."""
 
 
-class _Watched(NamedTuple):
-    due: float
-    connection: HttpAppConnection
-    moved: int
-    """What the client had sent and taken by the last look."""
-
-
 class SlowClients:
     """The connections to one listener, each looked at once in a while."""
 
     def __init__(self, upstream: Upstream, refused: Callable[[str], None]) -> None:
         """``refused`` is called with the reason for each connection that ends."""
         self._upstream, self._refused = upstream, refused
-        self._silent: deque[_Watched] = deque()
-        """Connections with the time by which their first request must have begun, the earliest first."""
-        self._watched: deque[_Watched] = deque()
-        """Those that have begun, with the time of the next look."""
+        self._silent: dict[HttpAppConnection, float] = {}
+        """New connections, with the time by which their first request must have begun; the earliest first."""
+        self._watched: dict[HttpAppConnection, tuple[float, int]] = {}
+        """The others, with the time of the next check and the bytes that they had moved by the last one."""
 
     def add(self, connection: HttpAppConnection, now: float) -> None:
         """Watch a new connection until it ends."""
-        self._silent.append(_Watched(now + ingress_upstream.HEAD_TIMEOUT_S, connection, 0))
+        self._silent[connection] = now + ingress_upstream.HEAD_TIMEOUT_S
+        connection.on_close = self._forget
+
+    def _forget(self, connection: HttpAppConnection) -> None:
+        """Release a closed connection at once: it holds its TLS state and buffers."""
+        self._silent.pop(connection, None)
+        self._watched.pop(connection, None)
 
     def tick(self, now: float) -> None:
         """End connections that are too slow. Called every second."""
-        while self._silent and self._silent[0].due <= now:
-            connection = self._silent.popleft().connection
+        for connection, _ in list(takewhile(lambda each: each[1] <= now, self._silent.items())):
+            self._forget(connection)
             if connection not in self._upstream.connections:
-                continue
+                continue  # its handshake failed
             if connection.served is None:
                 connection.cut("it asked nothing")
             else:
                 self._watch_on(connection, now)
-        while self._watched and self._watched[0].due <= now:
-            _, connection, before = self._watched.popleft()
-            if connection not in self._upstream.connections:
-                continue
-            moved = _moved(connection)
-            if _waits_since(connection, now - PACE_S) and moved - before < PACE_BYTES:
+        for connection, (_, before) in list(takewhile(lambda each: each[1][0] <= now, self._watched.items())):
+            self._forget(connection)
+            if _waits_since(connection, now - PACE_S) and _moved(connection) - before < PACE_BYTES:
                 self._refused("slow-client")
                 connection.cut("its client is too slow")
             else:
@@ -67,7 +63,7 @@ class SlowClients:
             self._free(now)
 
     def _watch_on(self, connection: HttpAppConnection, now: float) -> None:
-        self._watched.append(_Watched(now + PACE_S, connection, _moved(connection)))
+        self._watched[connection] = (now + PACE_S, _moved(connection))
 
     def _free(self, now: float) -> None:
         """End the waiting connections of the client that has the most of them."""

@@ -39,6 +39,7 @@ class TlsTransport(TransportProtocol):
         "_done",
         "_encrypt",
         "_encrypted",
+        "_handshake_step",
         "_incoming",
         "_missing",
         "_object",
@@ -50,6 +51,7 @@ class TlsTransport(TransportProtocol):
         "_plain",
         "_protocol",
         "_put",
+        "_server",
         "_shaking",
         "_wrote_eof",
     )  # fmt: skip
@@ -80,10 +82,12 @@ class TlsTransport(TransportProtocol):
         # SSLObject's methods are Python functions around these, and would cost as much as a small record.
         inner: Any = getattr(self._object, "_sslobj", self._object)
         self._decrypt, self._encrypt = inner.read, inner.write
+        self._handshake_step = inner.do_handshake
         self._encrypted = self._outgoing.read
         self._put = self._incoming.write
         self._protocol = protocol
         self._plain = TcpTransport(poller, self, READ_BYTES)
+        self._server = server
         self._shaking = True
         """Whether the handshake is under way."""
         self._on_shaken, self._on_hello = on_shaken, on_hello
@@ -128,7 +132,7 @@ class TlsTransport(TransportProtocol):
         if not self._shaking:
             return
         try:
-            self._object.do_handshake()
+            self._handshake_step()
         except ssl.SSLWantReadError:
             self._send()
             return
@@ -165,7 +169,8 @@ class TlsTransport(TransportProtocol):
     # TransportProtocol: called by the TCP connection
 
     def connection_made(self, transport: Any) -> None:
-        self._shake()
+        if not self._server:  # a server has nothing to do before the ClientHello
+            self._shake()
 
     def data_received(self, data: bytes) -> None:
         if self._closing or self._peer_ended:

@@ -16,7 +16,7 @@ from typing import Any, Final
 from h2.errors import ErrorCodes
 from hpack.table import HeaderTable
 from librt.strings import BytesWriter
-from mypy_extensions import i64
+from mypy_extensions import i64, u8
 
 from proxy.http.h2.errors import StreamError, compression_error, malformed
 from proxy.http.h2.fields import (
@@ -355,10 +355,7 @@ class Encoder:
             index = self._index(inserted) if inserted >= 0 else _STATIC_FIELDS.get(field, 0)
             never = is_never_indexed(field)
             if index and not never:
-                if index < 0x7F:
-                    out.append(0x80 | index)
-                else:
-                    _put_integer(out, index, 0x7F, 0x80)
+                _put_integer(out, index, 0x7F, 0x80)
             else:
                 self._put_literal(out, field, never)
         return out.getvalue()
@@ -434,11 +431,11 @@ class Encoder:
 def _put_integer(out: BytesWriter, number: i64, mask: i64, flags: i64) -> None:
     """Append an integer with the prefix ``mask``; ``flags`` are the other bits of its first octet."""
     if number < mask:
-        out.append(flags | number)
+        out.append(u8(flags | number))
         return
-    out.append(flags | mask)
+    out.append(u8(flags | mask))
     number -= mask
     while number >= 0x80:
-        out.append((number & 0x7F) | 0x80)
+        out.append(u8((number & 0x7F) | 0x80))
         number >>= 7
-    out.append(number)
+    out.append(u8(number))

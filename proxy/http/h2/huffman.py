@@ -11,7 +11,7 @@ from typing import Final
 
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from librt.strings import BytesWriter, read_i32_be
-from mypy_extensions import i64
+from mypy_extensions import i64, u8
 
 from proxy.http.h2.errors import compression_error
 
@@ -62,7 +62,7 @@ def unhuffman(data: bytes) -> bytes:
             if symbol == _END_OF_STRING:
                 raise compression_error("a Huffman string contains the EOS symbol, or too much padding")
             length = _LENGTHS[symbol]
-        out.append(symbol)
+        out.append(u8(symbol))
         buffered -= length
         left -= length
     if left < 0:

@@ -1,0 +1,42 @@
+"""Detects HTTP/2 clients that cause work without making use of it. Performs no I/O."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from proxy.http.h2.core import Http2Core
+from proxy.http.options import HttpOptions
+
+IDLE_FRAMES_S: Final = 10.0
+"""The period to which ``HttpOptions.idle_frames_max`` applies."""
+IDLE_FRAMES_SHARE: Final = 10
+"""Idle frames allowed for each frame with headers or data. Clients that measure their link send a PING for each."""
+
+
+class FloodGuard:
+    """Counts one client's streams, resets and idle frames."""
+
+    def __init__(self, options: HttpOptions, now: float) -> None:
+        self._idle_frames_max = options.idle_frames_max
+        self._resets_max = options.resets_max
+        self._opened = self._resets = 0
+        self._counting_since = now
+
+    def stream_opened(self) -> None:
+        """Count a request."""
+        self._opened += 1
+
+    def reset_is_excessive(self) -> bool:
+        """Count a stream that was reset or malformed; return whether most end that way (CVE-2023-44487)."""
+        self._resets += 1
+        return self._resets > self._resets_max and self._resets * 2 > self._opened
+
+    def idle_frames_are_excessive(self, core: Http2Core, now: float) -> bool:
+        """Whether the client sends mostly frames without headers or data, and many of them."""
+        if not 0 < self._idle_frames_max < core.idle_frames:
+            return False
+        if now - self._counting_since < IDLE_FRAMES_S and core.idle_frames > IDLE_FRAMES_SHARE * core.used_frames:
+            return True
+        core.idle_frames = core.used_frames = 0
+        self._counting_since = now
+        return False
