@@ -1,2 +1,5 @@
-"""The data plane. A *sidecar* stands beside one service instance, accepts plain connections on its
-*upstream listeners* and mutual TLS on its *public listener*, and is fed by one stream of configuration."""
+"""The data plane: sidecars, ingress gateways and terminating gateways.
+
+A sidecar runs next to one service instance. It accepts plaintext connections from the app on its local listeners and
+mTLS connections on its mesh listener. Every proxy is driven by one configuration stream.
+"""

@@ -1,14 +1,14 @@
-"""Errors of the sidecar. Each text says what happened and, where the user can act, what to do next."""
+"""Proxy errors. Each message states what happened and, if the user can act on it, what to do."""
 
 from __future__ import annotations
 
 
 class ProxyError(Exception):
-    """Root of all errors that the ``proxy`` package raises on purpose."""
+    """Base class of all errors that the ``proxy`` package raises deliberately."""
 
 
 class BadConfiguration(ProxyError):
-    """An option or a section of the configuration stream cannot be used; the text names it."""
+    """An option or a section of the configuration stream is invalid; the message names it."""
 
 
 class PortUnavailable(ProxyError):
@@ -19,7 +19,7 @@ _OURS = frozenset(("app-down", "closed", "no-descriptors", "not-ready", "too-man
 
 
 class BadCertificate(ProxyError):
-    """A peer's certificate proves no acceptable identity. ``cause`` is a short label for metrics."""
+    """A peer's certificate does not prove an acceptable identity. ``cause`` is a short label for metrics."""
 
     def __init__(self, cause: str, text: str) -> None:
         super().__init__(text)
@@ -35,12 +35,12 @@ class ConnectFailed(ProxyError):
 
     @property
     def ours(self) -> bool:
-        """Whether this sidecar is the cause, so that another peer would not help."""
+        """Whether the cause is local, so that trying another peer would not help."""
         return self.cause in _OURS
 
 
 class MuxError(ProxyError):
-    """The peer violated the multiplexing protocol, as the text says; the session ends."""
+    """The peer violated the multiplexing protocol, which ends the session."""
 
 
 class StreamClosed(ProxyError):
@@ -48,7 +48,7 @@ class StreamClosed(ProxyError):
 
 
 class StreamRefused(ProxyError):
-    """The destination's sidecar did not admit the stream; nothing sent on it has reached the app."""
+    """The destination's sidecar rejected the stream; none of its data has reached the app."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)

@@ -18,20 +18,20 @@ from raftstate.model.plan import HTTP_PROTOCOLS
 log = logging.getLogger("lictor.proxy.inbound")
 
 DECISIONS_MAX: Final = 10_000
-"""Cached decisions; instances come and go while a policy may hold for weeks."""
+"""Size of the decision cache. Instances come and go, while a policy may stay unchanged for weeks."""
 _UNKNOWN: Final = Decision(False, None, "intentions are not known yet")
 _DEREGISTERED: Final = Decision(False, None, "the instance was deregistered")
 
 
 class Authorizer:
-    """Decides by the current intentions, and records the decisions that operators ask about."""
+    """Authorizes calls against the current intentions, and records denials for diagnostics."""
 
     def __init__(self, config: Configuration, callers: Callers, metrics: Metrics) -> None:
         self._config = config
         self._callers = callers
         self._metrics = metrics
         self._decisions: dict[tuple[str, str], Decision] = {}
-        """By source service and instance, which is all that they depend on: certificates are renewed often."""
+        """Keyed by source service and instance rather than by certificate, because certificates are renewed often."""
         self._policy_version = -1
         self._records_requests = False
         self._any_request = False
@@ -39,7 +39,7 @@ class Authorizer:
 
     @property
     def audits(self) -> bool:
-        """Whether calls that the policy denies are let through."""
+        """Whether audit mode is on, which allows calls that the policy denies."""
         config = self._config
         return config.mode == AUDIT and config.policy is not None and config.registered
 
@@ -68,15 +68,17 @@ class Authorizer:
         return decision
 
     def needs_http(self, decision: Decision) -> bool:
-        """Whether a connection is served as HTTP: the app speaks it, its requests are authorized one by one, or claim
-        headers must be removed from them."""
+        """Whether a connection must be served as HTTP.
+
+        That is so if the app speaks HTTP, its requests are authorized individually, or claim headers must be removed.
+        """
         me = self._config.self
         if decision.permissions or self._config.claim_headers:
             return True
         return me is not None and me.protocol in HTTP_PROTOCOLS
 
     def authorize_request(self, identity: Identity, request: Request) -> Decision:
-        """Decide on one HTTP request."""
+        """Authorize one HTTP request."""
         policy, me = self._config.policy, self._config.self
         if policy is None or me is None:
             return _UNKNOWN
@@ -89,14 +91,14 @@ class Authorizer:
             if audits:
                 if not decision.allowed:
                     self.audit(identity, decision, request)
-                # Without permissions, the request is forwarded as it came.
+                # Without permissions, the request is forwarded unchanged.
                 return Decision(True, decision.intention, decision.reason, edit=decision.edit)
         if not decision.allowed:
             self._callers.refused_request(identity.service, decision, request, time.time())
         return decision
 
     def audit(self, identity: Identity, decision: Decision, request: Request | None = None) -> None:
-        """Count and log a call that is let through although the policy denies it. ``request`` is None for TCP."""
+        """Count and log a call that only audit mode allows. ``request`` is None for TCP."""
         me = self._config.self
         text = self._callers.audited(identity.service, me.service if me else "", decision, request, time.time())
         self._metrics.count("lictor_audited_total", direction="inbound", source=identity.service)

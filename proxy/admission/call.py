@@ -1,4 +1,4 @@
-"""One call to the local app: a mux stream, or the TLS connection of another kind of peer, joined with the app.
+"""One call to the local app: a mux stream, or a TLS connection from a non-Lictor peer, joined to the app.
 
 :mod:`proxy.admission.calls` decides whether it is admitted, and for how long.
 """
@@ -22,16 +22,18 @@ from raftstate.model.identity import Identity
 
 
 class LiveCalls:
-    """Calls that have not ended."""
+    """The active calls."""
 
     def __init__(self) -> None:
         self.all: set[Call] = set()
         self.connecting: dict[Call, float] = {}
-        """Deadlines for the app to accept the connection, the earliest first. One timer serves all of them: one for
-        each call would cost more than the rest of its admission."""
+        """Connect deadlines, earliest first.
+
+        They share one timer, because a timer per call would cost more than the rest of its admission.
+        """
 
     def tick(self, now: float) -> None:
-        """End calls whose app did not accept in time. Called every second."""
+        """Reject the calls whose connect timeout has expired. Called every second."""
         while self.connecting:
             call, deadline = next(iter(self.connecting.items()))
             if deadline > now:
@@ -66,21 +68,21 @@ class Call:
         """Whether the call is served as HTTP."""
         self.stats: PairStats = service.traffic.connections_of(identity)
         self._connecting: AppChannel | None = None
-        """The connection that the call waits for."""
+        """The connection attempt in progress."""
         self.started = monotonic() if service.traffic.observer is not None else 0.0
         live.all.add(self)
         self.stats.total += 1
         self.stats.active += 1
 
     def start(self) -> None:
-        """Connect to the app, to relay or to serve as HTTP."""
+        """Connect to the app, then relay the call or serve it as HTTP."""
         service = self._service
         self.http = service.authorizer.needs_http(self.decision)
         app = self._connecting = AppChannel(self.stats, service.apps, self)
         if self.http:
             app.peer, self.downstream.peer = Early(app), Early(self.downstream)
         else:
-            # What comes before the app has accepted waits in its transport, and nothing comes from it.
+            # Until the app accepts, data for it is buffered in its transport, and it sends nothing.
             app.passing = service.traffic.passive_counter(self.identity)
             join(app, self.downstream)
         self._live.connecting[self] = monotonic() + service.connect_timeout_s
@@ -120,14 +122,14 @@ class Call:
             app = self.app = await self._service.connect(self._service.cluster, self.stats, peer)
         return app
 
-    # Refusal and end
+    # Rejection and cleanup
 
     def connect_timed_out(self) -> None:
-        """Refuse the call: the app neither accepts nor refuses the connection."""
-        self._app_down("no answer")
+        """Reject the call because the connection to the app timed out."""
+        self._app_down("connection timed out")
 
     def _app_down(self, reason: str) -> None:
-        text = f"app does not take the connection: {reason}"
+        text = f"cannot connect to the app: {reason}"
         self._service.traffic.connection_refused("app-down", text)
         self._service.traffic.callers.failed_connection(self.identity.service, reason)
         if isinstance(self.downstream, MuxStream):
@@ -150,7 +152,7 @@ class Call:
         self.end()
 
     def end(self) -> None:
-        """Update the counters, and release the connection that the call still waits for. Idempotent."""
+        """Update the counters, and cancel a connection attempt in progress. Idempotent."""
         if self.ended:
             return
         self.ended = True

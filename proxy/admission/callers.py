@@ -1,7 +1,7 @@
-"""The calls to the local app by calling service, as the sidecar reports them to its agent.
+"""Per-caller statistics of the calls to the local app, which the sidecar reports to its agent.
 
-Calls are counted where they were before (:class:`PairStats`, :class:`HttpCounters`); here are only the rarer refusals
-and failures of whole connections. Everything is put together when a report is due, so a call costs nothing more.
+Calls are counted in :class:`PairStats` and :class:`HttpCounters`. This module adds the rarer rejections and connection
+failures, and combines them all when a report is due, so it adds no cost per call.
 """
 
 from __future__ import annotations
@@ -20,75 +20,75 @@ from proxy.telemetry.metrics import PairStats
 from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal, joined_requests
 
 FAILED_GRPC = frozenset({"2", "4", "13", "14", "15"})
-"""gRPC statuses that say that the server failed: unknown, deadline exceeded, internal, unavailable, data loss."""
+"""gRPC statuses that indicate a server error: unknown, deadline exceeded, internal, unavailable, data loss."""
 REQUEST_TEXT_MAX = 200
 REFUSED = frozenset(("denied", RATE_LIMITED))
-"""Origins of answers to requests that were not admitted."""
+"""The origins of responses to rejected requests."""
 NO_ANSWER = "gave no whole answer"
 NONE: Mapping[str, int] = {}
 
 
 @dataclass(slots=True)
 class _Trouble:
-    """Refusals and failures of one caller."""
+    """The rejections and failures of one caller."""
 
     refusals: int = 0
-    """Refused connections; refused requests are counted with all others."""
+    """Rejected connections. Rejected requests are counted by :class:`HttpCounters`."""
     failures: int = 0
-    """Connections that the app did not take."""
+    """Failed connections to the app."""
     failure: str = ""
-    """Why it did not take the last one."""
+    """Why the last one failed."""
     last_refusal: float = 0.0
     decision: Decision | None = None
     limited_by: Refusal | None = None
-    """The limit that refused the last request; None: permissions did, or nothing."""
+    """The rate limit that caused the last rejection, if any."""
     request: str = ""
-    """Method and path of the last request that permissions refused; empty: a whole connection."""
+    """Method and path of the last request that permissions denied; empty if a connection was denied."""
     audited: int = 0
-    """Connections and requests that were let through although they are to be refused."""
+    """Connections and requests that only audit mode allowed."""
     last_audited: float = 0.0
     audited_by: Refusal = field(default_factory=Refusal)
 
 
 class Callers:
-    """Refusals and failures by calling service, and the last report about each."""
+    """Rejections and failures by calling service, and the last report for each."""
 
     def __init__(self) -> None:
         self.seen = SeenRequests()
         self.noting_since: float | None = None
-        """Since when all requests are noted in ``seen``, seconds since the epoch; None: they are not."""
+        """Unix time since which all requests are recorded in ``seen``; None if they are not recorded."""
         self._troubles: dict[str, _Trouble] = {}
         self._reported: dict[str, CallerCounts] = {}
         self._failed: dict[str, Counter[str]] = {}
-        """By calling service: how many calls had failed at the last report, by how they failed."""
+        """By calling service: the failure counts at the last report, by kind of failure."""
         self._reported_at = 0.0
 
     def refused_connection(self, source: str, decision: Decision, now: float) -> None:
-        """Count a connection that was not admitted. ``now``: seconds since the epoch."""
+        """Count a rejected connection. ``now`` is Unix time."""
         if (trouble := self._of(source)) is not None:
             trouble.refusals += 1
             trouble.last_refusal, trouble.decision, trouble.request = now, decision, ""
             trouble.limited_by = None
 
     def refused_request(self, source: str, decision: Decision, request: Request, now: float) -> None:
-        """Note why a request was refused; it is counted by :class:`HttpCounters`."""
+        """Record why a request was denied. :class:`HttpCounters` counts it."""
         if (trouble := self._of(source)) is not None:
             trouble.last_refusal, trouble.decision, trouble.limited_by = now, decision, None
             judged = decision.permissions or decision.token_fault
             trouble.request = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if judged else ""
 
     def limited_request(self, source: str, destination: str, limit: str, now: float) -> None:
-        """Note which limit refused a request, in words; it is counted by :class:`HttpCounters`."""
+        """Record the description of the rate limit that rejected a request. :class:`HttpCounters` counts it."""
         if (trouble := self._of(source)) is not None:
             text = f"{source} makes too many requests to {destination}: the limit is {limit}."
             trouble.last_refusal, trouble.limited_by = now, Refusal("limited", "", text)
 
     def audited(self, source: str, destination: str, decision: Decision, request: Request | None, now: float) -> str:
-        """Count a call that was let through although it is to be refused; return the reason."""
+        """Count a call that only audit mode allowed, and return why it would be denied."""
         asked = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if request is not None else ""
         by = refusal_of(decision, asked if decision.permissions or decision.token_fault else "", source, destination)
         if request is None and decision.intention is not None and decision.intention.permissions:
-            text = f"The permissions for {source} judge requests, but the protocol of {destination} is not declared."
+            text = f"The intention for {source} has HTTP permissions, but {destination} has no declared protocol."
             by = Refusal(by.reason, by.intention_id, text)
         if (trouble := self._of(source)) is not None:
             trouble.audited += 1
@@ -96,7 +96,7 @@ class Callers:
         return by.text
 
     def failed_connection(self, source: str, reason: str = "") -> None:
-        """Count a connection that the app did not take."""
+        """Count a failed connection to the app."""
         if (trouble := self._of(source)) is not None:
             trouble.failures += 1
             trouble.failure = reason
@@ -117,9 +117,11 @@ class Callers:
         instance: str = "",
         unanswered: Mapping[str, int] = NONE,
     ) -> tuple[CallerCounts, ...]:
-        """Return the counts of every caller. ``protocol``: what the app speaks; ``pairs``: connections by caller;
-        ``instance``: the app's, which is named where calls fail; ``unanswered``: by caller, requests that the app
-        still has, and for which nobody waits any more."""
+        """Return the counts of every caller.
+
+        ``protocol`` and ``instance`` are the app's. ``pairs`` has the connections by caller. ``unanswered`` has, by
+        caller, the requests that the app is still processing although the caller has given up.
+        """
         connections = dict(pairs)
         for source in list({**connections, **self._troubles})[:CALLERS_MAX]:
             trouble = self._troubles.get(source) or _Trouble()
@@ -127,7 +129,7 @@ class Callers:
             counts = self._count(destination, protocol, source, connections.get(source), seen, waiting, now)
             if counts.calls or counts.refusals:
                 failed = _failed(seen) if seen is not None else Counter[str]()
-                failed[NO_ANSWER] += waiting  # once the app ends them, too, they are among the others
+                failed[NO_ANSWER] += waiting  # when they end, they move to the regular counters
                 failed[f"took no connection: {trouble.failure}".removesuffix(": ")] = trouble.failures
                 self._reported[source] = self._with_failures(counts, failed, instance or destination, now)
         self._reported_at = now
@@ -149,7 +151,7 @@ class Callers:
             denied = sum(count for (_, _, origin), count in http.requests.items() if origin in REFUSED)
             calls = http.latency_count - denied + trouble.failures + unanswered
             refusals += denied
-            if protocol == "tcp":  # none is declared, but the calls have shown theirs
+            if protocol == "tcp":  # no protocol is declared; use the detected one
                 protocol = "grpc" if http.grpc_calls else "http"
             noted = self.noting_since is not None and self.noting_since <= self._reported_at
             if not noted and calls > before.calls:
@@ -174,7 +176,7 @@ class Callers:
         return self._reported.get(source) or CallerCounts(source)
 
     def _with_failures(self, counts: CallerCounts, failed: Counter[str], instance: str, now: float) -> CallerCounts:
-        """Return the counts with the calls that failed, and how most of those since the last report did."""
+        """Add the failed calls to ``counts``, with the most common failure since the last report."""
         before, known = self._before(counts.source), self._failed.get(counts.source, Counter())
         self._failed[counts.source] = failed
         new = (failed - known).most_common(1)
@@ -187,7 +189,7 @@ class Callers:
 
 
 def _how(code: int, origin: str) -> str:
-    """Return how a request failed, by the status and the origin of what its caller got."""
+    """Classify a failed request by the status and origin of its response."""
     if origin == "app-down":
         return "took no connection" if code == 503 else "gave no usable answer"
     if origin == "timeout":
@@ -198,7 +200,7 @@ def _how(code: int, origin: str) -> str:
 
 
 def _failed(http: HttpCounters) -> Counter[str]:
-    """Return how many requests failed, by how; those that the sidecar denied are none of them."""
+    """Count the failed requests by kind of failure. Rejected requests are not failures."""
     found: Counter[str] = Counter()
     for (_, code, origin), count in http.requests.items():
         if origin not in REFUSED and (code >= 500 or code == 0):
@@ -210,7 +212,7 @@ def _failed(http: HttpCounters) -> Counter[str]:
 
 
 def merged(reports: Iterable[Iterable[CallerCounts]]) -> tuple[CallerCounts, ...]:
-    """Return the counts of several processes or upstreams as if they were one."""
+    """Merge the counts of several processes or upstreams."""
     found: dict[tuple[str, str], CallerCounts] = {}
     for report in reports:
         for counts in report:
@@ -247,5 +249,5 @@ def _sum(one: CallerCounts, other: CallerCounts) -> CallerCounts:
 
 
 def ended(counts: Iterable[CallerCounts]) -> tuple[CallerCounts, ...]:
-    """Return the counts that hold after their process has ended."""
+    """Return the counts that remain valid after their process has exited."""
     return tuple(msgspec.structs.replace(each, active=0) for each in counts)

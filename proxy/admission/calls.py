@@ -1,7 +1,6 @@
-"""Admission of calls to the local app: each mux stream, and each connection of another kind of peer, needs an
-intention.
+"""Admission of calls to the local app. Each mux stream, and each connection from a non-Lictor peer, needs an intention.
 
-Whenever intentions or revocations change, live calls are authorized again, and those no longer allowed are cut.
+Whenever intentions or revocations change, active calls are authorized again, and those no longer allowed are closed.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ CALLS_MAX = 50_000
 
 
 class InboundCalls:
-    """The calls to the local app: admits them, and keeps those that live."""
+    """Admits the calls to the local app, and tracks the active ones."""
 
     def __init__(self, config: Configuration, service: AppService, metrics: Metrics) -> None:
         self.service = service
@@ -40,13 +39,13 @@ class InboundCalls:
         self.was_called = False
         """Whether a stream has ever arrived; until then an external service has no traffic to report."""
         self.external_services: dict[str, InboundCalls] = {}
-        """For a terminating gateway: the admission of each external service, by its name in lower case."""
+        """For a terminating gateway: the admission of each external service, by lowercase name."""
         self._config = config
         self._mode = config.mode
         self._metrics = metrics
         self._log = LimitedLog(log)
         self._last_calls: asyncio.TimerHandle | None = None
-        """Ends the live calls after our instance was deregistered."""
+        """Timer that closes the remaining calls after our instance is deregistered."""
 
     @property
     def http(self) -> AppHttp:
@@ -54,11 +53,11 @@ class InboundCalls:
         return self.service.http
 
     def tick(self, now: float) -> None:
-        """End calls whose app did not accept in time. Called every second."""
+        """Reject the calls whose connect timeout has expired. Called every second."""
         self.live.tick(now)
 
     def drain(self) -> None:
-        """Admit no more calls; HTTP connections end with the request in flight."""
+        """Stop admitting calls. HTTP connections close after the request in flight."""
         self.draining = True
         if (http := self.service.http_if_used) is not None:
             http.drain()
@@ -69,12 +68,12 @@ class InboundCalls:
             self._last_calls.cancel()
         for app in list(self.service.apps):
             app.abort()
-            app.transport.abort()  # one that is closing may wait for an app that reads nothing
+            app.transport.abort()  # a graceful close could wait forever for an app that does not read
 
     # Admission
 
     def admit_stream(self, session: MuxSession, stream: MuxStream) -> None:
-        """Admit a stream that a peer opened, or refuse it."""
+        """Admit or reject a stream that a peer opened."""
         self.was_called = True
         identity, service = session.identity, self.service
         tried = tried_service(stream.service)
@@ -98,9 +97,9 @@ class InboundCalls:
         call.start()
 
     async def _answer_probe(self, stream: MuxStream, identity: Identity, tried: str) -> None:
-        """Report whether a call would succeed, without the app seeing it.
+        """Report whether a call would succeed, without involving the app.
 
-        Nothing is counted or logged: the app of the caller has not called.
+        A probe is not counted or logged, because it does not come from the caller's app.
         """
         service, refusal = self.service, self._check(identity, tried)
         if refusal is not None and not (refusal[2] is not None and service.authorizer.audits):
@@ -109,8 +108,8 @@ class InboundCalls:
         try:
             async with asyncio.timeout(min(service.connect_timeout_s, ANSWER_S)):
                 await service.cluster.probe()
-        except OSError as error:  # also when the time has passed
-            stream.refuse(frames.APP_DOWN, error.strerror or str(error) or "no answer")
+        except OSError as error:  # includes timeouts
+            stream.refuse(frames.APP_DOWN, error.strerror or str(error) or "connection timed out")
             return
         stream.refuse(frames.NORMAL, service.diagnose(identity.service))
 
@@ -125,13 +124,13 @@ class InboundCalls:
         return call
 
     def _refusal(self, identity: Identity, service: str) -> tuple[int, str] | None:
-        """Return code and text if a call is to be refused, and report that it is."""
+        """Return the code and message for a call that must be rejected, and record the rejection."""
         found = self._check(identity, service)
         if found is None:
             return None
         code, text, decision = found
         if decision is not None and self.service.authorizer.audits:
-            if not self.service.authorizer.needs_http(decision):  # else each request is audited
+            if not self.service.authorizer.needs_http(decision):  # otherwise each request is audited
                 self.service.authorizer.audit(identity, decision)
             return None
         if decision is not None:
@@ -143,11 +142,11 @@ class InboundCalls:
         return code, text
 
     def _check(self, identity: Identity, service: str) -> tuple[int, str, Decision | None] | None:
-        """Return code and text of a refusal, with the decision if it is the intentions'; None to admit the call."""
+        """Return the code and message of a rejection, and the decision if intentions caused it; None to admit."""
         config = self._config
         me = config.self
         if not config.ready or me is None:
-            return frames.NOT_READY, f"sidecar still awaits: {', '.join(config.missing())}", None
+            return frames.NOT_READY, f"sidecar is still waiting for: {', '.join(config.missing())}", None
         if self.draining:
             return frames.DRAINING, "sidecar is draining", None
         if not config.registered:
@@ -161,26 +160,26 @@ class InboundCalls:
             return frames.APP_DOWN, unavailable, None
         most = min(CALLS_MAX, self.service.setting("max_inbound_connections", CALLS_MAX))
         if len(self.live.all) >= most:
-            return frames.TOO_MANY, f"{most:g} calls are live already", None
+            return frames.TOO_MANY, f"the limit of {most:g} active calls is reached", None
         decision = self.service.authorizer.authorize(identity)
         return None if decision.allowed else (frames.DENIED, decision.reason, decision)
 
     # Changes
 
     def follow(self, changed: set[str]) -> None:
-        """Act on the sections of the configuration that have changed: withdrawals first."""
+        """Apply the changed sections of the configuration, revocations first."""
         config = self._config
         if changed & {sections.POLICY, sections.SELF, sections.REGISTERED}:
             if sections.SELF in changed:
-                config.policy_version += 1  # decisions are about the service and instance that we are
+                config.policy_version += 1  # decisions depend on our own service and instance
             self.recheck()
         if changed & {sections.SELF, sections.JWT, sections.LIMITS, sections.TESTS}:
             self.service.configure_http()
 
     def recheck(self) -> None:
-        """Authorize live calls again after a change of the policy, and cut those that are no longer allowed.
+        """Authorize active calls again after a policy change, and close those that are no longer allowed.
 
-        Once our instance is deregistered no call is, but those in flight have :data:`LAST_CALLS_S` to end.
+        After our instance is deregistered no call is allowed, but those in flight get :data:`LAST_CALLS_S` to finish.
         """
         if self._config.registered:
             if self._last_calls is not None:
@@ -192,9 +191,9 @@ class InboundCalls:
         self._cut_denied_calls()
 
     def _cut_denied_calls(self) -> None:
-        """Cut the live calls that are not allowed.
+        """Close the active calls that are not allowed.
 
-        Of a call that is served as HTTP each request in flight is authorized by itself; the allowed ones go on.
+        On an HTTP connection each request in flight is authorized separately, and the allowed ones continue.
         """
         sources: set[tuple[str, str]] = set()
         switched, self._mode = self._mode != self._config.mode, self._config.mode
@@ -206,12 +205,12 @@ class InboundCalls:
             elif call.http and (switched or (decision.permissions and decision.permissions != before.permissions)):
                 sources.add((call.identity.service, call.identity.instance))
             elif not call.http and decision.permissions and decision.permissions != before.permissions:
-                self._cut(call, f"its requests cannot be decided: {decision.reason}")
+                self._cut(call, f"its requests cannot be authorized: {decision.reason}")
         http = self.service.http_if_used
         if sources and http is not None and (ended := http.manager.recheck(sources)):
             self._metrics.count("lictor_cut_total", ended, direction="inbound", reason="denied")
             services = ", ".join(sorted({service for service, _ in sources}))
-            text = f"{ended} requests of {services} ended: the permissions that changed do not allow them"
+            text = f"ended {ended} requests from {services}: the updated permissions do not allow them"
             self._log.warning("requests ended by permissions", text)
 
     def _cut(self, call: Call, reason: str) -> None:

@@ -13,15 +13,15 @@ from proxy.router.h2_app import AppHttp2Connection
 
 
 class AppHttp:
-    """Detects each connection's HTTP version, and has the manager's pipeline serve it."""
+    """Detects each connection's HTTP version and passes it to the connection manager."""
 
     def __init__(self, manager: ConnectionManager) -> None:
         self.manager = manager
         self._detecting: dict[Channel, Callable[[Exception | None], None]] = {}
-        """Connections whose version is not known yet, with what releases their resources."""
+        """Connections whose version is not known yet, with their cleanup callbacks."""
 
     def serve(self, client: AppClient, app: Channel, app_early: Early) -> None:
-        """Serve a client. ``app`` is an existing connection to the app, and ``app_early`` its peer until now."""
+        """Serve a client. ``app`` is an existing connection to the app, and ``app_early`` is its current peer."""
         channel = client.channel
 
         def begin(http2: bool) -> None:
@@ -48,12 +48,12 @@ class AppHttp:
                 yield connection.client.identity.service
 
     def drain(self) -> None:
-        """Let requests in flight end, then close their connections; close idle ones at once."""
+        """Close idle connections now, and the others when their requests in flight finish."""
         self.manager.drain()
         self._cut_detecting()
 
     async def close(self) -> None:
-        """Cut all connections."""
+        """Abort all connections."""
         self._cut_detecting()
         await self.manager.close()
 

@@ -1,6 +1,6 @@
-"""Requests that reached the app, by calling service, method and path: intentions are learnt from them.
+"""Records the requests that reach the app, by calling service, method and path, to suggest intentions.
 
-They are noted only where the service's configuration asks for it, because that costs something for each request.
+Recording has a per-request cost, so it is done only if the service's configuration enables it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ class SeenRequests:
         self._seen: dict[str, dict[tuple[str, str], float]] = {}
 
     def note(self, source: str, request: Request, now: float) -> None:
-        """Note a request of the service ``source``. ``now``: seconds since the epoch."""
+        """Record a request from the service ``source``. ``now`` is Unix time."""
         key = UNRECORDED
         if not request.ambiguity:  # no permission covers an ambiguous path
             path = request.forward_target.partition("?")[0]
@@ -29,7 +29,7 @@ class SeenRequests:
         self._put(source, key, now)
 
     def miss(self, source: str, now: float) -> None:
-        """Note that ``source`` has sent requests of which nothing is known."""
+        """Record that ``source`` sent requests while recording was off."""
         self._put(source, UNRECORDED, now)
 
     def _put(self, source: str, key: tuple[str, str], now: float) -> None:

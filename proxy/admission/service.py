@@ -1,4 +1,4 @@
-"""One service as calls from the mesh reach it: its authorizer, HTTP pipeline, cluster and counters."""
+"""The inbound side of one service: its authorizer, HTTP pipeline, cluster and counters."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ from raftstate.model.traffic import CallerCounts
 
 APP_CONNECT_TIMEOUT_S: Final = 5.0
 GIVEN_UP_S: Final = 1.0
-"""Age from which a request without a response counts as failed once its caller has ended its side."""
+"""Age at which a request without a response counts as failed if its caller has closed its side."""
 
 
 class AppService:
-    """What all calls to the local app, or to one external service, share."""
+    """State shared by all calls to the local app, or to one external service."""
 
     def __init__(
         self, config: Configuration, cluster: ServiceCluster, metrics: Metrics, tasks: Tasks, poller: Poller
@@ -45,7 +45,7 @@ class AppService:
         self.authorizer = Authorizer(config, self.traffic.callers, metrics)
         self.cluster = cluster
         self.apps: set[AppChannel] = set()
-        """Open connections to the cluster; some outlive their calls, until the app ends its side too."""
+        """Open connections to the cluster. Some outlive their calls until the app closes its side."""
         self.memory = MemoryBudget()
         """Set before the first call, like the next two."""
         self.tracer: Tracer | None = None
@@ -83,7 +83,7 @@ class AppService:
 
     @property
     def http(self) -> AppHttp:
-        """The service's HTTP connections; set up for the first one."""
+        """The service's HTTP connections, set up on first use."""
         http = self.http_if_used
         if http is None:
             http = self.http_if_used = AppHttp(ConnectionManager(HttpOptions(), memory=self.memory))
@@ -133,13 +133,13 @@ class AppService:
         """Which part of the configuration cannot be applied, and why; empty if all of it is."""
         me = self._config.self
         if self._config.limiter is None or me is None or not me.local_port or me.protocol in HTTP_PROTOCOLS:
-            return ""  # without a port it is a gateway, or takes no calls
+            return ""  # without a port, it is a gateway or accepts no calls
         return (
-            f"requests are not limited: {me.service_id} has the protocol {me.protocol}, and not http, http2 or grpc"
+            f"rate limits are not applied: {me.service_id} has protocol {me.protocol}; set http, http2 or grpc"
         )
 
     def diagnose(self, source: str) -> str:
-        """Return what is wrong with the responses that the service ``source`` gets; empty if nothing is."""
+        """Describe the problem with the responses that the service ``source`` gets; empty if there is none."""
         counters = self.traffic.requests.get(source)
         found = self.cluster.diagnose(counters.requests) if counters is not None else ""
         return found or self.traffic.last_bad_response(source)
@@ -151,7 +151,7 @@ class AppService:
     def report(self) -> tuple[CallerCounts, ...]:
         """Return the counts of calls by calling service."""
         abandoned: dict[str, int] = {}
-        since = time.monotonic() - GIVEN_UP_S  # a few callers end their side together with their request
+        since = time.monotonic() - GIVEN_UP_S  # some callers half-close right after sending a request
         for app in self.apps:
             if app.passing is not None and (count := app.unanswered(since)):
                 abandoned[app.passing.source] = abandoned.get(app.passing.source, 0) + count

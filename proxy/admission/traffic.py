@@ -33,7 +33,7 @@ class InboundTraffic:
         self._config = config
         self._metrics = metrics
         self._bad_responses: dict[str, tuple[int, str]] = {}
-        """By calling service: how many of its requests had ended at the app's last bad response, and the failure."""
+        """By calling service: its request count at the app's last invalid response, and the error."""
         self._log = LimitedLog(log)
 
     @property
@@ -49,7 +49,7 @@ class InboundTraffic:
         return self.requests.setdefault(identity.service, HttpCounters())
 
     def passive_counter(self, identity: Identity) -> PassingHttp:
-        """Return what counts the requests of a connection that is relayed untouched."""
+        """Return a request counter for a connection that is relayed unmodified."""
         return PassingHttp(self.requests, identity.service)
 
     def rate_limited(self, exchange: Exchange, reply: LocalReply) -> None:
@@ -66,12 +66,12 @@ class InboundTraffic:
         return failure if failure and self.requests[source].latency_count == count else ""
 
     def connection_refused(self, cause: str, text: str) -> None:
-        """Count and log a connection that was not admitted."""
+        """Count and log a rejected connection."""
         self._metrics.count("lictor_refused_total", direction="inbound", reason=cause)
         self._log.warning(text, f"refused: {text}")
 
     def connection_ended(self, identity: Identity, origin: str, received: int, started: float) -> None:
-        """Log a TCP connection that has ended, or was refused: then ``started`` is 0."""
+        """Log a TCP connection that has ended. ``started`` is 0 if it was rejected."""
         me = self._config.self
         if self.observer is None or me is None:
             return

@@ -1,7 +1,7 @@
-"""The evaluator of intentions: who may call whom, for sidecar, API and command line alike.
+"""Evaluates intentions for the proxy, the API and the CLI. Pure: no I/O, clock or randomness.
 
-A *policy* is the compiled intentions. A *decision* is its answer, with the intention and the reason for it. A
-*request* is the part of an HTTP request that permissions see. Pure: no I/O, clock or randomness.
+A *policy* is a compiled set of intentions. A *decision* is its result, with the matching intention and the reason. A
+*request* is the part of an HTTP request that permissions can match.
 """
 
 from proxy.authz.intentions import Decision, Policy, compile_policy

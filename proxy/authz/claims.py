@@ -1,4 +1,4 @@
-"""What tokens claim: found by path, compared with what is asked for, and told to the app."""
+"""JWT claims: lookup by path, comparison with requirements, and formatting as headers."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ import msgspec
 from raftstate.model.jwt import ProviderUse, VerifyClaim
 
 SPACED: Final = ("scope", "scp")
-"""Claims whose text is a list with blanks between (RFC 8693, section 4.2)."""
+"""Claims whose value is a space-separated list (RFC 8693, section 4.2)."""
 
 
 def claim_at(claims: Mapping[str, Any], path: Sequence[str]) -> Any:
-    """Return the claim to which these names lead; None if there is none."""
+    """Return the claim at a path of names; None if it is missing."""
     found: Any = claims
     for name in path:
         if not isinstance(found, Mapping) or name not in found:
@@ -28,7 +28,7 @@ def _text(value: Any) -> str:
 
 
 def as_header(value: Any) -> bytes:
-    """Return a claim as a header's value; empty for none, and for one that a header can't hold."""
+    """Format a claim as a header value; empty if it is missing or not valid in a header."""
     if value is None:
         return b""
     if isinstance(value, list) and not any(isinstance(one, list | dict) for one in value):
@@ -39,7 +39,7 @@ def as_header(value: Any) -> bytes:
 
 
 def unmet(use: ProviderUse, claims: dict[str, Any]) -> str:
-    """Return why claims are not as asked for; empty if they are."""
+    """Return why the claims do not meet the conditions; empty if they do."""
     for condition in use.verify_claims:
         if not _holds(condition, claims):
             name = ".".join(condition.path)

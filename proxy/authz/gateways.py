@@ -1,4 +1,4 @@
-"""Which callers are ingress gateways, whose statements about their clients can be trusted."""
+"""Identifies ingress gateways, which are trusted to report their clients' addresses."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from raftstate.model.sidecar import CallerTrust
 
 
 class TrustedGateways:
-    """The gateways that the agent has named. An agent before 0.4.0 names none; every caller then counts as one."""
+    """The gateways listed by the agent. An agent before 0.4.0 sends no list; every caller is then trusted."""
 
     def __init__(self, trust: CallerTrust | None) -> None:
         self._names = None if trust is None else frozenset([one.name.lower() for one in trust.gateways])
 
     def client_address(self, caller: Identity, headers: Headers) -> str:
-        """Return the address of the client that a gateway made the request for; empty if no gateway did."""
+        """Return the address of the client on whose behalf a gateway sent the request; empty for other callers."""
         if self._names is not None and caller.service.lower() not in self._names:
             return ""
         values = headers.values(b"x-forwarded-for")

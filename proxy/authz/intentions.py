@@ -1,7 +1,7 @@
-"""Compiled intentions: from a source and a destination to the one intention that decides.
+"""Compiled intentions: finds the intention that applies to a source and a destination.
 
-Of the intentions that match, the one of highest precedence decides (Consul: "Precedence and match order"). Each side
-of an intention is an instance, a service or ``*``, so at most nine can match a given pair, each found by its key: the
+The matching intention with the highest precedence applies (Consul: "Precedence and match order"). Each side of an
+intention is an instance, a service or ``*``, so at most nine can match a given pair. Each is looked up by key, so the
 cost does not grow with the number of intentions.
 """
 
@@ -25,10 +25,10 @@ SideKey = str | tuple[str, str]
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The answer to a call, with the reason for it.
+    """The result of authorizing a call, with the reason.
 
-    ``allowed`` with ``permissions``, from :meth:`Policy.decide`: the connection is accepted, and each of its HTTP
-    requests must be put to :meth:`Policy.decide_request`.
+    If :meth:`Policy.decide` returns ``allowed`` with ``permissions``, the connection is accepted, and each of its HTTP
+    requests must be authorized with :meth:`Policy.decide_request`.
     """
 
     allowed: bool
@@ -36,9 +36,9 @@ class Decision:
     reason: str
     permissions: tuple[Permission, ...] = ()
     jwt_reply: LocalReply | None = None
-    """What the caller gets if its JWT was rejected; None if it was not."""
+    """The reply to send if the JWT was rejected."""
     edit: HeadEdit | None = None
-    """What is changed in the head of an allowed request; None: nothing."""
+    """The edits to apply to an allowed request, if any."""
 
     @property
     def token_fault(self) -> str:
@@ -48,7 +48,7 @@ class Decision:
 
 @dataclass(frozen=True, slots=True)
 class _Rule:
-    """The decisions of one intention, made when it was compiled."""
+    """The possible decisions of one intention, precomputed at compile time."""
 
     connection: Decision
     l4: Decision
@@ -61,7 +61,7 @@ class _Rule:
     ambiguous: Decision
     invalid: Decision
     asks: tuple[JwtRequirement, ...] = ()
-    """What is asked of the tokens of all requests, where there are no permissions."""
+    """The JWT requirements for all requests, if the intention has no permissions."""
 
     @property
     def strictness(self) -> int:
@@ -69,16 +69,16 @@ class _Rule:
 
 
 class Policy:
-    """Compiled intentions, which never change; made by :func:`compile_policy`."""
+    """An immutable set of compiled intentions, created by :func:`compile_policy`."""
 
     def __init__(self, rules: dict[SideKey, dict[SideKey, _Rule]], default_allow: bool, tokens: Tokens) -> None:
         self.default_allow = default_allow
         self._tokens = tokens
         self._rules = rules
         self._asked: tuple[Identity, str, str] | None = None
-        """Whose call was decided last, to which service and instance."""
+        """The source, service and instance of the last lookup."""
         self._found: _Rule | None = None
-        """By which rule."""
+        """The result of the last lookup."""
         self._default = Decision(
             default_allow,
             None,
@@ -86,20 +86,20 @@ class Policy:
         )
 
     def decide(self, source: Identity, service: str, instance: str) -> Decision:
-        """Decide a connection from ``source`` to ``instance`` (an instance id, may be empty) of ``service``."""
+        """Authorize a connection from ``source`` to ``instance`` (an instance ID, may be empty) of ``service``."""
         rule = self._find(source, service, instance)
         return self._default if rule is None else rule.connection
 
     def decide_l4(self, source: Identity, service: str, instance: str) -> Decision:
-        """Decide a connection whose requests will not be examined: L7 intentions deny it."""
+        """Authorize a connection whose requests will not be inspected. L7 intentions deny it."""
         rule = self._find(source, service, instance)
         return self._default if rule is None else rule.l4
 
     def decide_request(self, source: Identity, service: str, instance: str, request: Request) -> Decision:
-        """Decide one HTTP request by the first permission that covers it; when none does, it is denied.
+        """Authorize an HTTP request by the first matching permission; deny it if none matches.
 
-        When the intention has permissions, the decision carries them: the path was then read by the rule in
-        :mod:`proxy.authz.request` and must be forwarded in its normal form.
+        If the intention has permissions, the decision carries them. The path was then normalized as described in
+        :mod:`proxy.authz.request`, and must be forwarded in that form.
         """
         rule = self._find(source, service, instance)
         if rule is None:
@@ -118,7 +118,7 @@ class Policy:
         return rule.unmatched
 
     def _with_token(self, allowed: Decision, asks: tuple[JwtRequirement, ...], request: Request) -> Decision:
-        """Return the decision on a request that is allowed if its token is as asked for."""
+        """Return the decision for a request that is allowed if its JWT meets the requirements."""
         try:
             edit = self._tokens.judge(request, asks)
         except TokenRefused as error:
@@ -129,7 +129,7 @@ class Policy:
     def _find(self, source: Identity, service: str, instance: str) -> _Rule | None:
         asked = self._asked
         if asked is not None and asked[0] is source and asked[1] == service and asked[2] == instance:
-            return self._found  # requests in a row often come from one caller
+            return self._found  # consecutive requests often come from the same caller
         found = self._look_up(source, service, instance)
         self._asked, self._found = (source, service, instance), found
         return found
@@ -150,11 +150,11 @@ class Policy:
 
 
 def compile_policy(intentions: Iterable[Intention], default_allow: bool, tokens: Tokens | None = None) -> Policy:
-    """Compile ``intentions``; ``default_allow`` applies when none matches. ``tokens`` checks those that are
-    asked for; without it, none is taken.
+    """Compile ``intentions``; ``default_allow`` applies when none matches.
 
-    Invalid ones deny: an intention without a usable action, a permission that cannot be compiled. The state machine
-    keeps one intention for each pair of sides; if there were two, the stricter one would decide.
+    ``tokens`` verifies the JWTs that intentions require; without it, no JWT is accepted. Invalid input denies: an
+    intention without a valid action, or a permission that cannot be compiled. The state machine stores one intention
+    per pair of sides; if there were two, the stricter one would apply.
     """
     rules: dict[SideKey, dict[SideKey, _Rule]] = {}
     for intention in intentions:
@@ -164,7 +164,7 @@ def compile_policy(intentions: Iterable[Intention], default_allow: bool, tokens:
         other = by_source.get(key)
         if other is None or rule.strictness < other.strictness:
             by_source[key] = rule
-    return Policy(rules, default_allow, tokens or Tokens(unable="tokens are not checked here"))
+    return Policy(rules, default_allow, tokens or Tokens(unable="JWT verification is not available here"))
 
 
 def _key(name: str, service: str) -> SideKey:
@@ -218,12 +218,12 @@ def _compile(intention: Intention) -> _Rule:
 
 
 def _compile_for_all(intention: Intention, jwt: JwtRequirement, named: str) -> _Rule:
-    """Return the decisions of an intention that allows every request with a token."""
+    """Return the decisions of an intention that allows every request with a valid JWT."""
     judged = (Permission(ALLOW_JWT, jwt=jwt),)
     each = Decision(True, intention, f"matched intention: ALLOW {named}: each request with its token", judged)
     denied = Decision(
         False, intention, f"matched intention: {named}: denied: it needs an HTTP request with a token", judged
     )
-    # No permission judges the path, which is passed on as it came.
+    # No permission matches on the path, so it is forwarded unchanged.
     allowed = Decision(True, intention, f"matched intention: ALLOW {named}")
     return _Rule(each, denied, (), allowed, denied, denied, denied, denied, asks=(jwt,))

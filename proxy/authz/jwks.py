@@ -1,6 +1,6 @@
-"""The keys of a provider of tokens, and whether one of them has signed a token. The cryptography is PyJWT's.
+"""JSON Web Key Sets and JWT signature verification, using PyJWT for the cryptography.
 
-Sources: RFC 7515 (signatures), RFC 7517 (key sets), RFC 8725 (what to be strict about).
+Sources: RFC 7515 (signatures), RFC 7517 (key sets), RFC 8725 (best practices).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ TOKEN_BYTES_MAX = 16 * 1024
 OF_RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 OF_CURVES = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
 OF_OKP = "EdDSA"
-"""Algorithms by key: signatures by a private key, never a shared secret, and never none."""
+"""Algorithms by key type. Only asymmetric ones are accepted: never HMAC, and never ``none``."""
 _SIGNATURE_ALONE: Any = dict.fromkeys(
     ("verify_exp", "verify_nbf", "verify_iat", "verify_aud", "verify_iss", "verify_sub", "verify_jti"), False
 )
@@ -28,11 +28,11 @@ class BadKeySet(ValueError):
 
 
 class NoSigningKey(BadKeySet):
-    """A well-formed key set has no usable key: its issuer has withdrawn all that it had."""
+    """A well-formed key set has no usable key, which means that its issuer has revoked them all."""
 
 
 class BadSignature(ValueError):
-    """No known key has signed the token, or it is none. ``unknown_key``: newer keys might help."""
+    """The token is malformed or not signed by a known key. With ``unknown_key``, refreshing the keys may help."""
 
     def __init__(self, text: str, *, unknown_key: bool = False) -> None:
         super().__init__(text)
@@ -45,36 +45,36 @@ class SigningKey:
 
     id: str
     algorithms: tuple[str, ...]
-    """What it may sign with."""
+    """The algorithms that it may be used with."""
     key: Any
     jwk: Mapping[str, Any]
     """Its public members."""
 
 
 def signing_keys(document: Mapping[str, Any]) -> list[SigningKey]:
-    """Return the public keys for signatures of a JSON Web Key Set. Raises BadKeySet, NoSigningKey.
+    """Return the public signing keys of a JSON Web Key Set. Raises BadKeySet, NoSigningKey.
 
-    Keys that cannot be used are skipped (RFC 7517, section 5).
+    Unusable keys are skipped (RFC 7517, section 5).
     """
     members = document.get("keys", "")
     if not isinstance(members, list | None):  # Go encodes an empty list as null
-        raise BadKeySet('the key set cannot be used: it has no list "keys"')
+        raise BadKeySet('invalid key set: it has no "keys" list')
     keys = [key for one in members or () if (key := _signing_key(one)) is not None]
     if not keys:
-        raise NoSigningKey("the key set has no public key for signatures")
+        raise NoSigningKey("the key set has no public signing key")
     return keys
 
 
 def read_key_set(text: str) -> list[SigningKey]:
-    """Return the keys of a JSON text. Raises BadKeySet, NoSigningKey."""
+    """Parse a key set from JSON. Raises BadKeySet, NoSigningKey."""
     try:
         return signing_keys(msgspec.json.decode(text, type=dict[str, Any]))
     except (msgspec.MsgspecError, UnicodeError, RecursionError):
-        raise BadKeySet("the key set is no JSON object") from None
+        raise BadKeySet("the key set is not a JSON object") from None
 
 
 def _signing_key(member: Any) -> SigningKey | None:
-    import jwt  # only where tokens are checked: it takes 2 MiB
+    import jwt  # imported lazily: it uses 2 MiB
 
     if not isinstance(member, dict) or member.get("use") not in (None, "sig"):
         return None
@@ -99,7 +99,7 @@ def _algorithms(found: Any) -> tuple[str, ...]:
 
 
 def claims_of(token: bytes) -> dict[str, Any]:
-    """Return what a token claims, without a look at its signature. Raises BadSignature if it is none."""
+    """Return a token's claims without verifying its signature. Raises BadSignature if it is malformed."""
     import jwt
 
     if len(token) > TOKEN_BYTES_MAX:
@@ -107,35 +107,35 @@ def claims_of(token: bytes) -> dict[str, Any]:
     try:
         found: dict[str, Any] = jwt.decode(token, options={"verify_signature": False} | _SIGNATURE_ALONE)
     except (jwt.PyJWTError, ValueError, RecursionError):
-        raise BadSignature("the token is no JSON Web Token") from None
+        raise BadSignature("the token is not a valid JWT") from None
     return found
 
 
 def verified_claims(token: bytes, keys: Sequence[SigningKey]) -> dict[str, Any]:
-    """Return the claims of a token that one of these keys has signed. Raises BadSignature.
+    """Return the claims of a token signed by one of these keys. Raises BadSignature.
 
-    Times, issuer and audience are not looked at.
+    Times, issuer and audience are not checked.
     """
     import jwt
 
     try:
         header = jwt.get_unverified_header(token)
     except (jwt.PyJWTError, ValueError, RecursionError):
-        raise BadSignature("the token is no JSON Web Token") from None
+        raise BadSignature("the token is not a valid JWT") from None
     algorithm, id = str(header.get("alg"))[:40], str(header.get("kid") or "")
     if algorithm not in (*OF_RSA, *OF_CURVES.values(), OF_OKP):
-        raise BadSignature(f"the token's algorithm {algorithm!r} is not taken: sign it with RS256 or ES256")
+        raise BadSignature(f"the token's algorithm {algorithm!r} is not accepted: sign it with RS256 or ES256")
     if "crit" in header:
-        raise BadSignature("the token asks for extensions that are not known here (crit)")
+        raise BadSignature("the token requires unsupported extensions (crit)")
     named = [one for one in keys if not id or one.id in ("", id)]
     for one in named:
         if algorithm in one.algorithms:
             try:
                 found: dict[str, Any] = jwt.decode(token, one.key, algorithms=[algorithm], options=_SIGNATURE_ALONE)
             except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
-                continue  # another key's
+                continue  # try the next key
             return found
     if id and not named:
         text = f"the token is signed by a key that its issuer does not publish (key id {id[:80]!r})"
         raise BadSignature(text, unknown_key=True)
-    raise BadSignature("the token's signature is not by a key that its issuer publishes", unknown_key=not id)
+    raise BadSignature("the token's signature does not match any key that its issuer publishes", unknown_key=not id)

@@ -1,6 +1,6 @@
-"""The tokens of requests (JSON Web Tokens): found, checked, and made into what the app is told.
+"""JWT authentication: extracts and verifies a request's token, and derives the headers for the app.
 
-A verified token is kept by its bytes until it expires, so that the next request with it costs no cryptography.
+A verified token is cached until it expires, so further requests with it need no cryptography.
 
 Sources: RFC 7519 (claims), RFC 6750 (bearer tokens), Consul's page on the jwt-provider configuration entry.
 """
@@ -23,30 +23,30 @@ UNAUTHORIZED: Final = 401
 FORBIDDEN: Final = 403
 UNAVAILABLE: Final = 503
 KEPT_MAX: Final = 10_000
-"""Verified tokens that are kept of each provider."""
+"""Maximum number of cached tokens per provider."""
 KEPT_BYTES_MAX: Final = 8 << 20
-"""Bytes of these tokens."""
+"""Maximum total size of those tokens."""
 _MISSING: Final = 0
 _FOREIGN: Final = 1
 _UNREADABLE: Final = 2
 _UNSIGNED: Final = 3
 _INVALID: Final = 4
 _CLAIMS: Final = 5
-"""How far a refused token came. Of several providers' reasons that is told which came farthest."""
+"""The stage at which verification failed. With several providers, the error from the latest stage is reported."""
 
 
 class TokenRefused(Exception):
-    """A request is refused because of its token; the text says why, for the developer of the caller."""
+    """A request's JWT was rejected. The message is meant for the client's developer."""
 
     def __init__(self, text: str, reached: int, status: int = UNAUTHORIZED, *, unknown_key: bool = False) -> None:
         super().__init__(text)
         self.reached = reached
         self.status = status
         self.unknown_key = unknown_key
-        """Whether newer keys of the provider might help."""
+        """Whether refreshing the provider's keys may help."""
 
     def reply(self) -> LocalReply:
-        """Return what the client gets. A 401 has the challenge of RFC 6750, section 3."""
+        """Return the reply for the client. A 401 includes the challenge of RFC 6750, section 3."""
         text = str(self)
         if self.status != UNAUTHORIZED:
             return LocalReply(self.status, JWT_REJECTED, text)
@@ -58,18 +58,18 @@ class TokenRefused(Exception):
 
 
 class _Verified:
-    """A token that a provider has signed, and that is in force."""
+    """A token with a verified signature and valid claims."""
 
     def __init__(self, claims: dict[str, Any], begins: float, ends: float, added: Headers) -> None:
         self.claims = claims
         self.begins = begins
         self.ends = ends
         self.added = added
-        """Fields that tell the app of it."""
+        """The claim headers for the app."""
 
 
 class _Provider:
-    """One provider, with the tokens of its that were verified."""
+    """One JWT provider, with its cache of verified tokens."""
 
     def __init__(self, given: SidecarJwtProvider, clock: Callable[[], float]) -> None:
         self.given = given
@@ -89,8 +89,10 @@ class _Provider:
                 self.problem = str(error)
 
     def find(self, request: Request, places: list[Place]) -> bytes:
-        """Return the request's token, and in ``places`` where it stands; empty if there is none. Raises TokenRefused
-        if there are several."""
+        """Return the request's token, or empty if it has none, and add its location to ``places``.
+
+        Raises TokenRefused if the request has several.
+        """
         found = b""
         for place in self.places:
             for token in place.find(request):
@@ -101,7 +103,7 @@ class _Provider:
         return found
 
     def verified(self, token: bytes, *, in_flight: bool) -> _Verified:
-        """Return a token that is in force. Raises TokenRefused. ``in_flight``: it was when its request began."""
+        """Verify a token. Raises TokenRefused. ``in_flight``: it was valid when its request began."""
         now = self._clock()
         known = self._kept.get(token)
         if known is None:
@@ -132,10 +134,10 @@ class _Provider:
             issuer = claims_of(token).get("iss")
             if given.issuer and issuer != given.issuer:
                 said = f"{str(issuer)[:200]!r}" if issuer else "nobody"
-                raise TokenRefused(f"the token is issued by {said}, and {given.issuer!r} is asked for", _FOREIGN)
+                raise TokenRefused(f"the token's issuer is {said}, but must be {given.issuer!r}", _FOREIGN)
             if not self._keys:
-                reason = self.problem or "they are not known yet"
-                text = f"the token can't be checked, for want of its issuer's keys: {reason}"
+                reason = self.problem or "they have not been fetched yet"
+                text = f"cannot verify the token: its issuer's keys are unavailable: {reason}"
                 raise TokenRefused(text, _UNSIGNED, UNAVAILABLE)
             claims = verified_claims(token, self._keys)
         except BadSignature as error:
@@ -152,7 +154,7 @@ class _Provider:
         return _Verified(claims, begins, ends, headers_of(self._told(token, claims)))
 
     def _told(self, token: bytes, claims: dict[str, Any]) -> list[Field]:
-        """Return the fields that tell the app of a token."""
+        """Return the claim headers for a token."""
         forwarding = self.given.forwarding
         told: list[Field] = []
         if forwarding.header_name:
@@ -167,7 +169,7 @@ class _Provider:
         return told
 
     def made(self) -> set[bytes]:
-        """Return the names of the fields that tell the app of tokens, with ``-`` for ``_``."""
+        """Return the names of the claim headers, with ``_`` replaced by ``-``."""
         return {name.encode() for name in self.given.forwarding.header_names}
 
 
@@ -177,7 +179,7 @@ def _time(claims: dict[str, Any], name: str, default: float) -> float:
         return default
     if isinstance(said, int | float) and not isinstance(said, bool):
         return float(said)
-    raise TokenRefused(f"the token's {name} is no time", _INVALID)
+    raise TokenRefused(f"the token's {name} claim is not a valid time", _INVALID)
 
 
 def _moment(seconds: float) -> str:
@@ -186,28 +188,28 @@ def _moment(seconds: float) -> str:
 
 
 def _no_clock() -> float:
-    raise AssertionError("tokens are checked by the clock that is handed in")
+    raise AssertionError("JWT verification requires a clock")
 
 
 class Tokens:
-    """Checks of tokens, by the providers that are known now."""
+    """Verifies JWTs against the current providers."""
 
     def __init__(
         self, clock: Callable[[], float] = _no_clock, *, unable: str = "", assumes_valid: bool = False
     ) -> None:
-        """``unable``: why none can be checked. ``assumes_valid``: only the rest of a policy is of interest."""
+        """``unable``: why no token can be verified. ``assumes_valid``: skip verification, to evaluate the rest."""
         self._clock = clock
         self.unable = unable
         self._assumes_valid = assumes_valid
         self._providers: dict[str, _Provider] = {}
         self.made: frozenset[bytes] = frozenset()
-        """Fields by which apps learn of tokens, which no caller may set."""
+        """The claim headers, which callers must not set."""
         self.on_unknown_key: Callable[[], None] | None = None
-        """Called when a provider is to be asked for newer keys, which :meth:`unknown_keys` names."""
+        """Called when a provider's keys should be refreshed; :meth:`unknown_keys` returns which."""
         self._unknown: set[str] = set()
 
     def use(self, providers: Sequence[SidecarJwtProvider]) -> None:
-        """Take other providers. Those that have not changed keep their verified tokens."""
+        """Replace the providers. Unchanged ones keep their cached tokens."""
         before, self._providers = self._providers, {}
         made: set[bytes] = set()
         for given in providers:
@@ -219,14 +221,14 @@ class Tokens:
         self.made = frozenset(made)
 
     def unknown_keys(self) -> tuple[str, ...]:
-        """Return the providers of whose tokens one was signed by a key that is not known, since the last call."""
+        """Return the providers that saw a token with an unknown key since the last call."""
         found, self._unknown = tuple(self._unknown), set()
         return found
 
     def judge(self, request: Request, asked: Sequence[JwtRequirement]) -> HeadEdit:
-        """Check a request's token; return what is changed in its head. Raises TokenRefused.
+        """Verify a request's token, and return the edits to apply to the request. Raises TokenRefused.
 
-        The claims are then those of :attr:`Request.claims`.
+        The verified claims are stored in :attr:`Request.claims`.
         """
         if self._assumes_valid:
             return HeadEdit()
@@ -256,7 +258,7 @@ class Tokens:
                 continue
             return found
         if refused is None:
-            refused = TokenRefused("no provider of tokens is named", _UNSIGNED, UNAVAILABLE)
+            refused = TokenRefused("no JWT provider is specified", _UNSIGNED, UNAVAILABLE)
         if refused.reached == _MISSING and asked.allow_missing:
             return None
         raise refused
@@ -264,7 +266,7 @@ class Tokens:
     def _judge_by(self, request: Request, use: ProviderUse, edit: HeadEdit) -> _Verified:
         provider = self._providers.get(use.name)
         if provider is None:
-            raise TokenRefused(f"the provider of tokens {use.name!r} is not known yet", _UNSIGNED, UNAVAILABLE)
+            raise TokenRefused(f"the JWT provider {use.name!r} is not known yet", _UNSIGNED, UNAVAILABLE)
         places: list[Place] = []
         token = provider.find(request, places)
         if not token:

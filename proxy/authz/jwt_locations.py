@@ -1,4 +1,4 @@
-"""Where requests have their tokens, and how the tokens are taken out before the app gets a request.
+"""Where a request may carry its JWT, and how the JWT is removed before forwarding.
 
 Source: RFC 6750 (bearer tokens).
 """
@@ -13,7 +13,7 @@ from raftstate.model.jwt import JwtLocation
 
 
 class HeadEdit:
-    """What is changed in a request's head before the app gets it."""
+    """Edits to apply to a request head before it is forwarded."""
 
     def __init__(self) -> None:
         self.replaced: dict[bytes, dict[bytes, bytes]] = {}
@@ -34,7 +34,7 @@ class HeadEdit:
         return headers
 
     def target(self, target: bytes) -> bytes:
-        """Return the request's target as it is sent on."""
+        """Return the request's target as it is forwarded."""
         path, mark, query = target.partition(b"?")
         if not mark or not self.parameters:
             return target
@@ -43,7 +43,7 @@ class HeadEdit:
 
 
 class Place:
-    """A place in which requests may have their token."""
+    """A header, query parameter or cookie that may carry a JWT."""
 
     def __init__(self, location: JwtLocation) -> None:
         self.kind = ""
@@ -60,14 +60,14 @@ class Place:
             self.kind, self.name, self.forward = "cookie", location.cookie.name.encode(), location.cookie.forward
 
     def described(self) -> str:
-        """Return how a client sends a token here."""
+        """Describe how a client should send a token in this location."""
         name = self.name.decode("latin-1")
         if self.kind == "header":
             return f"{name.title()}: {self.prefix.decode('latin-1').title()}TOKEN"
         return f"the {'query parameter' if self.kind == 'parameter' else 'cookie'} {name}"
 
     def find(self, request: Request) -> list[bytes]:
-        """Return the tokens that a request has here."""
+        """Return the tokens that a request carries in this location."""
         if self.kind == "parameter":
             return self._in_query(request.target)
         found: list[bytes] = []
@@ -89,7 +89,7 @@ class Place:
         return [one for one in found if one]
 
     def remove(self, request: Request, edit: HeadEdit) -> None:
-        """Have the token taken out."""
+        """Add the removal of the token to the edits."""
         if self.kind == "parameter":
             edit.parameters.append(self.name)
             return

@@ -1,10 +1,10 @@
-"""Compiled L7 permissions, which tell whether they cover a request.
+"""Compiled L7 permissions, which are matched against HTTP requests.
 
 Source: ``Permissions`` of Consul's service-intentions configuration entry. Where Consul is silent:
 
-- A field that occurs several times satisfies a condition of an ``allow`` only if each value does, and that of a
-  ``deny`` if any does: whichever value the app uses, nothing is opened.
-- ``invert`` does not match an absent field in an ``allow``, as in Consul, and does in a ``deny``: nothing is opened.
+- A header that occurs several times satisfies a condition of an ``allow`` only if each value does, and that of a
+  ``deny`` if any does: whichever value the app uses, it fails closed.
+- ``invert`` does not match an absent header in an ``allow``, as in Consul, and does in a ``deny``: it fails closed.
 - ``path_prefix`` is a prefix of the text, as in Consul: ``/admin`` covers ``/administrator``.
 - An ``allow`` covers a CONNECT only if it names that method: no permission sees what the tunnel carries.
 """
@@ -23,7 +23,7 @@ Condition = Callable[[Request], bool]
 
 
 class InvalidPermission(ValueError):
-    """A permission that cannot be compiled; the text names the wrong part."""
+    """A permission cannot be compiled; the message names the invalid part."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,10 +35,10 @@ class CompiledPermission:
     conditions: tuple[Condition, ...]
     problem: str = ""
     asks: tuple[JwtRequirement, ...] = ()
-    """What is asked of the tokens of requests that it allows."""
+    """The JWT requirements for the requests that it allows."""
 
     def covers(self, request: Request) -> bool:
-        """Return whether the permission decides this request."""
+        """Return whether the permission matches this request."""
         if self.methods and request.method not in self.methods:
             return False
         if request.method == "CONNECT" and self.allow and not self.methods:
@@ -50,9 +50,9 @@ class CompiledPermission:
 
 
 def compile_permission(permission: Permission, of_all: JwtRequirement | None = None) -> CompiledPermission:
-    """Compile a permission; an invalid one becomes a denial of every request that reaches it.
+    """Compile a permission. An invalid one denies every request that reaches it.
 
-    ``of_all``: what its intention asks of the tokens of all requests.
+    ``of_all``: the JWT requirements of the permission's intention.
     """
     asks = tuple(one for one in (of_all, permission.jwt) if one is not None)
     try:
@@ -69,12 +69,12 @@ def compile_permission(permission: Permission, of_all: JwtRequirement | None = N
 
 
 def check_permission(permission: Permission) -> str:
-    """Return what is wrong with a permission, for whoever accepts one from a user; empty when it is valid."""
+    """Validate a permission from a user, and return its errors; empty if it is valid."""
     return compile_permission(permission).problem
 
 
 def _path_condition(http: HTTPMatch, *, every: bool) -> Condition | None:
-    """``every``: all readings of a path must match, not only one."""
+    """``every``: all interpretations of a path must match, rather than any one."""
     given = [name for name in ("path_exact", "path_prefix", "path_regex") if getattr(http, name)]
     if len(given) > 1:
         raise InvalidPermission(f"only one of {', '.join(given)} can be set")
@@ -110,9 +110,9 @@ def _rule_path(path: str) -> str:
     try:
         matched, _ = normal_path(escaped)
     except AmbiguousPath as error:
-        raise InvalidPermission(f"path {path!r} can match nothing: {error}") from error
+        raise InvalidPermission(f"path {path!r} can never match: {error}") from error
     if "//" in path or any(segment in (".", "..") for segment in path.split("/")):
-        raise InvalidPermission(f"path {path!r} can match nothing: write it without // and dot segments")
+        raise InvalidPermission(f"path {path!r} can never match: write it without // and dot segments")
     return matched
 
 
@@ -131,7 +131,7 @@ def _header_condition(match: HeaderMatch, *, every: bool) -> Condition:
     if match.present:
         return lambda request: bool(request.values(name)) is not invert
     if match.ignore_case and kinds[0] == "regex":
-        raise InvalidPermission(f"header {match.name!r}: ignore_case does not go with regex: write (?i) there")
+        raise InvalidPermission(f"header {match.name!r}: ignore_case cannot be combined with regex: use (?i) in the regex")
     test = value_test(match)
     combine = all if every else any
 

@@ -1,4 +1,4 @@
-"""Why a call is refused, in a sentence for people."""
+"""Human-readable explanations of denied calls."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from raftstate.model.traffic import Refusal
 
 
 def refusal_of(decision: Decision | None, request: str, source: str, destination: str) -> Refusal:
-    """Return why a call was refused, with a sentence that a person understands. ``request``: method and path."""
+    """Return why a call was denied, as a reason code and a sentence. ``request``: method and path."""
     if decision is None:
         return Refusal()
     intention = decision.intention
@@ -17,12 +17,12 @@ def refusal_of(decision: Decision | None, request: str, source: str, destination
         return Refusal("denied", "", text)
     named = f"The intention from {_side(intention, 'source')} to {_side(intention, 'destination')}"
     if decision.token_fault:
-        text = f"{named} asks {request or 'requests'} for a token, and {decision.token_fault}."
+        text = f"{named} requires a token for {request or 'requests'}, and {decision.token_fault}."
         return Refusal("token", intention.id, text)
     if not intention.permissions:
-        text = f"{named} denies the call." if intention.action == DENY else f"{named} is invalid, and denies all."
+        text = f"{named} denies the call." if intention.action == DENY else f"{named} is invalid, so it denies all calls."
     elif not request:
-        text = f"{named} has permissions for HTTP requests, and this was none."
+        text = f"{named} has HTTP permissions, but this call was not an HTTP request."
     else:
         text = f"{named} has no permission that allows {request}."
     return Refusal("denied", intention.id, text)

@@ -1,4 +1,4 @@
-"""An HTTP request as permissions see it, and the one rule by which its path is read.
+"""An HTTP request as permissions see it, and the rules for normalizing its path.
 
 A permission is only as good as the agreement between sidecar and app about what a path means, so:
 
@@ -11,10 +11,10 @@ A permission is only as good as the agreement between sidecar and app about what
    a dot, slash or backslash escaped twice, a dot segment with a parameter (``/..;x/``), one that climbs above the
    root, a byte that is not ASCII.
 4. A segment's parameters (what follows a ``;`` in it) are part of the path to some apps, and not to others. Where
-   there are any, an ``allow`` must cover both readings, and a ``deny`` covers either; a rule that has a ``;`` itself
+   there are any, an ``allow`` must cover both interpretations, and a ``deny`` covers either; a rule that has a ``;`` itself
    means the path as it is.
 
-The rule applies where permissions do; without them a path is passed on untouched.
+The rule applies where permissions do; without them a path is forwarded unchanged.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ _UNRESERVED = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz012
 
 
 class AmbiguousPath(ValueError):
-    """A path that can be read in more than one way; the text says why."""
+    """A path has more than one interpretation; the message explains why."""
 
 
 def plain_path_length(target: str) -> i64:
-    """Return the length of a target's path if that is certainly in normal form, as nearly all are; otherwise 0.
+    """Return the length of a target's path if it is certainly normalized, as nearly all are; otherwise 0.
 
     Such a path has no escapes or parameters, and no segment that starts with a dot or, except for the last, is empty.
     """
@@ -111,7 +111,7 @@ def _reduce_escape(match: re.Match[str]) -> str:
 
 
 class Request:
-    """The part of an HTTP request that permissions see. Read-only; the path is read once."""
+    """The part of an HTTP request that permissions can match. Read-only; the path is parsed once."""
 
     def __init__(self, method: str, target: str, headers: Headers = NO_HEADERS) -> None:
         """``target`` is the path with or without query."""
@@ -119,9 +119,9 @@ class Request:
         self.target = target
         self.headers = headers
         self.claims: dict[str, Any] = {}
-        """What the request's verified token claims; empty where no token was asked for, or none came."""
+        """The claims of the verified JWT; empty if none was required or sent."""
         self.in_flight = False
-        """Whether it was allowed before, and is decided again: its token may have expired since."""
+        """Whether the request is being authorized again while in flight. Its token may have expired meanwhile."""
         self._matched: str | None = None
         self._bare = ""
         self._normalized = target
@@ -129,7 +129,7 @@ class Request:
 
     @classmethod
     def of(cls, method: str, target: str, headers: Mapping[str, str] | None = None) -> Request:
-        """Make a request from text, for API and command line."""
+        """Create a request from strings, for the API and the CLI."""
         pairs = [(name.lower().encode(), value.encode()) for name, value in (headers or {}).items()]
         return cls(method, target, headers_of(pairs))
 
@@ -159,15 +159,17 @@ class Request:
 
     @property
     def path(self) -> str:
-        """The path in the form that is matched; ``*`` for a request about the server itself; empty when it is
-        ambiguous, and for a CONNECT to a host."""
+        """The normalized path for matching.
+
+        It is ``*`` for a server-wide request, and empty for an ambiguous path or a CONNECT to a host.
+        """
         if self._matched is None:
             self._read()
         return self._matched or ""
 
     @property
     def bare_path(self) -> str:
-        """The path without the parameters of its segments, as some apps read it; empty when it has none."""
+        """The path without its segment parameters, as some apps interpret it; empty if it has none."""
         if self._matched is None:
             self._read()
         return self._bare
@@ -181,11 +183,11 @@ class Request:
 
     @property
     def forward_target(self) -> str:
-        """The target with its path in normal form. Meaningless when the path is ambiguous."""
+        """The target with its path normalized. Undefined if the path is ambiguous."""
         if self._matched is None:
             self._read()
         return self._normalized
 
     def values(self, name: bytes) -> list[bytes]:
-        """Return all values of a field. Gateways to CGI-like apps read ``_`` as ``-``, and so does this."""
+        """Return all values of a header. ``_`` is treated as ``-``, as CGI-style servers do."""
         return self.headers.values_folded(name)

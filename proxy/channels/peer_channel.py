@@ -1,5 +1,8 @@
-"""TLS connections between this sidecar and others, until it is known what they carry: a mux session of another Lictor
-sidecar, or one call of another kind of peer, such as Envoy or Consul's own proxy."""
+"""TLS connections to and from other proxies, before it is known what they carry.
+
+That is either a mux session with another Lictor proxy, or one call of a foreign peer such as Envoy or Consul's built-in
+proxy.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ if TYPE_CHECKING:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class PeerChannel(SocketChannel):
-    """A connection to a peer. It stores what arrives until :meth:`pass_on` or :meth:`become`."""
+    """A connection to a peer. It buffers incoming data until :meth:`pass_on` or :meth:`become`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -47,7 +50,7 @@ class PeerChannel(SocketChannel):
         super().connection_lost(exc)
 
     def pass_on(self) -> None:
-        """Give the channel's peer what has arrived, and all that follows."""
+        """Forward the buffered data, and all further data, to the channel's peer."""
         self.joined = True
         if isinstance(self.transport, TlsTransport):
             self.transport.keep_alive()
@@ -58,7 +61,7 @@ class PeerChannel(SocketChannel):
             super().eof_received()
 
     def become(self, session: MuxSession) -> None:
-        """Give the connection to a session, with what has arrived."""
+        """Hand the connection and its buffered data over to a session."""
         transport: Any = self.transport
         transport.set_protocol(session)
         session.connection_made(transport)
@@ -67,19 +70,19 @@ class PeerChannel(SocketChannel):
         if self.lost:
             session.connection_lost(None)
         elif self.early_eof:
-            session.kill(StreamClosed("the peer ended it as soon as it was made"), frames.NORMAL)
+            session.kill(StreamClosed("the peer closed the connection right after the handshake"), frames.NORMAL)
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class ForeignChannel(PeerChannel):
-    """A connection that we have made, where the peer has no mux: it takes one for each connection of the app."""
+    """An outgoing connection to a peer without mux, which needs one per app connection."""
 
     def __init__(self) -> None:
         super().__init__()
         self.pool: dict[ForeignChannel, tuple[Key, PeerProof]] = {}
         self.at: Place | None = None
         self.resumable: SessionCache | None = None
-        """Takes the TLS session at the end of the connection, for the next one to :attr:`at`."""
+        """Receives the TLS session when the connection ends, for the next connection to :attr:`at`."""
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.pool.pop(self, None)
@@ -95,7 +98,7 @@ class ForeignChannel(PeerChannel):
         peer.abort(StreamClosed(reason))
 
     def attach(self, peer: Channel) -> None:
-        """Join with the app's connection, and pass on what has arrived."""
+        """Join this channel to the app's connection, and forward the buffered data."""
         self.peer = peer
         peer.peer = self
         self.pass_on()

@@ -1,4 +1,4 @@
-"""Where a channel's connection came from."""
+"""The remote address of a channel's connection."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from proxy.net.channel import Channel
 
 
 def peername_of(channel: Channel) -> tuple[str, int] | None:
-    """Return the address and port that a channel's connection came from; None when unknown."""
+    """Return the remote address and port of a channel's connection; None if unknown."""
     name: object = None
     if isinstance(channel, MuxStream):
         name = channel.peername()
@@ -18,6 +18,6 @@ def peername_of(channel: Channel) -> tuple[str, int] | None:
 
 
 def source_address(channel: Channel) -> str:
-    """Return the address alone; empty when unknown."""
+    """Return the remote address without the port; empty if unknown."""
     name = peername_of(channel)
     return name[0] if name is not None else ""

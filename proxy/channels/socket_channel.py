@@ -34,15 +34,15 @@ class SocketChannel(ChannelProtocol):
         self._eof_out = False
         self._closing = False
 
-    # TransportProtocol: from outside to the peer
+    # TransportProtocol: from the socket to the peer
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
 
     def data_received(self, data: bytes) -> None:
         self.received += len(data)
-        # isinstance makes these direct calls of compiled code instead of look-ups by name. With the type Channel,
-        # which ChannelProtocol is not, they would remain look-ups.
+        # isinstance turns these into direct calls of compiled code. With the type Channel (unlike ChannelProtocol),
+        # they would remain lookups by name.
         peer: Any = self.peer
         if isinstance(peer, MuxStream):  # noqa: SIM114 - one test for two classes is no call by name
             peer.write(data)
@@ -76,7 +76,7 @@ class SocketChannel(ChannelProtocol):
     def on_closed(self) -> None:
         """Hook for subclasses: the connection is gone."""
 
-    # Channel: from the peer to outside
+    # Channel: from the peer to the socket
 
     def write(self, data: Data) -> None:
         if not self._eof_out and not self._closing:
@@ -103,7 +103,7 @@ class SocketChannel(ChannelProtocol):
         if self._closing:
             return
         self._closing = True
-        # With a reset, so that the other side does not take truncated data for complete.
+        # Send a reset, so that the other side does not mistake truncated data for complete.
         if isinstance(self.transport, TcpTransport):
             self.transport.reset()
             return
@@ -127,7 +127,7 @@ class SocketChannel(ChannelProtocol):
 
 
 def as_protocol(channel: SocketChannel) -> asyncio.Protocol:
-    """Return ``channel`` for an event loop's own transports: it has all methods that a loop calls."""
+    """Return ``channel`` as a protocol for an event loop's transports; it has all the methods that they call."""
     return cast(asyncio.Protocol, channel)
 
 
@@ -137,7 +137,7 @@ async def dial(channel: SocketChannel, host: str, port: int) -> None:
 
 
 class _Dialing(TransportProtocol):
-    """The protocol of a connection that is being made, until ``channel`` takes it."""
+    """A placeholder protocol while connecting, until ``channel`` takes over."""
 
     def __init__(self, channel: SocketChannel, outcome: asyncio.Future[None]) -> None:
         self._channel = channel

@@ -1,7 +1,7 @@
-"""Current configuration of the sidecar, built from the stream of :class:`SidecarUpdate`.
+"""The proxy's current configuration, built from the stream of :class:`SidecarUpdate`.
 
-An invalid section is logged and opens nothing: an invalid certificate or bundle leaves the previous one in force, and
-intentions that cannot be compiled deny everything.
+An invalid section is logged and fails closed: after an invalid certificate or trust bundle the previous one stays in
+use, and intentions that cannot be compiled deny everything.
 """
 
 from __future__ import annotations
@@ -29,31 +29,35 @@ SELF, TLS, POLICY, REVOCATIONS, UPSTREAMS = "self", "tls", "policy", "revocation
 REGISTERED, LIMITS, SHARES, TESTS = "registered", "limits", "shares", "tests"
 OUTSIDE, JWT = "outside", "jwt"
 LAST_CALLS_S = 0.5
-"""How long calls under way may take to end once their instance is deregistered. All of them end within a second."""
+"""Grace period for calls in flight after their instance is deregistered. All of them end within a second."""
 
 LEAVING_S = 600.0
-"""How long the connections of an upstream that was removed, or leads to another service now, may take to end. It is
-Envoy's default for a removed listener."""
+"""Drain time for the connections of an upstream that was removed or now points to another service.
+
+This is Envoy's default for a removed listener.
+"""
 
 
 class Configuration:
-    """The configuration in force. Changed only by :meth:`apply`."""
+    """The current configuration. Only :meth:`apply` changes it."""
 
     def __init__(self) -> None:
         self.version = 0
         self.registered = True
-        """False after our instance was deregistered: new calls to it are refused, those under way end soon."""
+        """False after our instance is deregistered: new calls are rejected, and those in flight end soon."""
         self.self: SidecarSelf | None = None
         self.material: TlsMaterial | None = None
         self.tls_due = False
-        """Whether a new certificate or bundle still waits for its TLS contexts, for want of descriptors or memory;
-        the next :meth:`apply` tries again."""
+        """Whether creating TLS contexts for a new certificate or bundle failed for lack of descriptors or memory.
+
+        The next :meth:`apply` retries.
+        """
         self.policy: Policy | None = None
         """None while intentions are unknown or invalid: nothing is admitted then."""
         self.policy_version = 0
-        """Grows whenever what may be admitted changes; decisions are cached by it."""
+        """Incremented whenever authorization results may change, to invalidate cached decisions."""
         self.tokens = Tokens(time.time)
-        """Checks the tokens that intentions ask for."""
+        """Verifies the JWTs that intentions require."""
         self.trust: CallerTrust | None = None
         self.claim_headers: frozenset[bytes] = frozenset()
         """Headers that carry verified JWT claims to the app, which callers must not be able to forge."""
@@ -62,7 +66,7 @@ class Configuration:
         self.revoked = Revoked()
         self.limits: tuple[RequestLimits, ...] = ()
         self.limiter: RequestLimiter | None = None
-        """What the limits admit; None without any."""
+        """None if there are no rate limits."""
         self.shares: tuple[LimitShare, ...] = ()
         self.tests: tuple[RequestTests, ...] = ()
         self.upstreams: tuple[SidecarUpstream, ...] = ()
@@ -70,23 +74,23 @@ class Configuration:
         self.listeners = ListenerSpecs()
         """The listeners that ``upstreams`` describes."""
         self.outside: tuple[ExternalService, ...] | None = None
-        """For a terminating gateway: the services to which it leads calls."""
+        """For a terminating gateway: its external services."""
         self.hosts: tuple[str, ...] = ()
-        """The addresses of the mesh's hosts, to which no name outside may lead."""
+        """The addresses of the mesh's hosts. An external service's hostname must not resolve to one of them."""
         self.leaf: Leaf | None = None
         self.roots: tuple[str, ...] = ()
         self.intentions: tuple[Intention, ...] | None = None
         self.default_allow: bool | None = None
         self.mode = ENFORCE
-        """How the intentions are taken, one of ``raftstate.model.intention.MODES``."""
+        """The enforcement mode, one of ``raftstate.model.intention.MODES``."""
 
     @property
     def ready(self) -> bool:
-        """Whether calls can be taken: everything that a handshake and a decision need is known."""
+        """Whether calls can be accepted: everything needed for handshakes and authorization is known."""
         return not (self.self is None or self.material is None or self.policy is None or self.revocations is None)
 
     def missing(self) -> list[str]:
-        """Return the missing sections, for the text of a refusal."""
+        """Return the missing sections, for an error message."""
         known = {
             "registration": self.self,
             "leaf certificate": self.material,
@@ -97,7 +101,7 @@ class Configuration:
         return [name for name, value in known.items() if value is None]
 
     def apply(self, update: SidecarUpdate) -> set[str]:
-        """Take one update; return the sections that have changed in effect."""
+        """Apply one update; return the sections that actually changed."""
         changed: set[str] = set()
         self.version = update.version
         if self._takes(update, "self"):
@@ -147,7 +151,7 @@ class Configuration:
         return {JWT}
 
     def set_registered(self, registered: bool) -> set[str]:
-        """Note whether the service is registered; return the sections that changed."""
+        """Record whether the service is registered; return the sections that changed."""
         if registered == self.registered:
             return set()
         self.registered = registered
@@ -155,7 +159,7 @@ class Configuration:
         return {REGISTERED}
 
     def _takes(self, update: SidecarUpdate | ExternalService, *sections: str) -> bool:
-        """Take these sections, as far as the update has them; return whether one has changed."""
+        """Store those of these sections that the update contains; return whether any changed."""
         changed = False
         for name in sections:
             value = getattr(update, name)
@@ -170,13 +174,13 @@ class Configuration:
         try:
             self.material = make_material(self.leaf, self.roots)
         except BadConfiguration as error:
-            kept = "the one before stays in force" if self.material else "no call can be taken or made"
+            kept = "the previous one stays in use" if self.material else "calls can be neither accepted nor made"
             log.warning("%s; %s", error, kept)
             self.tls_due = False
             return False
-        except OSError as error:  # nothing is wrong with them
+        except OSError as error:  # the certificate and bundle themselves are valid
             if not self.tls_due:
-                log.warning("the new certificate can't be taken yet, trying again: %s", error.strerror)
+                log.warning("cannot load the new certificate yet, will retry: %s", error.strerror)
             self.tls_due = True
             return False
         self.tls_due = False

@@ -1,4 +1,4 @@
-"""Application of the configuration stream while a sidecar runs, in one process or several."""
+"""Applies the configuration stream to a running proxy, with or without workers."""
 
 from __future__ import annotations
 
@@ -17,15 +17,17 @@ async def follow_until(
     tasks: Tasks,
     log: logging.Logger,
 ) -> None:
-    """Apply updates until ``drained``. If the stream ends before, keep the last configuration. Raises what ``apply``
-    raises."""
+    """Apply updates until ``drained``. If the stream ends first, keep the last configuration.
+
+    Errors from ``apply`` propagate.
+    """
     following = tasks.spawn(_follow(updates, apply))
     waiting = tasks.spawn(drained.wait())
     try:
         await asyncio.wait([following, waiting], return_when=asyncio.FIRST_COMPLETED)
         if following.done() and not drained.is_set():
             following.result()
-            log.warning("the configuration stream ended; going on with what is known")
+            log.warning("the configuration stream ended; continuing with the last known configuration")
             await drained.wait()
     finally:
         following.cancel()

@@ -1,1 +1,1 @@
-"""Identity on the wire: TLS contexts of the mesh, the name a peer proves by its certificate, resumed sessions."""
+"""TLS identity: contexts for the mesh and for ingress, peer identities, and session resumption."""

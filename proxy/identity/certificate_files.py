@@ -1,4 +1,4 @@
-"""Files that TLS contexts are made from: whether they have changed, and keys with a passphrase."""
+"""Helpers for certificate and key files: change detection, and rejection of encrypted keys."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 
 
 def file_stamp(path: str) -> tuple[object, ...]:
-    """Return what differs after a file was written or replaced, or why it can't be read."""
+    """Return a value that changes when a file is written or replaced, or the error if it cannot be read."""
     try:
         there = os.stat(path)
     except OSError as error:
@@ -15,5 +15,5 @@ def file_stamp(path: str) -> tuple[object, ...]:
 
 
 def no_password() -> str:
-    """Refuse a key with a passphrase, for which OpenSSL would ask at the terminal. Raises ValueError."""
-    raise ValueError("the key is encrypted: store it without a passphrase, readable by its owner alone")
+    """Raise ValueError for an encrypted key, for which OpenSSL would otherwise prompt on the terminal."""
+    raise ValueError("the key is encrypted: store it without a passphrase, readable only by its owner")

@@ -1,7 +1,7 @@
-"""TLS by which an authority sees that a host is ours (RFC 8737), on a port that serves clients at the same time.
+"""The ACME TLS-ALPN-01 challenge (RFC 8737), served on a port that also serves ordinary clients.
 
-It asks for the protocol ``acme-tls/1``, and gets a certificate with the answer to its challenge. Which protocols a
-client offers is read from its ClientHello: Python does not tell them by the time that the certificate is chosen.
+The CA offers the protocol ``acme-tls/1``, and gets a certificate that contains the challenge response. The offered
+protocols are parsed from the ClientHello, because Python does not expose them when the certificate is selected.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ LIFE: Final = timedelta(days=1)
 
 
 def answer_extension(answer: str) -> bytes:
-    """Return the value of the extension with a challenge's answer: its hash as an octet string (DER)."""
+    """Return the value of the acmeIdentifier extension: the response's hash as a DER octet string."""
     return b"\x04\x20" + hashlib.sha256(answer.encode()).digest()
 
 
 def challenge_certificate(host: str, answer: str) -> tuple[bytes, bytes]:
-    """Return the certificate that answers a challenge, and its key, as PEM."""
+    """Return the certificate for a challenge, and its key, as PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([])
     now = datetime.now(UTC)
@@ -53,7 +53,7 @@ def challenge_certificate(host: str, answer: str) -> tuple[bytes, bytes]:
 
 
 class ChallengeCertificates:
-    """The certificates that answer the challenges of now. Each is made when it is first asked for."""
+    """The certificates for pending challenges. Each is created on first use."""
 
     def __init__(self, challenges: Iterable[AcmeChallenge]) -> None:
         self._answers = {one.host: one.answer for one in challenges}
@@ -63,7 +63,7 @@ class ChallengeCertificates:
         return bool(self._answers)
 
     def context_of(self, host: str) -> ssl.SSLContext | None:
-        """Return what answers for a host; None where there is no challenge."""
+        """Return the TLS context for a host's challenge; None if it has no pending challenge."""
         if host not in self._answers:
             return None
         if (context := self._contexts.get(host)) is None:
@@ -76,16 +76,16 @@ class ChallengeCertificates:
 
 
 class ClientHello:
-    """The first message of a client's handshake, and the certificate that answers its challenge."""
+    """Parses a client's ClientHello to select a challenge certificate."""
 
     def __init__(self, certificates: ChallengeCertificates) -> None:
         self._certificates, self._data = certificates, b""
 
     def take(self, data: bytes) -> None:
-        """Take what the client sends; its ClientHello may come in pieces."""
+        """Buffer data from the client; the ClientHello may arrive in pieces."""
         if len(self._data) < HELLO_BYTES_MAX:
             self._data += data
 
     def context_of(self, host: str) -> ssl.SSLContext | None:
-        """Return what answers the challenge that the client has come for; None for other clients."""
+        """Return the TLS context for the challenge that the client is validating; None for ordinary clients."""
         return self._certificates.context_of(host) if PROTOCOL in alpn_offered(self._data) else None

@@ -1,11 +1,11 @@
-"""TLS contexts between sidecars, made of a certificate and a trust bundle, and the result of a handshake.
+"""The mesh's TLS contexts, built from a certificate and a trust bundle, and the result of a handshake.
 
-TLS 1.3 only, with certificates on both sides. Sessions may be resumed (:mod:`proxy.identity.resumption`), but only
-with the contexts that they were made with. A resumed session proves what its first handshake did, and is checked
+Only TLS 1.3 is used, with certificates on both sides. Sessions may be resumed (:mod:`proxy.identity.resumption`), but
+only with the context that created them. A resumed session has the identity of its full handshake, which is verified
 again. There is no early data (0-RTT): Python's ssl module cannot send it, and a context accepts none by default.
 
-A :class:`TlsMaterial` never changes. For a new certificate or bundle the sidecar makes a new one, for handshakes from
-then on; existing connections stay.
+:class:`TlsMaterial` is immutable. After a certificate or bundle change, the proxy creates a new one for future
+handshakes; existing connections are unaffected.
 """
 
 from __future__ import annotations
@@ -38,22 +38,22 @@ class TlsMaterial(NamedTuple):
 
     server: ServerContext
     server_http2: ServerContext
-    """As ``server``, for an app that speaks HTTP/2: peers without mux are offered it."""
+    """Like ``server``, but also offers HTTP/2 to peers without mux, for an app that speaks it."""
     clients: Mapping[tuple[bool, bool], ssl.SSLContext]
-    """By whether mux is offered, which some peers are known not to speak, and HTTP/2 to peers without mux."""
+    """Keyed by whether to offer mux (some peers are known not to support it) and whether to offer HTTP/2."""
     bundle: TrustBundle
     identity: Identity
     not_after_s: float
     """Unix time at which the certificate expires."""
     not_before_s: float
-    """Unix time from which the certificate is valid; before its issue, to allow for clocks that differ."""
+    """Unix time from which the certificate is valid. It is backdated to allow for clock skew."""
 
     def client_for(self, *, mux: bool, http2: bool) -> ssl.SSLContext:
         """Return the client context with these application protocols."""
         return self.clients[mux, http2]
 
     def problem(self, proof: PeerProof, trust_domain: str, revoked: Revoked) -> BadCertificate | None:
-        """Return why a connection with this proof may not go on; None if it may."""
+        """Return why a connection with this proof must be closed; None if it may continue."""
         if reason := revoked.reason(self.identity):
             return BadCertificate("revoked", f"our own {reason}")
         try:
@@ -71,7 +71,7 @@ class TlsMaterial(NamedTuple):
 
 
 class PeerProof(NamedTuple):
-    """What a handshake proved."""
+    """The peer's identity and the other results of a handshake."""
 
     identity: Identity
     chain_der: tuple[bytes, ...]
@@ -88,7 +88,7 @@ class PeerProof(NamedTuple):
 
 
 def make_material(leaf: Leaf, roots_pem: Sequence[str]) -> TlsMaterial:
-    """Make the contexts. Raises :class:`BadConfiguration` naming the invalid part."""
+    """Create the contexts. Raises :class:`BadConfiguration` naming the invalid part."""
     try:
         certificate = x509.load_pem_x509_certificate(leaf.cert_pem.encode())
         identity = identity_of(ssl.PEM_cert_to_DER_cert(_first_certificate(leaf.cert_pem)))
@@ -113,10 +113,10 @@ def make_material(leaf: Leaf, roots_pem: Sequence[str]) -> TlsMaterial:
 
 
 def shown_chain(chain_pem: str, bundle: TrustBundle) -> str:
-    """Return the chain to send, as PEM, with the root appended to a lone certificate that the root issued.
+    """Return the chain to present as PEM, appending the root to a lone certificate that the root issued.
 
-    OpenSSL would send the same: it searches the trusted roots for the rest of the chain and verifies it, in each
-    handshake again. That took a tenth of a handshake's time.
+    OpenSSL would send the same chain, but it would search the trusted roots and verify the chain in every handshake,
+    which costs a tenth of the handshake's time.
     """
     certificates = x509.load_pem_x509_certificates(chain_pem.encode())
     root = bundle.issuer_of(certificates[0]) if len(certificates) == 1 else None
@@ -131,9 +131,9 @@ def _server_context(leaf: Leaf, roots_pem: Sequence[str], alpn: Sequence[str]) -
 def _context(protocol: int, path: str, roots_pem: Sequence[str], alpn: Sequence[str]) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # the peer is known by its SPIFFE id and instance, checked after the handshake
+    context.check_hostname = False  # the SPIFFE ID and instance are checked after the handshake
     context.verify_mode = ssl.CERT_REQUIRED
-    context.options |= ssl.OP_NO_TICKET  # in TLS 1.3: tickets that name a session, and do not carry it
+    context.options |= ssl.OP_NO_TICKET  # in TLS 1.3, this selects stateful tickets
     if protocol == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 1  # each resumed connection gets another one
     _prefer_short_keys(context)
@@ -145,26 +145,28 @@ def _context(protocol: int, path: str, roots_pem: Sequence[str], alpn: Sequence[
 
 
 def _prefer_short_keys(context: Any) -> None:
-    """Ask for AES-128 first, among the cipher suites that OpenSSL's configuration allows: it takes less CPU than
-    AES-256, OpenSSL's first choice. Python has this since 3.15."""
+    """Prefer AES-128 among the cipher suites that OpenSSL's configuration allows (Python 3.15 and later).
+
+    It uses less CPU than AES-256, OpenSSL's default.
+    """
     if hasattr(context, "set_ciphersuites"):
         allowed = [cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] == "TLSv1.3"]
         context.set_ciphersuites(":".join(sorted(allowed, key=lambda name: "AES_128_GCM" not in name)))
 
 
 def proof_of(ssl_object: ssl.SSLObject | ssl.SSLSocket, shown: Sequence[bytes] = ()) -> PeerProof:
-    """Return what a finished handshake proved. Raises :class:`BadCertificate`.
+    """Return the result of a finished handshake. Raises :class:`BadCertificate`.
 
-    ``shown``: the chain of the handshake that a resumed session stems from. OpenSSL keeps the certificate; a client's
-    session, copied by Python, lacks the intermediates.
+    ``shown`` is the chain from a resumed session's full handshake. OpenSSL keeps the certificate, but a client session
+    that Python has copied lacks the intermediates.
     """
     der = ssl_object.getpeercert(binary_form=True)
     if not der:
-        raise BadCertificate("no-certificate", "peer showed no certificate")
+        raise BadCertificate("no-certificate", "peer presented no certificate")
     resumed = bool(ssl_object.session_reused)
     if resumed and shown:
         if shown[0] != der:
-            raise BadCertificate("wrong-identity", "a session was resumed that is not the one that was offered")
+            raise BadCertificate("wrong-identity", "the resumed session is not the one that was offered")
         chain = tuple(shown)
     else:
         chain = (der, *_sent_chain(ssl_object)[1:])
@@ -185,8 +187,8 @@ _CAUSES = (
     ("UNSUPPORTED_PROTOCOL", "tls-version", "TLS older than 1.3"),
     ("NO_PROTOCOLS_AVAILABLE", "tls-version", "TLS older than 1.3"),
     ("PROTOCOL_VERSION", "tls-version", "no common TLS version"),
-    ("PEER_DID_NOT_RETURN_A_CERTIFICATE", "no-certificate", "peer showed no certificate"),
-    ("CERTIFICATE_REQUIRED", "peer-rejects-us", "peer demands a certificate"),
+    ("PEER_DID_NOT_RETURN_A_CERTIFICATE", "no-certificate", "peer presented no certificate"),
+    ("CERTIFICATE_REQUIRED", "peer-rejects-us", "peer requires a certificate"),
     ("UNKNOWN_CA", "peer-rejects-us", "peer does not trust our certificate authority"),
     ("ALERT", "peer-rejects-us", "peer ended the handshake"),
     ("UNEXPECTED_EOF", "closed", "peer closed the connection during the handshake"),
@@ -194,7 +196,7 @@ _CAUSES = (
 
 
 def explain_handshake_failure(error: BaseException) -> tuple[str, str]:
-    """Return a metrics label and a text for a failed handshake."""
+    """Return a metric label and a message for a failed handshake."""
     if isinstance(error, BadCertificate):
         return error.cause, str(error)
     if isinstance(error, ssl.SSLCertVerificationError):

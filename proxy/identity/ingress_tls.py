@@ -1,7 +1,7 @@
-"""Certificates that a gateway shows to clients outside of the mesh: chosen by name, read anew when files change.
+"""TLS termination for ingress clients: certificates are selected by SNI, and reloaded when their files change.
 
-Unlike in the mesh (:mod:`proxy.identity.contexts`) clients show a certificate only where the listener asks for one of
-other authorities, and TLS 1.2 is spoken too.
+Unlike in the mesh (:mod:`proxy.identity.contexts`), TLS 1.2 is also accepted, and clients present a certificate only if
+the listener is configured with client CAs.
 """
 
 from __future__ import annotations
@@ -34,31 +34,30 @@ HTTP_ALPN: Final = ("h2", "http/1.1")
 _VERSIONS: Final = {"TLSv1_2": ssl.TLSVersion.TLSv1_2, "TLSv1_3": ssl.TLSVersion.TLSv1_3}
 FILE_BYTES_MAX: Final = 1 << 20
 SOON_S: Final = 7 * 86_400.0
-"""How long before its end a certificate should have been renewed; of short-lived ones a third of their life."""
+"""How long before expiry a certificate should have been renewed; for short-lived ones, a third of their lifetime."""
 
 
 class BadPublicCertificate(ProxyError):
-    """A certificate that cannot be shown; the text says which and why, and has nothing of the key."""
+    """A certificate cannot be served. The message says which and why, and contains no key material."""
 
 
 class PublicTlsObject(ssl.SSLObject):
-    """A connection's TLS, which knows the certificate that was chosen by the name that the client asked for."""
+    """A connection's TLS state, including the certificate that was selected by SNI."""
 
     chosen: tuple[PublicCertificates, int] | None = None
-    """A listener's certificates, and which of them was chosen; None: the client named no host."""
+    """The listener's certificates and the index of the selected one; None if the client sent no SNI."""
     hello: ClientHello | None = None
-    """Set while there are ACME challenges to answer."""
+    """Set while ACME challenges are pending."""
 
     def answers_for(self, host: str) -> bool:
-        """Whether requests for ``host`` (a ``Host``, perhaps with a port) belong on this connection: the certificate
-        that the client was shown is the one for that host too."""
+        """Whether this connection's certificate is also the one for ``host``, a ``Host`` value with optional port."""
         if self.chosen is None:
             return True
         certificates, place = self.chosen
         return certificates.place_of(host_name(host)) == place
 
     def client_fields(self) -> list[tuple[bytes, bytes]]:
-        """Return the fields that tell apps whose certificate the client has shown; none if it has shown none."""
+        """Return the headers that describe the client's certificate to the app; none if it presented none."""
         der = self.getpeercert(binary_form=True)
         if der is None:
             return []
@@ -66,13 +65,13 @@ class PublicTlsObject(ssl.SSLObject):
             certificate = x509.load_der_x509_certificate(der)
             said = {"subject": certificate.subject.rfc4514_string(), "san": ",".join(_general_names(certificate))}
         except ValueError as error:
-            log.warning("apps are not told of a client's certificate, which can't be read: %s", error)
+            log.warning("cannot parse a client certificate, so its details are not forwarded to the app: %s", error)
             return []
         return [(b"x-client-cert-" + name.encode(), _escaped(text).encode()) for name, text in said.items() if text]
 
 
 def _general_names(certificate: x509.Certificate) -> list[str]:
-    """Return the names for which a certificate was signed, each with its type as OpenSSL prints it."""
+    """Return a certificate's subject alternative names, each with its type as OpenSSL prints it."""
     try:
         found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
@@ -84,12 +83,12 @@ def _general_names(certificate: x509.Certificate) -> list[str]:
 
 
 def _escaped(text: str) -> str:
-    """Return a text as a header can hold it (RFC 4514, section 2.4)."""
+    """Escape text for use in a header (RFC 4514, section 2.4)."""
     return re.sub(r"[\x00-\x1f\x7f]", lambda found: f"\\{ord(found[0]):02X}", text)
 
 
 def answers_challenge(connection: Any, name: str) -> bool:
-    """Whether a client is an authority that asks about the host of this name; then it gets the answer."""
+    """If the client is a CA validating a challenge for this host, select its certificate and return True."""
     context = connection.hello.context_of(host_name(name)) if connection.hello is not None else None
     if context is not None:
         connection.context = context
@@ -97,7 +96,7 @@ def answers_challenge(connection: Any, name: str) -> bool:
 
 
 def challenge_context() -> ssl.SSLContext:
-    """Return a context for a listener that has no certificate yet: it serves authorities alone."""
+    """Return a context for a listener that has no certificate yet. It serves only ACME challenges."""
 
     def choose(connection: Any, name: str | None, _: ssl.SSLContext) -> int | None:
         return None if name and answers_challenge(connection, name) else ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
@@ -109,14 +108,14 @@ def challenge_context() -> ssl.SSLContext:
 
 
 def host_name(host: str) -> str:
-    """Return the name in the value of a ``Host``, in lower case."""
+    """Return the lowercase hostname of a ``Host`` header."""
     if host.startswith("["):
         return host[1:].partition("]")[0].lower()
     return host.partition(":")[0].rstrip(".").lower()
 
 
 class _Shown:
-    """One certificate that is ready to be shown."""
+    """A loaded certificate."""
 
     __slots__ = ("context", "names", "not_after_s", "of_mesh", "soon_s")
 
@@ -130,7 +129,7 @@ class _Shown:
         self.not_after_s = certificate.not_valid_after_utc.timestamp()
         life_s = self.not_after_s - certificate.not_valid_before_utc.timestamp()
         self.soon_s = self.not_after_s - (0 if of_mesh else min(SOON_S, life_s / 3))
-        """From when on its end is near."""
+        """When to start warning about its expiry."""
         self.context = _context(tls, alpn)
         share_tickets(self.context, ticket_keys)
         with memory_file(key.rstrip() + b"\n" + chain) as path:
@@ -165,16 +164,16 @@ def _context(tls: ListenerTls, alpn: Sequence[str]) -> ssl.SSLContext:
 
 
 def _ask_clients(context: ssl.SSLContext, validation: ClientValidation) -> None:
-    """Ask clients for certificates. Raises BadPublicCertificate."""
+    """Configure a context to request client certificates. Raises BadPublicCertificate."""
     context.verify_mode = ssl.CERT_OPTIONAL if validation.allow_missing else ssl.CERT_REQUIRED
     try:
         trust_pem(context, validation.ca_cert or _read_file(validation.ca_file))
-    except (OSError, ValueError) as error:  # those of TLS too
+    except (OSError, ValueError) as error:  # includes ssl.SSLError
         why = f"{validation.ca_file or 'CACert'} has no certificate in PEM format"
         if isinstance(error, OSError) and not isinstance(error, ssl.SSLError):
             why = f"{validation.ca_file} cannot be read: {error.strerror}"
-        raise BadPublicCertificate(f"nobody is served, for want of the authorities of clients: {why}") from None
-    # A ticket would stand for the certificate, and listeners share the keys of tickets.
+        raise BadPublicCertificate(f"all clients are rejected because the client CAs cannot be loaded: {why}") from None
+    # A ticket would substitute for the client certificate, and listeners share their ticket keys.
     context.options |= ssl.OP_NO_TICKET
     context.num_tickets = 0
 
@@ -189,16 +188,18 @@ class PublicCertificates:
         ticket_keys: bytes = b"",
         before: PublicCertificates | None = None,
     ) -> None:
-        """A certificate that cannot be used is left out, with a warning. ``ticket_keys``: see
-        :func:`~proxy.identity.ticket_keys.share_tickets`. ``before``: the listener's certificates until now; those
-        that have not changed are not loaded again."""
+        """Load the certificates, skipping unusable ones with a warning.
+
+        For ``ticket_keys``, see :func:`~proxy.identity.ticket_keys.share_tickets`. ``before`` is the listener's
+        previous set, whose unchanged certificates are reused.
+        """
         self._tls, self._alpn, self._ticket_keys = tls, tuple(alpn), ticket_keys
         self._files = self._unusable = self._stamps()
-        """The state of the files as they are loaded, and as they were when they could not be used."""
+        """The file stamps as loaded, and as of the last failed reload."""
         self.problems: list[str] = []
-        """Why certificates are left out."""
+        """Why certificates were skipped."""
         self._awaited: list[str] = []
-        """Why the files as they are now are not served."""
+        """Why the current files are not being served."""
         self._selector: _Selector = _Selector(self) if before is None else before._selector
         self._loaded = before._still_valid(self) if before is not None else {}
         for one in [one for one in tls.certificates if one not in self._loaded]:
@@ -232,25 +233,23 @@ class PublicCertificates:
 
     @property
     def expiries(self) -> list[tuple[str, float]]:
-        """A name of each certificate, and when it expires in seconds since the epoch; without those that the agent
-        renews."""
+        """A name and the Unix expiry time of each certificate, except those that the agent renews."""
         return [(min(shown.names, default=""), shown.not_after_s) for shown in self._shown if not shown.of_mesh]
 
     def place_of(self, name: str) -> int:
-        """Return which certificate is shown to clients that ask for ``name``: the first that has it, else one with a
-        pattern for it, else the first of all."""
+        """Return the index of the certificate for ``name``: the first exact match, else a wildcard match, else 0."""
         found = self._places.get(name)
         return found if found is not None else self._places.get("*." + name.partition(".")[2], 0)
 
     def choose(self, connection: Any, name: str | None) -> None:
-        """Give a connection the certificate for the name that its client has sent."""
+        """Select a connection's certificate by its SNI."""
         if name and not answers_challenge(connection, name) and self._shown:
             place = self.place_of(host_name(name))
             connection.chosen = self, place
             connection.context = self._shown[place].context
 
     def renewed(self) -> PublicCertificates | None:
-        """Return the certificates as their files are now; None if these have not changed, or cannot be used yet."""
+        """Reload the certificates; return None if their files have not changed or are not usable yet."""
         stamps = self._stamps()
         if stamps == self._files:
             self._awaited = []
@@ -259,17 +258,17 @@ class PublicCertificates:
             return None
         made = PublicCertificates(self._tls, self._alpn, self._ticket_keys, self)
         if len(made.problems) > len(self.problems):
-            # One of two files may be written already, and the other not: what is shown now goes on.
+            # Only one of the two files may have been written so far, so keep serving the current certificate.
             self._unusable, self._awaited = stamps, made.problems
             self._selector.certificates = self
             return None
         return made
 
     def trouble(self, now: float) -> list[str]:
-        """Return what somebody has to see to: certificates that can't be shown, and such as end soon. ``now``: in
-        seconds since the epoch."""
+        """Describe the certificates that cannot be served or that expire soon. ``now`` is Unix time."""
         ending = [
-            f"the certificate of {min(shown.names, default='?')} {'ends' if now < shown.not_after_s else 'ended'} on "
+            f"the certificate for {min(shown.names, default='?')} "
+            f"{'expires' if now < shown.not_after_s else 'expired'} on "
             f"{datetime.fromtimestamp(shown.not_after_s, UTC):%Y-%m-%d %H:%M} UTC"
             for shown in self._shown
             if now >= shown.soon_s
@@ -277,7 +276,7 @@ class PublicCertificates:
         return [*dict.fromkeys(self._awaited or self.problems), *ending]
 
     def _stamps(self) -> dict[str, object]:
-        """Return for each file what differs after it was written or replaced."""
+        """Return a stamp for each file, which changes when it is written or replaced."""
         files = [one for one in self._tls.certificates if one.from_files]
         paths = [path for one in files for path in (one.certificate, one.private_key)]
         return {path: file_stamp(path) for path in (*paths, _ca_file(self._tls)) if path}
@@ -305,16 +304,16 @@ def _read(one: ListenerCertificate, tls: ListenerTls, alpn: Sequence[str], ticke
         return _Shown(chain, key, tls, alpn, ticket_keys, of_mesh=one.of_mesh)
     except OSError as error:
         if isinstance(error, ssl.SSLError):
-            raise BadPublicCertificate(f"{what} cannot be shown: {_why(error)}") from None
+            raise BadPublicCertificate(f"{what} cannot be loaded: {_why(error)}") from None
         raise BadPublicCertificate(f"{error.filename} cannot be read: {error.strerror}") from None
     except ValueError as error:
-        raise BadPublicCertificate(f"{what} cannot be shown: {error}") from None
+        raise BadPublicCertificate(f"{what} cannot be loaded: {error}") from None
 
 
 def _why(error: ssl.SSLError) -> str:
     if error.reason == "KEY_VALUES_MISMATCH":
         return "the private key belongs to another certificate"
-    return f"{error.reason or 'it is no PEM of a chain and its key'}"
+    return f"{error.reason or 'it is not a PEM chain with its key'}"
 
 
 def _content(one: ListenerCertificate, part: str) -> bytes:
@@ -325,5 +324,5 @@ def _read_file(path: str) -> bytes:
     with Path(path).open("rb") as file:
         content = file.read(FILE_BYTES_MAX + 1)
     if len(content) > FILE_BYTES_MAX:
-        raise ValueError(f"{path} is no certificate or key: it has more than {FILE_BYTES_MAX} bytes")
+        raise ValueError(f"{path} is too large for a certificate or key: it has more than {FILE_BYTES_MAX} bytes")
     return content

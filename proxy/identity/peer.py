@@ -1,10 +1,10 @@
-"""Identity of a peer by its certificate, and whether it is acceptable. Pure.
+"""Extracts a peer's identity from its certificate, and checks that it is acceptable. Pure.
 
-The TLS handshake has verified the chain. This module checks what TLS does not know: SPIFFE id, instance, trust
-domain, revocations.
+The TLS handshake has verified the chain. This module checks the rest: SPIFFE ID, instance, trust domain and
+revocations.
 
-Sources: SPIFFE X.509-SVID standard, sections 2 to 5 (exactly one URI SAN, no CA certificate); the instance id in the
-subject's UID is Lictor's own.
+Sources: SPIFFE X.509-SVID standard, sections 2 to 5 (exactly one URI SAN, no CA certificate). The instance ID in the
+subject's UID is specific to Lictor.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Window(NamedTuple):
     until_s: float
 
 
-@lru_cache(maxsize=1024)  # the same few peers come again and again
+@lru_cache(maxsize=1024)  # the same few peers connect repeatedly
 def identity_of(der: bytes) -> Identity:
     """Return the identity in a certificate. Raises :class:`BadCertificate`."""
     try:
@@ -46,9 +46,9 @@ def identity_of(der: bytes) -> Identity:
     except (ValueError, x509.DuplicateExtension) as error:
         raise BadCertificate("malformed", f"certificate cannot be read: {error}") from error
     if is_ca:
-        raise BadCertificate("not-a-leaf", "certificate is a CA's, not a workload's")
+        raise BadCertificate("not-a-leaf", "certificate is a CA certificate, not a workload certificate")
     if len(uris) != 1:
-        raise BadCertificate("no-spiffe-id", f"certificate has {len(uris)} URI names; a workload's has exactly one")
+        raise BadCertificate("no-spiffe-id", f"certificate has {len(uris)} URI names; a workload certificate must have exactly one")
     try:
         spiffe = SpiffeId.parse(uris[0])
     except InvalidSpiffeId as error:
@@ -70,11 +70,11 @@ def format_serial(number: int) -> str:
 
 
 class Revoked:
-    """Revocations in force, indexed for a lookup in each handshake."""
+    """The current revocations, indexed for a lookup in each handshake."""
 
     def __init__(self, revocations: Iterable[Revocation] = ()) -> None:
         self._instances: dict[str, set[str]] = {}
-        """Services for which an instance id is revoked; ``""`` stands for any."""
+        """By instance ID: the services for which it is revoked; ``""`` means all."""
         self._services: set[str] = set()
         self._serials: set[str] = set()
         for revocation in revocations:
@@ -98,7 +98,7 @@ class Revoked:
 
 
 def check_peer(identity: Identity, trust_domain: str, revoked: Revoked) -> None:
-    """Raise :class:`BadCertificate` unless the identity is of our trust domain and not revoked."""
+    """Raise :class:`BadCertificate` unless the identity is in our trust domain and not revoked."""
     if identity.trust_domain != trust_domain.lower():
         text = f"certificate is of trust domain {identity.trust_domain}, ours is {trust_domain}"
         raise BadCertificate("trust-domain", text)
@@ -107,8 +107,10 @@ def check_peer(identity: Identity, trust_domain: str, revoked: Revoked) -> None:
 
 
 def check_expected(identity: Identity, service: str, instance: str) -> None:
-    """Raise :class:`BadCertificate` if the certificate names another service or instance than the one that was
-    dialed. Certificates of Consul's own proxies name the service alone."""
+    """Raise :class:`BadCertificate` if the certificate is not for the service and instance that were dialed.
+
+    Certificates of Consul's proxies name only the service.
+    """
     if identity.service != service or identity.instance not in ("", instance):
         text = (
             f"dialed {service} ({instance}), but {identity.service} ({identity.instance or 'no instance'}) answered"
@@ -117,30 +119,32 @@ def check_expected(identity: Identity, service: str, instance: str) -> None:
 
 
 class TrustBundle:
-    """Roots in force, with a cache of the chains that lead to them."""
+    """The trusted roots, with a cache of verified chains."""
 
     def __init__(self, roots_pem: Sequence[str] = ()) -> None:
         self._roots: list[x509.Certificate] = []
         for pem in roots_pem:
             self._roots.extend(x509.load_pem_x509_certificates(pem.encode()))
         self._windows: dict[tuple[bytes, ...], Window | None] = {}
-        """Results of :meth:`window`: few peers come again and again, and a signature takes 100 µs to verify."""
+        """Cached results of :meth:`window`.
+
+        The same few peers connect repeatedly, and a signature check takes 100 µs.
+        """
 
     def __len__(self) -> int:
         return len(self._roots)
 
     def issuer_of(self, certificate: x509.Certificate) -> x509.Certificate | None:
-        """Return the root that issued a certificate itself, the longest-lived if there are several."""
+        """Return the root that directly issued a certificate; the longest-lived if there are several."""
         issuers = [root for root in self._roots if _issued(certificate, root)]
         return max(issuers, key=lambda root: root.not_valid_after_utc) if issuers else None
 
     def leads_here(self, chain_der: Sequence[bytes]) -> bool:
-        """Whether the certificate ``chain_der[0]`` leads to a root, directly or by the others, at whatever time."""
+        """Whether ``chain_der[0]`` chains to a root, directly or through the others, ignoring validity periods."""
         return self.window(chain_der) is not None
 
     def window(self, chain_der: Sequence[bytes]) -> Window | None:
-        """Return the period in which all certificates from ``chain_der[0]`` to a root are valid; None if it leads to
-        no root."""
+        """Return the period in which the whole chain from ``chain_der[0]`` to a root is valid; None if untrusted."""
         chain = tuple(chain_der)
         if chain not in self._windows:
             if len(self._windows) >= CHAINS_MAX:
@@ -171,15 +175,18 @@ class TrustBundle:
 
 
 def check_trusted(chain_der: Sequence[bytes], bundle: TrustBundle, now_s: float) -> Window:
-    """Return the chain's validity period. Raise :class:`BadCertificate` unless the chain leads to a root of the
-    bundle and is valid now: a resumed handshake has verified neither."""
+    """Return the chain's validity period.
+
+    Raises :class:`BadCertificate` unless the chain is trusted and currently valid. A resumed handshake verifies
+    neither.
+    """
     window = bundle.window(chain_der)
     if window is None:
         raise BadCertificate("untrusted-certificate", "peer's root has left the trust bundle")
     if now_s > window.until_s:
-        raise BadCertificate("expired-certificate", "peer's certificate has expired, or that of its issuer")
+        raise BadCertificate("expired-certificate", "peer's certificate has expired, or its issuer's has")
     if now_s < window.from_s:
-        raise BadCertificate("untrusted-certificate", "peer's certificate is not valid yet, or that of its issuer")
+        raise BadCertificate("untrusted-certificate", "peer's certificate is not valid yet, or its issuer's is not")
     return window
 
 

@@ -1,11 +1,11 @@
-"""TLS 1.3 sessions that may be resumed: those that foreign peers gave us, and those that we let them resume.
+"""TLS 1.3 session resumption with foreign peers, as client and as server.
 
-A resumed handshake shows no certificate: it proves that the peer is who it was in the handshake before. So whoever
-resumes is checked again by what that handshake proved (identity, revocation, trust, time), exactly as one who shows a
-certificate; and no session outlives the TLS material it was made with, nor a change of revocations.
+A resumed handshake presents no certificate; it only proves that the peer is the same as in the earlier handshake. The
+result of that handshake (identity, revocation, trust, validity) is therefore checked again, exactly as for a full
+handshake. No session outlives the TLS material that created it, or a change of revocations.
 
-Sources: RFC 8446, sections 2.2, 4.6.1 (lifetime of what tickets derive from) and C.4 (a ticket is used once);
-``docs/design/identity.md`` has what OpenSSL and Envoy do, and what was measured.
+Sources: RFC 8446, sections 2.2, 4.6.1 (lifetime of the keying material) and C.4 (a ticket is used once).
+``docs/design/identity.md`` describes what OpenSSL and Envoy do, and has measurements.
 """
 
 from __future__ import annotations
@@ -19,34 +19,35 @@ from typing import Any, Final, NamedTuple, Protocol
 from raftstate.model.sidecar import Key
 
 SESSIONS_PER_PEER: Final = 32
-"""Sessions kept for one instance, and live connections to it whose session may still be taken. With fewer, short
-parallel calls find none."""
+"""Maximum cached sessions per instance, and maximum open connections that may still provide one.
+
+With fewer, short parallel calls would find none.
+"""
 MAX_PEERS: Final = 32
 """Instances for which sessions are kept; the least recently dialed is dropped first. A session takes about 8 KiB, so
 all of them take 8 MiB at most."""
 MAX_AGE_S: Final = 1800.0
-"""How long after a full handshake sessions that stem from it may be resumed."""
+"""How long after a full handshake the sessions derived from it may be resumed."""
 TICKETLESS_CONNECTIONS_MAX: Final = 3
-"""Connections without a ticket, or failed resumptions, in a row after which a peer is no longer expected to
-resume."""
+"""After this many consecutive connections without a ticket or with a failed resumption, stop expecting it."""
 
 MAX_SERVER_SESSIONS: Final = 1000
 """Sessions that a server context holds for its peers, at about 10 KiB each."""
 
 
 class ServerContext:
-    """A server's TLS context whose sessions peers may resume.
+    """A server TLS context whose sessions peers may resume.
 
-    What is resumed lies in the context itself: the peer's ticket is no more than a name for it (a *stateful* ticket).
-    So it is forgotten with the context, which is replaced before it holds too many sessions or too old. OpenSSL's
-    other kind of ticket carries the session sealed; making one decodes the peer's certificate once more, which in
-    OpenSSL 3.0 costs as much as verifying it.
+    Tickets are *stateful*: the session is stored in the context, and the ticket only identifies it. Sessions are
+    discarded with the context, which is replaced before they get too numerous or too old. A stateless ticket would
+    contain the encrypted session, and creating one decodes the peer's certificate again, which in OpenSSL 3.0 costs as
+    much as verifying it.
     """
 
     __slots__ = ("_clock", "_context", "_made_s", "_make")
 
     def __init__(self, make: Callable[[], ssl.SSLContext], clock: Callable[[], float] = time.monotonic) -> None:
-        """``make`` makes a new context; its errors are raised here, and later by :meth:`current`."""
+        """``make`` creates a context; its errors are raised here, and later by :meth:`current`."""
         self._make = make
         self._clock = clock
         self._context: ssl.SSLContext | None = make()
@@ -70,16 +71,16 @@ class ServerContext:
 
 
 class Giver(Protocol):
-    """A live connection whose TLS session may be taken."""
+    """An open connection that may provide a TLS session."""
 
     received: int
     """Bytes received from the peer's app; the ticket arrives before them."""
     transport: Any
-    """Gives ``ssl_object``."""
+    """Provides ``ssl_object``."""
 
 
 class Origin(NamedTuple):
-    """The full handshake that a session stems from."""
+    """The full handshake from which a session derives."""
 
     chain_der: tuple[bytes, ...]
     """The peer's chain, certificate first."""
@@ -109,14 +110,14 @@ class _Place:
 
 
 Place = tuple[Key, bool]
-"""An instance, and whether HTTP/2 is offered to it: a session belongs to one context."""
+"""An instance, and whether HTTP/2 is offered to it, because a session belongs to one context."""
 
 
 class SessionCache:
-    """Sessions to foreign peers, each for one more connection to the very instance that gave it.
+    """Sessions with foreign peers. Each is used once, and only for the instance that issued it.
 
-    Valid for one :class:`~proxy.identity.contexts.TlsMaterial` and one set of revocations: :meth:`clear` when either
-    changes.
+    The cache is valid for one :class:`~proxy.identity.contexts.TlsMaterial` and one set of revocations. Call
+    :meth:`clear` when either changes.
     """
 
     def __init__(
@@ -146,7 +147,7 @@ class SessionCache:
             place.live[giver] = Origin(chain_der, since_s, until_s)
 
     def ended(self, at: Place, giver: Giver) -> None:
-        """Take the session of a connection that has ended."""
+        """Cache the session of a connection that has ended."""
         place = self._places.get(at)
         if place is None:
             return
@@ -172,7 +173,7 @@ class SessionCache:
         return None
 
     def failed(self, at: Place) -> None:
-        """Drop an instance's sessions after a handshake failed that offered one."""
+        """Drop an instance's sessions after a resumption attempt failed."""
         place = self._places.get(at)
         if place is not None:
             place.failed += 1
@@ -201,5 +202,5 @@ class SessionCache:
         now_s = self._wall()
         age_s = now_s - session.time
         lifetime_s = min(session.timeout, session.ticket_lifetime_hint)
-        # After a clock was set back, a session's age is wrong: then it is not resumed.
+        # If the clock was set back, the session's age is wrong, so it is not resumed.
         return 0 <= age_s < lifetime_s and now_s < origin.until_s and self._monotonic() - origin.since_s < MAX_AGE_S

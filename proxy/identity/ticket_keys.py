@@ -1,8 +1,7 @@
-"""Keys of TLS session tickets that several contexts share, so that a client resumes its session at any worker of a
-gateway, and after a certificate was replaced.
+"""Shared TLS session ticket keys, so that a client can resume at any worker and after a certificate change.
 
-Python has no call for this, so OpenSSL's own is used, ``SSL_CTX_set_tlsext_ticket_keys``. Where that isn't found each
-context has keys of its own, and clients make a whole handshake.
+Python has no API for this, so OpenSSL's ``SSL_CTX_set_tlsext_ticket_keys`` is called directly. If it is unavailable,
+each context has its own keys and clients fall back to a full handshake.
 """
 
 from __future__ import annotations
@@ -21,16 +20,16 @@ KEYS_BYTES = 80
 
 
 def new_keys() -> bytes:
-    """Return keys for tickets."""
+    """Generate ticket keys."""
     return secrets.token_bytes(KEYS_BYTES)
 
 
 def share_tickets(context: ssl.SSLContext, keys: bytes) -> bool:
-    """Make a context seal its tickets by these keys; return False where that can't be done."""
+    """Make a context encrypt its tickets with these keys; return False if that is not supported."""
     control = _control()
     if control is None or len(keys) != KEYS_BYTES:
         return False
-    # The object begins with Python's own header, and the address of OpenSSL's context follows.
+    # The address of OpenSSL's context directly follows the Python object header.
     address = ctypes.c_void_p.from_address(id(context) + object.__basicsize__).value
     if control(address, _GET_KEYS, 0, None) != KEYS_BYTES:
         return False
@@ -39,7 +38,7 @@ def share_tickets(context: ssl.SSLContext, keys: bytes) -> bool:
 
 @functools.cache
 def _control() -> Callable[..., int] | None:
-    """Return OpenSSL's ``SSL_CTX_ctrl``, in the library that Python's own module uses."""
+    """Return ``SSL_CTX_ctrl`` from the OpenSSL library that Python's ssl module uses."""
     if sys.implementation.name != "cpython" or sys.version_info >= (3, 15):
         return None  # the layout of the object is known up to 3.14
     try:

@@ -1,4 +1,4 @@
-"""Shares of what clients outside of the mesh compete for: connections, handshakes, requests under way."""
+"""Fair sharing of the resources that ingress clients compete for: connections, handshakes, requests in flight."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 
 def client_of(address: str) -> str:
-    """Return whom an address stands for: itself, or its network of 64 bits, of which a host has all addresses."""
+    """Return the client key for an address: the address, or for IPv6 its /64, which one host may own entirely."""
     if ":" not in address or address.startswith("::ffff:"):
         return address.removeprefix("::ffff:")
     try:
@@ -17,7 +17,7 @@ def client_of(address: str) -> str:
 
 
 class FairShares:
-    """Each client may have as much as is left for others: alone half of all, and less the more the others have."""
+    """Each client may hold as much as remains free: half of the total if alone, and less as others hold more."""
 
     def __init__(self, total: int) -> None:
         self.total = total
@@ -25,8 +25,10 @@ class FairShares:
         self.by_client: dict[str, int] = {}
 
     def take(self, client: str, *, many: bool = False) -> bool:
-        """Take one; return False when the client has its share. ``many``: it stands for many clients, and may have as
-        much as there is."""
+        """Acquire one unit; return False if the client is at its share.
+
+        ``many``: the client represents many clients, and is limited only by the total.
+        """
         own = self.by_client.get(client, 0)
         if self.taken >= self.total or (own >= max(1, self.total - self.taken) and not many):
             return False
@@ -35,7 +37,7 @@ class FairShares:
         return True
 
     def give_back(self, client: str) -> None:
-        """Give one back."""
+        """Release one unit."""
         self.taken -= 1
         left = self.by_client.get(client, 0) - 1
         if left > 0:
@@ -44,7 +46,7 @@ class FairShares:
             self.by_client.pop(client, None)
 
     def recount(self, clients: Iterable[str]) -> None:
-        """Start anew with what these clients have, one each time that they are named."""
+        """Reset the counts to one unit per occurrence in these clients."""
         self.by_client = {}
         self.taken = 0
         for client in clients:

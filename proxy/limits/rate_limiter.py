@@ -1,8 +1,7 @@
-"""Rate limits: how many requests a second a sidecar or gateway admits.
+"""Rate limiting for sidecars and gateways.
 
-Each limit counts by client, caller or value of a header, and has a bucket for each: a request is admitted while there
-is room in it, and it empties steadily. A limit that several sidecars or gateways share empties by this one's share
-(:mod:`node.mesh.limit_shares`).
+Each limit has a leaky bucket per client, caller or header value. A request is admitted while its bucket has room. If
+several proxies share a limit, each bucket drains at this proxy's share of the rate (:mod:`node.mesh.limit_shares`).
 """
 
 from __future__ import annotations
@@ -35,37 +34,39 @@ from raftstate.model.request_limits import (
 
 WAIT_S_MAX: Final = 3600
 KEYS_MAX: Final = 10_000
-"""Clients, callers or values that one limit counts. Beyond that those are forgotten that asked longest ago."""
+"""Maximum number of buckets per limit. The least recently used are evicted."""
 DEMANDS_MAX: Final = 200
-"""Clients, callers and values of a limit that are reported at a time: those that ask for most."""
+"""Maximum number of buckets per limit in one report. Those with the highest demand are reported."""
 ASKED_MIN: Final = 1 / 64
-"""Share of a limit below which nothing is reported: that many places would have to be asked for as much."""
+"""Demand below this fraction of a limit is not reported: 64 proxies with as much would be needed to reach the limit."""
 _ROUNDING: Final = 1e-6
 
 
 def for_conditions(request: Request) -> DecodedRequest:
-    """Return a request in the form that the conditions of a ``Match`` take, with its path in normal form, so that
-    another spelling of it has the same limit."""
+    """Return a request in the form that the conditions of a ``Match`` expect.
+
+    The path is normalized, so that spelling it differently does not evade a limit.
+    """
     target = request.target if request.ambiguity else request.forward_target
     return DecodedRequest(RequestView(request.method.encode("latin-1"), target.encode("latin-1"), request.headers))
 
 
 class _Bucket:
-    """What one client, caller or value has used."""
+    """The usage of one client, caller or header value."""
 
     def __init__(self, now: float) -> None:
         self.used: float = 0.0
-        """Requests that were admitted, less those that the limit has allowed since."""
+        """Admitted requests, minus those that have drained since."""
         self.at: float = now
         self.asked: int = 0
         self.admitted: int = 0
-        """Both since the last report."""
+        """Both are counted since the last report."""
         self.asked_before: float = 0.0
-        """How many times the limit it was asked for until then."""
+        """The demand before the last report, as a multiple of the limit."""
 
 
 class _Limit:
-    """One limit, with what was used of it."""
+    """One limit and its buckets."""
 
     def __init__(self, entry: RequestLimits, number: int) -> None:
         limit = self._limit = entry.limits[number]
@@ -77,11 +78,11 @@ class _Limit:
         self.text = f"{_words(limit, entry.shared)}, by {entry.named}"
         self.buckets: dict[str, _Bucket] = {}
         self.shares: dict[str, float] = {}
-        """By client, caller or value: which share of the limit is ours, where it is not all."""
+        """By bucket key: this proxy's share of the limit, if less than all of it."""
         self._header = limit.header.lower().encode()
 
     def key(self, request: Request, caller: str, client: str) -> str:
-        """Return whose request it is."""
+        """Return the bucket key for a request."""
         per = self._limit.per
         if not per:
             return ""
@@ -94,11 +95,11 @@ class _Limit:
             value = msgspec.json.encode(said) if said is not None else b""
         else:
             value = b"\n".join(request.values(self._header))
-        # Not as it is: it may be a secret, and of any length.
+        # Hash the value, because it may be secret and arbitrarily long.
         return blake2b(value, digest_size=12).hexdigest() if value else ""
 
     def bucket(self, key: str, now: float) -> _Bucket:
-        """Return what a client, caller or value has used until now."""
+        """Return the up-to-date bucket for a key."""
         bucket = self.buckets.get(key)
         if bucket is None:
             if len(self.buckets) >= KEYS_MAX:
@@ -109,7 +110,7 @@ class _Limit:
         return bucket
 
     def rate(self, key: str) -> float:
-        """Return how many requests a second we admit of one client, caller or value."""
+        """Return the requests per second that this proxy admits for a key."""
         return self.per_second * self.shares.get(key, 1.0) if self.shares else self.per_second
 
     def _make_room(self) -> None:
@@ -118,13 +119,13 @@ class _Limit:
             del self.buckets[key]
 
     def demands(self, elapsed_s: float) -> list[Demand]:
-        """Return what was asked for since the last report, so many seconds ago."""
+        """Return the demand since the last report, given the seconds that have passed."""
         found = []
         for key, bucket in self.buckets.items():
             if not bucket.asked and not bucket.asked_before:
                 continue
             asked, before = bucket.asked / elapsed_s / self.per_second, bucket.asked_before
-            asked = (asked + before) / 2 if before else asked  # even, where few requests come
+            asked = (asked + before) / 2 if before else asked  # smooths out low request rates
             bucket.asked_before = asked if asked >= ASKED_MIN else 0.0
             if bucket.asked_before:
                 admitted_s, burst_s = bucket.admitted / self.per_second, self.burst / self.per_second
@@ -148,7 +149,7 @@ def _words(limit: RequestLimit, shared: bool) -> str:
 
 
 def _matching(limits: list[_Limit], readings: list[Reading] | None, first_only: bool) -> list[_Limit]:
-    """Return the limits that a request counts for. ``readings``: None if no limit has conditions."""
+    """Return the limits that apply to a request. ``readings`` is None if no limit has conditions."""
     if readings is None:
         return limits[:1] if first_only else limits
     found: list[_Limit] = []
@@ -163,7 +164,7 @@ def _matching(limits: list[_Limit], readings: list[Reading] | None, first_only: 
 
 
 class RequestLimiter:
-    """Decides for one sidecar or gateway which requests its limits admit."""
+    """Applies the rate limits of one sidecar or gateway."""
 
     def __init__(self, entries: Iterable[RequestLimits]) -> None:
         self._entries: list[tuple[bool, list[_Limit]]] = []
@@ -174,15 +175,15 @@ class RequestLimiter:
             if entry.shared:
                 self._shared += limits
         self._by_request = any(not limit.conditions.always for _, limits in self._entries for limit in limits)
-        """Whether it takes the request's head to tell which limits count."""
+        """Whether the request head is needed to determine which limits apply."""
         self._by_values = any(limit.by_values for _, limits in self._entries for limit in limits)
         self._reported_at: float = 0.0
 
     def refuse(self, request: Request, caller: str, now: float, client: str = "") -> LocalReply | None:
-        """Return the reply to a request that is refused; None: it is admitted, and counted.
+        """Admit and count a request and return None, or return the reply that rejects it.
 
-        ``caller``: the calling service; ``client``: the address of a client outside; ``now``: seconds, always by the
-        same clock.
+        ``caller`` is the calling service, ``client`` the address of an ingress client, and ``now`` a time in seconds,
+        always from the same clock.
         """
         readings = self._readings(request) if self._by_request else None
         counted: list[tuple[_Limit, _Bucket, str]] = []
@@ -209,13 +210,13 @@ class RequestLimiter:
         return None
 
     def _readings(self, request: Request) -> list[Reading]:
-        """A request counts for the limits of all that it may mean to the app, which may get it as it was sent."""
+        """The app may receive the path unnormalized, so the limits for all of its interpretations apply."""
         target = request.target.encode("latin-1")
         sent = DecodedRequest(RequestView(request.method.encode("latin-1"), target, request.headers))
         return [[for_conditions(request)], *other_readings(sent, by_values=self._by_values)]
 
     def demands(self, now: float) -> tuple[Demand, ...]:
-        """Return what was asked for of the shared limits since this was called last."""
+        """Return the demand on the shared limits since the last call."""
         elapsed_s = max(now - self._reported_at, 0.1) if self._reported_at else 1.0
         self._reported_at = now
         found: list[Demand] = []
@@ -224,7 +225,7 @@ class RequestLimiter:
         return tuple(found)
 
     def share(self, shares: Iterable[LimitShare]) -> None:
-        """Take our shares. What has none, we admit as if nobody else did."""
+        """Apply this proxy's shares. A key without a share gets the full limit."""
         by_limit: dict[str, dict[str, float]] = {}
         for one in shares:
             by_limit.setdefault(one.limit, {})[one.key] = one.share

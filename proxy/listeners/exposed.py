@@ -1,4 +1,4 @@
-"""Exposed paths: requests for them are passed to the app without mutual TLS, and all others refused."""
+"""Exposed paths: requests for them reach the app without mTLS, and all other requests are rejected."""
 
 from __future__ import annotations
 
@@ -81,13 +81,13 @@ class _Listener:
         return await self._service.connect(self._app, self._service.traffic.connections_of(ANONYMOUS), peer)
 
     def show(self, paths: frozenset[str]) -> None:
-        """Expose these paths, and end requests under way for others."""
+        """Expose these paths, and end the requests in flight for any others."""
         if paths != self._paths:
             self._paths = paths
             self.http.recheck({(ANONYMOUS.service, ANONYMOUS.instance)})
 
     def drain(self) -> None:
-        """Accept no more; requests under way go on."""
+        """Stop accepting connections; requests in flight continue."""
         self._acceptor.close()
         self.http.drain()
 
@@ -103,7 +103,7 @@ class ExposedPaths:
         self._failed: set[tuple[str, int]] = set()
 
     def update(self) -> None:
-        """Listen as the configuration says."""
+        """Open and close listeners to match the configuration."""
         me = self._config.self
         wanted: dict[tuple[str, int], list[ExposedPath]] = {}
         for one in me.exposed if me is not None else ():
@@ -133,12 +133,12 @@ class ExposedPaths:
         return True
 
     def retry(self) -> None:
-        """Try again to listen where it was not possible. Called every half minute."""
+        """Retry the ports that could not be bound. Called every 30 seconds."""
         if self._failed:
             self.update()
 
     def drain(self) -> None:
-        """Accept no more connections, and let requests under way end."""
+        """Stop accepting connections, and let requests in flight finish."""
         for listener in self._listeners.values():
             listener.drain()
 

@@ -46,7 +46,7 @@ class IngressListener:
 
     def __init__(self, upstream: IngressUpstream, poller: Poller, metrics: Metrics, ticket_keys: bytes) -> None:
         self.certificates: PublicCertificates | None = None
-        """None: the listener takes plain connections."""
+        """None if the listener is plaintext."""
         self._tls: ListenerTls | None = None
         self._challenges: tuple[AcmeChallenge, ...] = ()
         self._challenge_certificates = ChallengeCertificates(())
@@ -92,7 +92,7 @@ class IngressListener:
         self._end_handshakes(now)
         self._slow.tick(now)
         if self.certificates is not None and (renewed := self.certificates.renewed()) is not None:
-            log.info("listener %s: its certificates were read anew", self._upstream.name)
+            log.info("listener %s: certificates reloaded", self._upstream.name)
             self.certificates = renewed
 
     def accept(self, fd: int, address: tuple[Any, ...]) -> None:
@@ -138,7 +138,7 @@ class IngressListener:
             context = challenge_context()
         if context is None:
             os.close(fd)
-            self._failed("no-certificate-here", "the listener has no certificate that can be shown")
+            self._failed("no-certificate-here", "the listener has no usable certificate")
             self._handshakes.give_back(client)
             return
         poller, protocol = self._poller, self._protocol()
@@ -194,7 +194,7 @@ class IngressListener:
 
     def _refused(self, reason: str) -> None:
         self._metrics.count("lictor_refused_total", direction="outbound", reason=reason)
-        self._log.warning(f"listener {self._upstream.name} closes connections: {reason}")
+        self._log.warning(f"listener {self._upstream.name} is closing connections: {reason}")
 
     def _failed(self, cause: str, text: str) -> None:
         self._metrics.count("lictor_public_handshake_failures_total", listener=self._upstream.name, cause=cause)

@@ -31,7 +31,7 @@ IDLE_TIMEOUT_S = 120.0
 HEAD_TIMEOUT_S = 15.0
 """How long it may take to send the head of a request."""
 STREAM_IDLE_TIMEOUT_S = 300.0
-"""How long both sides of a request may be silent, unless its route sets a limit."""
+"""Idle timeout of a request in flight, unless its route sets one."""
 
 
 class IngressUpstream(Upstream):

@@ -1,4 +1,4 @@
-"""Listening sockets that pass from one process to the next, so that no connection is refused in between."""
+"""Listening sockets that are handed from one process to the next, so that a restart refuses no connections."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class KeptSockets:
             except PortUnavailable:
                 if time.monotonic() > self._freed_by:
                     raise
-                time.sleep(0.01)  # only at a start: the service manager is closing a socket that has the port
+                time.sleep(0.01)  # only at startup, while the service manager closes a socket on this port
 
     def bind_shared(self, kind: str, name: str, host: str, port: int, first: int, count: int) -> list[socket.socket]:
         """Return ``count`` sockets at one address (SO_REUSEPORT), reusing inherited ones."""
@@ -124,5 +124,5 @@ class KeptSockets:
 
 
 def _same_address(bound: str, host: str) -> bool:
-    """Whether a socket that is bound to an address listens at ``host``, however that is written."""
+    """Whether a bound socket listens on ``host``, in any notation."""
     return bound == host or (is_ip(host) and ip_address(host) == ip_address(bound))
