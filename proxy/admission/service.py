@@ -134,9 +134,7 @@ class AppService:
         me = self._config.self
         if self._config.limiter is None or me is None or not me.local_port or me.protocol in HTTP_PROTOCOLS:
             return ""  # without a port, it is a gateway or accepts no calls
-        return (
-            f"rate limits are not applied: {me.service_id} has protocol {me.protocol}; set http, http2 or grpc"
-        )
+        return f"rate limits are not applied: {me.service_id} has protocol {me.protocol}; set http, http2 or grpc"
 
     def diagnose(self, source: str) -> str:
         """Describe the problem with the responses that the service ``source`` gets; empty if there is none."""

@@ -131,7 +131,9 @@ def _header_condition(match: HeaderMatch, *, every: bool) -> Condition:
     if match.present:
         return lambda request: bool(request.values(name)) is not invert
     if match.ignore_case and kinds[0] == "regex":
-        raise InvalidPermission(f"header {match.name!r}: ignore_case cannot be combined with regex: use (?i) in the regex")
+        raise InvalidPermission(
+            f"header {match.name!r}: ignore_case cannot be combined with regex: use (?i) in the regex"
+        )
     test = value_test(match)
     combine = all if every else any
 

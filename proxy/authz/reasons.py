@@ -20,7 +20,11 @@ def refusal_of(decision: Decision | None, request: str, source: str, destination
         text = f"{named} requires a token for {request or 'requests'}, and {decision.token_fault}."
         return Refusal("token", intention.id, text)
     if not intention.permissions:
-        text = f"{named} denies the call." if intention.action == DENY else f"{named} is invalid, so it denies all calls."
+        text = (
+            f"{named} denies the call."
+            if intention.action == DENY
+            else f"{named} is invalid, so it denies all calls."
+        )
     elif not request:
         text = f"{named} has HTTP permissions, but this call was not an HTTP request."
     else:

@@ -15,10 +15,10 @@ class AppChannelOwner(Protocol):
     """The call that a connection to the app is made for."""
 
     def app_connected(self, app: AppChannel) -> None:
-        """Take the connection: the app has accepted it."""
+        """Called when the app has accepted the connection."""
 
     def app_refused(self, error: OSError) -> None:
-        """Handle that the app did not accept the connection."""
+        """Called when the connection to the app has failed."""
 
 
 class EndpointLease(Protocol):
@@ -87,7 +87,7 @@ class AppChannel(SocketChannel):
         super().write(data)
 
     def unanswered(self, since: float) -> int:
-        """Return how many requests from before ``since`` have no answer, though their caller has ended its side."""
+        """Return the number of requests from before ``since`` that have no response and whose caller has closed."""
         passing = self.passing
         return passing.waiting(since) if passing is not None and self._eof_out else 0
 
@@ -98,7 +98,7 @@ class AppChannel(SocketChannel):
         self._stats.bytes_in += self.received
         self._stats.bytes_out += self.sent
         if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_exception(ConnectionAbortedError("the sidecar gave the connection up"))
+            self._waiter.set_exception(ConnectionAbortedError("the sidecar abandoned the connection"))
         self._release()
 
     def _release(self) -> None:

@@ -1,10 +1,10 @@
-"""Choosing the instance of an upstream that gets the next connection. Pure: clock and randomness are handed in.
+"""Load balancing and outlier detection for one upstream. Pure: the clock and randomness are passed in.
 
-healthy    no check of the instance is critical, as the catalog says
-ejected    the instance failed to take connections lately, as this sidecar saw; left out until its back-off ends
-avoided    the instance refused us by policy lately; used only when no other is left
-panic      too few instances are healthy and not ejected, so neither is believed (a wrong check must not take a
-           service down, nor must a fault of our own)
+healthy    none of the instance's checks is critical in the catalog
+ejected    calls from this proxy to the instance failed recently; it is skipped until its ejection time ends
+avoided    the instance recently rejected a call by policy; it is used only when no other is left
+panic      too few instances are healthy and not ejected, so both are ignored (neither a faulty check nor a local
+           fault may take a service down)
 """
 
 from __future__ import annotations
@@ -24,16 +24,15 @@ RING_HASH, MAGLEV = "ring_hash", "maglev"
 POLICIES = (LEAST_REQUEST, ROUND_ROBIN, RANDOM, RING_HASH, MAGLEV)
 AVOID_S = 1.0
 SILENCES_TO_EJECT = 5
-"""Unanswered requests in a row after which an instance is ejected."""
+"""Consecutive requests without a response after which an instance is ejected."""
 OVERFLOW = 1.4
-"""While at least 1/1.4 (71 %) of the near instances are usable they get all calls; below that, farther ones get a
-share."""
+"""While at least 1/1.4 (71%) of the near instances are usable, they get all calls. Below that, calls spill over."""
 WARM_SHARE_MIN = 0.1
-"""Share of its weight with which a new instance begins under slow start."""
+"""The fraction of its weight with which a new instance begins slow start."""
 
 
 class Instance:
-    """An endpoint with what this sidecar has learned about it. The caller keeps ``active``."""
+    """An endpoint and its locally observed health. The caller maintains ``active``."""
 
     def __init__(self, endpoint: Endpoint, owner: Balancer, since: float) -> None:
         self.endpoint = endpoint
@@ -44,15 +43,15 @@ class Instance:
         self.active = 0
         """Connections established or being made."""
         self.failures = 0
-        """Failures in a row to connect."""
+        """Consecutive connection failures."""
         self.silences = 0
-        """Unanswered requests in a row."""
+        """Consecutive requests without a response."""
         self.server_errors = 0
-        """Responses in a row with a status of 500 and above, where answers are not judged by the configuration."""
+        """Consecutive 5xx responses, if no passive health check is configured."""
         self.ejected_for_errors = False
-        """Whether the last ejection was for those: a connection that is accepted does not end it."""
+        """Whether the last ejection was for 5xx responses. A successful connection does not end such an ejection."""
         self.ejections = 0
-        """Ejections in a row, which lengthen the next one."""
+        """Consecutive ejections, which lengthen the next one."""
         self.ejected_until = 0.0
         self.avoid_until = 0.0
         self.picks = 0.0
@@ -60,7 +59,7 @@ class Instance:
 
 
 class BalancerOptions(NamedTuple):
-    """How to choose instances. Shares are 0 to 1."""
+    """Load balancing and outlier detection settings. Shares range from 0 to 1."""
 
     policy: str = LEAST_REQUEST
     panic_threshold: float = 0.0
@@ -68,13 +67,12 @@ class BalancerOptions(NamedTuple):
     Ejections are ignored likewise, by the share of instances that are healthy and not ejected."""
     failures_to_eject: int = 1
     base_ejection_s: float = 1.0
-    """First back-off; doubles with each further ejection, or grows by as much again where answers are judged."""
+    """The first ejection time. It doubles with each ejection, or grows linearly with a passive health check."""
     max_ejection_s: float = 30.0
     judges_answers: bool = False
-    """An answer with a status of 500 and above counts as a failure, and only a better one as a success."""
+    """Passive health checking: a 5xx response counts as a failure, and only another response as a success."""
     server_errors_to_eject: int = 5
-    """Responses in a row with a status of 500 and above after which an instance is ejected, where ``judges_answers``
-    is not set; 0: never."""
+    """Consecutive 5xx responses after which an instance is ejected, unless ``judges_answers`` is set; 0: never."""
     enforced_share: float = 1.0
     """Share of the due ejections that are carried out."""
     ejected_share_max: float = 1.0
@@ -96,12 +94,14 @@ class BalancerOptions(NamedTuple):
 
 DEFAULT_OPTIONS = BalancerOptions()
 FOR_ERRORS = BalancerOptions(judges_answers=True, base_ejection_s=30.0, max_ejection_s=300.0, ejected_share_max=0.1)
-"""How an instance is ejected that answers with server errors only. This is Envoy's default, and so Consul's, for a
-service without ``PassiveHealthCheck``."""
+"""Ejection settings for an instance that only returns 5xx responses.
+
+These are Envoy's defaults, and therefore Consul's, for a service without ``PassiveHealthCheck``.
+"""
 
 
 class Balancer:
-    """The instances of one upstream, and the choice among them."""
+    """Balances calls across the instances of one upstream."""
 
     def __init__(self, random: Callable[[], float], options: BalancerOptions = DEFAULT_OPTIONS) -> None:
         self.instances: dict[Key, Instance] = {}
@@ -121,14 +121,14 @@ class Balancer:
         self._table_of: tuple[object, ...] = ()
 
     def update(self, endpoints: Sequence[Endpoint], now: float = 0.0) -> list[Instance]:
-        """Apply a new list of endpoints, keeping what is known of those that stay. Return the removed instances.
+        """Apply a new list of endpoints, keeping the state of those that remain. Return the removed instances.
 
-        An endpoint that is the same object as before costs next to nothing.
+        An endpoint that is the same object as before costs almost nothing.
         """
         before, self._endpoints = self._endpoints, endpoints
         first = not self.instances
         changes = difference(before, endpoints)
-        if len(self.instances) != len(before):  # some have the same key: look at all of them
+        if len(self.instances) != len(before):  # duplicate keys: examine all instances
             changes = [(0, len(before), endpoints)]
         left: dict[Key, Instance] = {}
         for at, drop, _ in changes:
@@ -213,7 +213,7 @@ class Balancer:
         return "no instance is healthy" if self.instances else "there is no instance"
 
     def _calm(self, usable: list[Instance], now: float) -> list[Instance]:
-        """Return the usable instances that get calls while some are ejected or avoided."""
+        """Return the instances to use while some are ejected or avoided."""
         options = self.options
         working = [i for i in usable if i.ejected_until <= now]
         if options.panic_threshold:
@@ -222,13 +222,13 @@ class Balancer:
                 working = usable
         if not working and usable:
             if not options.judges_answers:
-                # None can be reached as far as we know: take the one whose ejection ends first.
+                # All instances appear unreachable: use the one whose ejection ends first.
                 return [min(usable, key=lambda i: (i.ejected_until, i.active))]
             working = usable  # they accept connections: spread the load instead of sending all to one
         return [i for i in working if i.avoid_until <= now] or working
 
     def succeeded(self, instance: Instance) -> None:
-        """Note that the instance accepted a connection."""
+        """Record that the instance accepted a connection."""
         instance.avoid_until = 0.0
         if not self.options.judges_answers:
             instance.failures = 0
@@ -237,7 +237,7 @@ class Balancer:
                 instance.ejected_until = 0.0
 
     def answered(self, instance: Instance, status: int, now: float) -> bool:
-        """Note the status of a response. Return whether the instance is ejected for it."""
+        """Record the status of a response. Return whether it ejects the instance."""
         instance.silences = 0
         options = self.options
         if options.judges_answers:
@@ -252,9 +252,9 @@ class Balancer:
         return instance.ejected_until <= now and self._eject(instance, now, FOR_ERRORS)
 
     def silent(self, instance: Instance, now: float) -> bool:
-        """Note a request that the instance took and did not answer. Return whether it is ejected for it.
+        """Record a request that got no response. Return whether it ejects the instance.
 
-        One request that no app survives, or that takes too long, must not take the instances from all others.
+        A single request that crashes or stalls every app must not eject the instances for all other requests.
         """
         if self.options.judges_answers:
             return self.answered(instance, 504, now)
@@ -265,10 +265,10 @@ class Balancer:
         return instance.ejected_until <= now and self._eject(instance, now, self.options)
 
     def failed(self, instance: Instance, now: float) -> bool:
-        """Note that the instance or its app could not be reached. Return whether it is ejected for it."""
+        """Record that the instance or its app could not be reached. Return whether that ejects it."""
         options = self.options
         if instance.ejected_until > now:
-            return False  # calls that were under way to it tell nothing new
+            return False  # failures of calls that were already in flight add no information
         instance.failures += 1
         if instance.failures < options.failures_to_eject:
             return False
@@ -284,7 +284,7 @@ class Balancer:
             instance.ejections = 0
         if options.judges_answers:
             if now - instance.ejected_until > options.max_ejection_s:
-                instance.ejections = 0  # it was well for long
+                instance.ejections = 0  # it has been healthy for a long time
             back_off = options.base_ejection_s * (instance.ejections + 1)
         else:
             back_off = options.base_ejection_s * 2.0**instance.ejections
@@ -305,7 +305,7 @@ class Balancer:
         return options.enforced_share >= 1.0 or self._random() < options.enforced_share
 
     def refused(self, instance: Instance, now: float) -> None:
-        """Prefer other instances for a moment: this one runs but refused the call (denied, draining)."""
+        """Briefly prefer other instances, because this one is up but rejected the call (denied or draining)."""
         instance.avoid_until = now + AVOID_S
         self._troubled_until = max(self._troubled_until, instance.avoid_until)
 
@@ -328,7 +328,7 @@ class Balancer:
         return self._table.find(hashed, lambda instance: id(instance) in chosen)
 
     def _near(self, usable: list[Instance]) -> list[Instance]:
-        """Return the nearest usable instances. The fewer of the near ones are usable, the more calls go farther."""
+        """Return the nearest usable instances. The fewer near ones are usable, the more calls spill over."""
         node, zone = self.options.prefer_node, self.options.prefer_zone
         levels: list[Callable[[Endpoint], bool]] = []
         if node:

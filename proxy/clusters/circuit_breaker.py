@@ -15,7 +15,7 @@ class QueuedRequest(Protocol):
 
 
 class CircuitBreaker:
-    """What the requests of all HTTP versions hold of one cluster's limits."""
+    """Tracks the usage of one cluster's limits, across all HTTP versions."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -58,7 +58,7 @@ class CircuitBreaker:
     def admit_queued(self) -> None:
         """Give free connection slots to queued requests."""
         if self._admitting:
-            return  # one that is admitted and ends at once must not admit the next: a thousand calls would nest
+            return  # avoids deep recursion when admitted requests finish immediately
         self._admitting = True
         try:
             while self._queue and self.take_slot():

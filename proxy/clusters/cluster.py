@@ -50,7 +50,7 @@ class Cluster:
     # Connections
 
     def ready_session(self, instance: Instance) -> MuxSession | None:
-        """Return a mux session to the instance that takes a stream now; None: use :meth:`connect`."""
+        """Return a mux session to the instance that can open a stream now; None: use :meth:`connect`."""
         return None
 
     async def connect(self, instance: Instance, *, http2: bool = False) -> MuxSession | ForeignChannel:

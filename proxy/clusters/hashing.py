@@ -1,12 +1,12 @@
 """Consistent hashing: a key keeps its instance while others come and go. Pure.
 
 Ring: each instance has points on a circle, and a key belongs to the next point (Karger et al., 1997). An instance's
-points depend on the instance alone, so a new one takes its share and moves nothing else; only when the ring would
-exceed its size limit, the points of all instances are halved.
+points depend only on that instance, so a new one takes its share and moves no other keys. Only when the ring would
+exceed its size limit are the points of all instances halved.
 
-Maglev: a table in which the instances take turns to claim the next free place of their own permutation (Eisenbud et
-al., 2016, section 3.4). It is more even and moves a few more keys. A table of another size moves nearly all keys, so
-one size serves almost every service.
+Maglev: the instances take turns to claim the next free table slot in their own permutation (Eisenbud et al., 2016,
+section 3.4). It is more even, and moves a few more keys. Resizing the table moves nearly all keys, so one size serves
+almost every service.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from typing import Generic, TypeVar
 
 T = TypeVar("T")
 RING_POINTS_MAX = 65_536
-"""Size limit of a ring whatever the configuration says: it is built on the event loop."""
+"""Hard limit on a ring's size, because it is built on the event loop."""
 _MEMBER_BITS = 16
 """Lowest bits of a point: the index of its member."""
 _MEMBER_MASK = (1 << _MEMBER_BITS) - 1
 _TABLE_SIZES = (16_381, 65_537)
-"""Primes. The smallest with ten places for each instance is used; with equal weights shares differ by one place."""
+"""Primes. The smallest with ten slots per instance is used; with equal weights, shares differ by one slot."""
 
 
 def hash_of(text: bytes) -> int:
@@ -112,7 +112,7 @@ class Maglev(Generic[T]):
                     break
 
     def find(self, hashed: int, usable: Callable[[T], bool]) -> T | None:
-        """Return the member at the hash's place; if it is not usable, hash again."""
+        """Return the member in the hash's slot; if it is not usable, hash again."""
         if not self._table:
             return None
         tried = hashed

@@ -52,7 +52,7 @@ class LocalAppCluster:
     def unavailable(self) -> str:
         """Return a reason if the app is registered without a port."""
         me = self._config.self
-        return f"{me.service_id} takes no calls (registered with port 0)" if me and not me.local_port else ""
+        return f"{me.service_id} accepts no calls (registered with port 0)" if me and not me.local_port else ""
 
     def connect(self, channel: AppChannel) -> None:
         """Start connecting; ``channel`` gets the outcome."""

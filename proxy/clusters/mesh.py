@@ -39,7 +39,7 @@ class MeshCluster(Cluster):
         self._endpoints: dict[str, tuple[Endpoint, ...]] = {}
         self._resolvers: dict[str, ResolverNode] = {}
         self._settings_of: object = None
-        """What the options of all balancers follow from, besides their resolvers."""
+        """The inputs from which all balancers' options were derived, apart from their resolvers."""
 
     def update(self, spec: SidecarUpstream | None, me: SidecarSelf | None) -> set[Key]:
         """Apply a new configuration; return the instances that no longer exist.

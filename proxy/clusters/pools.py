@@ -43,6 +43,6 @@ class Pools:
         self.http2.tick(now)
 
     def sweep(self) -> None:
-        """Close connections that have been idle for too long. Called every half minute."""
+        """Close connections that have been idle for too long. Called every 30 seconds."""
         self.http1.sweep()
         self.http2.sweep()

@@ -1,6 +1,6 @@
-"""A trial call: whether the sidecar of an instance would take a call of ours. No byte reaches the app.
+"""Probes whether an instance's sidecar would accept a call from this proxy. No data reaches the app.
 
-It takes the way that a call takes, with the same certificate, and a connection of its own (`proxy.mux.trials`).
+A probe uses the same path and certificate as a call, but its own connection (`proxy.mux.trials`).
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ READ_BYTES: Final = 64 * 1024
 
 
 async def try_calls(leaf: Leaf, roots: Sequence[str], callees: Sequence[Endpoint]) -> tuple[ProbeResult, ...]:
-    """Return what becomes of a call to each instance. ``roots``: the trust bundle, PEM."""
+    """Probe each instance. ``roots`` is the trust bundle in PEM format."""
     wanted = callees[:PROBE_TARGETS_MAX]
     return tuple(await asyncio.gather(*(try_call(leaf, roots, one, time.time()) for one in wanted)))
 
 
 async def try_call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float) -> ProbeResult:
-    """Return what becomes of a call to an instance."""
+    """Probe one instance."""
     address = host_port(callee.address, callee.port)
     try:
         async with asyncio.timeout(TIMEOUT_S):
             cause, text = await _call(leaf, roots, callee, now_s)
     except TimeoutError:
-        cause, text = "timeout", f"no answer in {TIMEOUT_S:g} s"
+        cause, text = "timeout", f"no response in {TIMEOUT_S:g} s"
     except (ssl.SSLError, BadCertificate) as error:
         cause, text = explain_handshake_failure(error)
     except BadConfiguration as error:
@@ -47,14 +47,14 @@ async def try_call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: fl
     except MuxError as error:
         cause, text = "lost", str(error)
     except OSError as error:
-        # asyncio's own text of a refused connection repeats the address.
+        # asyncio's message for a refused connection repeats the address.
         number = error.errno or 0
         cause, text = "refused", os.strerror(number) if number > 0 else str(error) or type(error).__name__
     return ProbeResult(cause, text, address)
 
 
 async def _call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float) -> tuple[str, str]:
-    """Return the cause of a failure and its text; empty if the call would be taken."""
+    """Return the cause of a failure and its message; empty if the call would be accepted."""
     material = await asyncio.to_thread(make_material, leaf, roots)
     if now_s < material.not_before_s:
         return "certificate", "the caller's own certificate is not valid yet, by its host's clock"
@@ -72,7 +72,7 @@ async def _call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float
         check_trusted(proof.chain_der, material.bundle, now_s)
         check_expected(proof.identity, callee.gateway or callee.service, callee.service_id)
         if proof.alpn != ALPN:
-            return "", "it is no sidecar of Lictor's, and says only at a call whether it takes it"
+            return "", "it is not a Lictor sidecar, so only a real call shows whether it accepts one"
         writer.write(frames.frame(frames.OPEN, 1, trial_name(callee.service).encode()))
         code, text = await _answer(reader)
     finally:
@@ -80,15 +80,15 @@ async def _call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float
     if code == frames.NORMAL and text:
         return "unusable-answer", text
     if code == frames.NORMAL or (code == frames.WRONG_SERVICE and trial_name(callee.service) in text):
-        return "", ""  # or a sidecar of an older release, which knows no trials
+        return "", ""  # or a sidecar of an older release, which does not support probes
     return frames.CODE_NAMES.get(code, "lost"), text
 
 
 async def _answer(reader: asyncio.StreamReader) -> tuple[int, str]:
-    """Return code and text of the refusal that answers the stream. Raises OSError, MuxError."""
+    """Return the code and message with which the stream is rejected. Raises OSError, MuxError."""
     parser = frames.FrameParser()
     while data := await reader.read(READ_BYTES):
         for kind, _, payload in parser.feed(data):
             if kind in (frames.REFUSE, frames.RESET, frames.GOAWAY):
                 return frames.decode_coded(payload)
-    raise ConnectionResetError("it ended the connection as soon as it was made")
+    raise ConnectionResetError("it closed the connection right after the handshake")

@@ -1,11 +1,11 @@
-"""Connections to other sidecars: few long-lived mux sessions to Lictor's, and a TLS connection for each of the app's
-to other kinds of peer. The negotiated application protocol (ALPN) shows which kind a peer is.
+"""Connections to other proxies: a few long-lived mux sessions to Lictor peers, or one TLS connection per call.
 
-A session belongs to the pair (our identity now, the endpoint's identity). When our leaf is renewed, sessions made
-with the old one take no new streams and end with their last one.
+The negotiated application protocol (ALPN) shows which kind a peer needs. A session belongs to the pair (our current
+identity, the endpoint's identity). When our leaf is renewed, sessions made with the old one accept no new streams and
+close with their last one.
 
-Connections to a foreign peer resume its TLS sessions (:mod:`proxy.identity.resumption`): not to be confused with our
-mux sessions, which are called sessions everywhere else here.
+Connections to a foreign peer resume its TLS sessions (:mod:`proxy.identity.resumption`). Everywhere else in this
+module, "session" means a mux session.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ CONNECT_TIMEOUT_S = 5.0
 IDLE_SESSION_S = 300.0
 MAX_PENDING_DIALS = 1024
 HOT_S = 60.0
-"""A session used this recently is replaced ahead of the next call when it takes no more streams."""
+"""A session used this recently is replaced proactively when it stops accepting streams."""
 FOREIGN_MEMORY_S = 60.0
 """How long a peer without mux is dialed without offering it."""
 
@@ -91,8 +91,10 @@ class SessionPool:
     # Configuration
 
     def use(self, material: TlsMaterial | None, trust_domain: str, revoked: Revoked) -> None:
-        """Take new TLS material, trust domain or revocations. End the sessions that are no longer allowed, and resume
-        none made before."""
+        """Apply new TLS material, trust domain or revocations.
+
+        Sessions that are no longer allowed are closed, and no earlier TLS session is resumed.
+        """
         self._resumable.clear()
         renew: list[Key] = []
         if material is not self._material:
@@ -111,8 +113,7 @@ class SessionPool:
             self._tasks.spawn(self._open_ahead(renew, material))
 
     async def _open_ahead(self, keys: list[Key], material: TlsMaterial) -> None:
-        """Open sessions to recently used endpoints ahead of the next call; one after the other, because calls have
-        priority."""
+        """Reopen sessions to recently used endpoints, one at a time so that calls have priority."""
         for key in keys:
             if material is not self._material:
                 return
@@ -126,13 +127,13 @@ class SessionPool:
                 result.abort()
 
     def _problem(self, proof: PeerProof) -> str:
-        """Return why a connection with this proof may not go on; empty if it may."""
+        """Return why a connection with this proof must be closed; empty if it may continue."""
         if self._material is None:
-            return "our own certificate was withdrawn"
+            return "our own certificate was removed"
         return str(self._material.problem(proof, self._trust_domain, self._revoked) or "")
 
     def drop(self, key: Key, reason: str) -> None:
-        """Begin no more calls to an endpoint that has left the catalog; those under way have ``LAST_CALLS_S``."""
+        """Stop calling an endpoint that has left the catalog. Calls in flight have ``LAST_CALLS_S`` to finish."""
         self._peers.pop(key, None)
         self._resumable.drop(key)
         sessions = [session for session, (at, _) in self._live.items() if at == key]
@@ -189,7 +190,7 @@ class SessionPool:
                 try:
                     raise result
                 finally:
-                    del result, task  # it refers to them, by its traceback
+                    del result, task  # break the reference cycle through the traceback
             if isinstance(result, MuxSession):
                 if result.closed:
                     # In TLS 1.3 the server rejects a client's certificate after the handshake. Dialing again would
@@ -212,14 +213,14 @@ class SessionPool:
 
     async def _dial(self, key: Key, timeout_s: float, *, offer_mux: bool, http2: bool) -> MuxSession | ForeignChannel:
         if self._pending >= MAX_PENDING_DIALS:
-            raise ConnectFailed("too-many-pending", f"{self._pending} connections are being made already")
+            raise ConnectFailed("too-many-pending", f"too many pending connections ({self._pending})")
         self._pending += 1
         try:
             async with asyncio.timeout(timeout_s):
                 return await self._handshake(key, offer_mux=offer_mux, http2=http2)
         except TimeoutError as error:
             self._count_failure(key, "timeout")
-            raise ConnectFailed("timeout", f"{key.address}:{key.port} did not answer in {timeout_s:g} s") from error
+            raise ConnectFailed("timeout", f"{key.address}:{key.port} did not respond in {timeout_s:g} s") from error
         except (ssl.SSLError, BadCertificate) as error:
             cause, text = explain_handshake_failure(error)
             self._count_failure(key, cause)
@@ -246,7 +247,7 @@ class SessionPool:
             try:
                 return await self._handshake_with(key, None, None, http2=http2)
             except ssl.SSLError as error:
-                # A server written in Go refuses a client that offers none of its protocols.
+                # A Go server rejects a client that offers none of its protocols.
                 if "no application protocol" not in str(error):
                     raise
         place = key, http2
@@ -284,7 +285,7 @@ class SessionPool:
         try:
             ssl_object = transport.get_extra_info("ssl_object")
             proof = proof_of(ssl_object, kept.origin.chain_der if kept is not None else ())
-            if not proof.identity.instance:  # what is said of the instance at this address holds for whoever answers
+            if not proof.identity.instance:  # assume that the peer is the instance registered at this address
                 proof = proof._replace(identity=msgspec.structs.replace(proof.identity, instance=hop.instance))
             window = self._check(proof, hop)
             if key not in self._peers:
@@ -324,13 +325,15 @@ class SessionPool:
         return session
 
     def _check(self, proof: PeerProof, hop: NextHop) -> Window:
-        """Return the validity period of what the peer proved. Raise :class:`BadCertificate` unless the peer is the
-        expected next hop, not revoked, and trusted now: all of it may have changed during the handshake, and a
-        resumed one has verified nothing."""
+        """Verify the peer, and return the validity period of its chain.
+
+        Raises :class:`BadCertificate` unless it is the expected next hop, not revoked, and currently trusted. Any of
+        this may have changed during the handshake, and a resumed handshake has verified nothing.
+        """
         check_peer(proof.identity, self._trust_domain, self._revoked)
         check_expected(proof.identity, hop.service, hop.instance)
         if self._material is None:
-            raise BadCertificate("not-ready", "our own certificate was withdrawn during the handshake")
+            raise BadCertificate("not-ready", "our own certificate was removed during the handshake")
         return check_trusted(proof.chain_der, self._material.bundle, time.time())
 
     def _lost(self, session: MuxSession, error: Exception | None) -> None:
@@ -339,7 +342,7 @@ class SessionPool:
         if peer is not None and session in peer.sessions:
             peer.sessions.remove(session)
 
-    # End
+    # Shutdown
 
     def _retire_all(self, reason: str) -> None:
         for peer in self._peers.values():
@@ -348,7 +351,7 @@ class SessionPool:
             peer.sessions.clear()
 
     def sweep(self) -> None:
-        """Close sessions that have been idle for too long. Called every half minute."""
+        """Close sessions that have been idle for too long. Called every 30 seconds."""
         for peer in self._peers.values():
             for session in list(peer.sessions):
                 if session.idle_s > IDLE_SESSION_S:

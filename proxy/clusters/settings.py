@@ -85,7 +85,7 @@ def ignored_settings(config: Mapping[str, object]) -> list[str]:
     validated."""
     found = _unknown(config, _KNOWN, "") + _no_numbers(config, _NUMBERS, "")
     if "panic_threshold" in config and not found and number(config["panic_threshold"], 0.0) > 1:
-        found.append(f"panic_threshold: {config['panic_threshold']!r} is no share: 0 to 1")
+        found.append(f"panic_threshold: {config['panic_threshold']!r} must be between 0 and 1")
     for key, known in _PARTS.items():
         part = config.get(key, {})
         if not isinstance(part, Mapping):
@@ -99,9 +99,9 @@ def ignored_settings(config: Mapping[str, object]) -> list[str]:
             except ValueError as error:
                 found.append(f"{key}.{name}: {error}")
     if (policy := config.get("load_balancer")) and policy not in POLICIES:
-        found.append(f"load_balancer: {policy!r} is none of {', '.join(POLICIES)}")
+        found.append(f"load_balancer: {policy!r} must be one of {', '.join(POLICIES)}")
     if (locality := config.get("locality")) and locality not in ("node", "zone"):
-        found.append(f"locality: {locality!r} is neither node nor zone")
+        found.append(f"locality: {locality!r} must be node or zone")
     return found
 
 
@@ -112,7 +112,7 @@ def _unknown(part: Mapping[str, object], known: AbstractSet[str], at: str) -> li
 def _no_numbers(part: Mapping[str, object], names: AbstractSet[str], at: str) -> list[str]:
     said = [(name, part[name]) for name in sorted(names & part.keys())]
     return [
-        f"{at}{name}: {value!r} is no number of 0 or more"
+        f"{at}{name}: {value!r} must be a number of 0 or more"
         for name, value in said
         if isinstance(value, bool) or not isinstance(value, int | float) or value < 0
     ]
@@ -126,8 +126,10 @@ def resolvers_by_target(plan: Plan | None) -> dict[str, ResolverNode]:
 
 
 def _judging(options: BalancerOptions, passive: Mapping[str, object], *, http: bool) -> BalancerOptions:
-    """Return the ejection of instances by their responses. Source: ``PassiveHealthCheck`` of Consul's
-    service-defaults, with the defaults of Envoy's outlier detection."""
+    """Return the outlier detection settings for a passive health check.
+
+    Source: ``PassiveHealthCheck`` of Consul's service-defaults, with the defaults of Envoy's outlier detection.
+    """
     base_s = _seconds(passive.get("base_ejection_time")) or BASE_EJECTION_S
     return options._replace(
         failures_to_eject=max(1, int(number(passive.get("max_failures"), 0)) or CONSECUTIVE_5XX),
@@ -144,12 +146,12 @@ def _seconds(value: object) -> float:
     try:
         return max(0.0, given_duration_s(value)) if isinstance(value, str | int | float) else 0.0
     except ValueError:
-        return 0.0  # a registration's own words, which nobody has checked
+        return 0.0  # the value comes from a registration, which is not validated
 
 
 def _share(value: object) -> float:
     share = number(value, 0.0)
-    return share if share <= 1 else 0.0  # meant as percents perhaps: taken for 1 it would ignore all health
+    return share if share <= 1 else 0.0  # possibly a percentage; treating it as 1 would ignore all health checks
 
 
 def number(value: object, default: float) -> float:

@@ -172,7 +172,9 @@ def _ask_clients(context: ssl.SSLContext, validation: ClientValidation) -> None:
         why = f"{validation.ca_file or 'CACert'} has no certificate in PEM format"
         if isinstance(error, OSError) and not isinstance(error, ssl.SSLError):
             why = f"{validation.ca_file} cannot be read: {error.strerror}"
-        raise BadPublicCertificate(f"all clients are rejected because the client CAs cannot be loaded: {why}") from None
+        raise BadPublicCertificate(
+            f"all clients are rejected because the client CAs cannot be loaded: {why}"
+        ) from None
     # A ticket would substitute for the client certificate, and listeners share their ticket keys.
     context.options |= ssl.OP_NO_TICKET
     context.num_tickets = 0

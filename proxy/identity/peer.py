@@ -48,7 +48,9 @@ def identity_of(der: bytes) -> Identity:
     if is_ca:
         raise BadCertificate("not-a-leaf", "certificate is a CA certificate, not a workload certificate")
     if len(uris) != 1:
-        raise BadCertificate("no-spiffe-id", f"certificate has {len(uris)} URI names; a workload certificate must have exactly one")
+        raise BadCertificate(
+            "no-spiffe-id", f"certificate has {len(uris)} URI names; a workload certificate must have exactly one"
+        )
     try:
         spiffe = SpiffeId.parse(uris[0])
     except InvalidSpiffeId as error:

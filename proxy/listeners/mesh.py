@@ -125,7 +125,7 @@ class MeshListener:
             context = (material.server_http2 if speaks_http2 else material.server).current()
         except OSError as error:
             os.close(fd)
-            self._failed(address, "no-context", f"no TLS context could be made: {error}")
+            self._failed(address, "no-context", f"cannot create a TLS context: {error}")
             return
         transport = TlsTransport(self._poller, caller, context, server=True)
         try:
@@ -166,7 +166,7 @@ class MeshListener:
         )
         self.sessions[session] = proof
         caller.become(session)
-        if self._closed and not session.closed:  # it began meanwhile: let the peer leave at once
+        if self._closed and not session.closed:  # draining began meanwhile: tell the peer right away
             session.close(frames.DRAINING, "sidecar is draining", self._replaced)
         self._metrics.count("lictor_sessions_opened_total", direction="inbound")
 
@@ -181,14 +181,16 @@ class MeshListener:
         pair = {"source": source, "destination": me.service if me is not None else ""}
         self._metrics.count("lictor_handshake_failures_total", direction="inbound", **pair, cause=cause)
         line = f"public listener closed a connection from {address}: {text}"
-        if cause == "closed":  # as `lictor check` and the probes of monitoring do
+        if cause == "closed":  # as `lictor check` and monitoring probes do
             log.debug("%s", line)
         else:
             self._log.warning(line)
 
     def _check(self, proof: PeerProof) -> None:
-        """Raise :class:`BadCertificate` unless a peer may connect. A resumed handshake proves only what held at the
-        first one, so everything is checked again."""
+        """Raise :class:`BadCertificate` unless a peer may connect.
+
+        A resumed handshake proves only what was true at the full one, so everything is checked again.
+        """
         if (problem := self._problem(proof)) is not None:
             raise problem
         material = self._config.material
@@ -206,7 +208,7 @@ class MeshListener:
     # Revocation and shutdown
 
     def recheck(self) -> None:
-        """End the sessions and calls that trust or revocations no longer allow, and let nobody resume a session."""
+        """Close the sessions and calls that are no longer trusted, and invalidate all resumable TLS sessions."""
         if self._config.material is not None:
             self._config.material.forget_sessions()
         for session, proof in list(self.sessions.items()):
@@ -223,8 +225,11 @@ class MeshListener:
                     caller.abort()
 
     def drain(self, reason: str, *, replaced: bool = False) -> None:
-        """Accept no more connections or streams; calls in flight continue. ``replaced``: still serve the streams that
-        peers open before they see the GOAWAY, because there may be no other instance."""
+        """Stop accepting connections and streams; calls in flight continue.
+
+        ``replaced``: still serve the streams that peers open before they see the GOAWAY, because there may be no other
+        instance.
+        """
         self._closed, self._replaced = True, replaced
         self.port.close()
         for session in list(self.sessions):

@@ -65,7 +65,7 @@ class MeshPort:
                 raise PortUnavailable("workers cannot change their address: reload the sidecar")
             self._move(*address)
         except PortUnavailable as error:
-            self.error = f"not listening at {host_port(*address)}, as registered: {error}"
+            self.error = f"cannot listen on the registered address {host_port(*address)}: {error}"
             log.warning("%s", self.error)
 
     def _move(self, host: str, port: int) -> None:

@@ -31,7 +31,7 @@ class ListenerPorts:
     def bind(self, name: str, host: str, port: int) -> None:
         """Open a port; 0: the first free one. Raises :class:`PortUnavailable`."""
         if name in self.by_name:
-            raise PortUnavailable(f"upstream {name} is named twice")
+            raise PortUnavailable(f"upstream {name} is specified twice")
         sock = self._sockets.bind("upstream", name, host or LOOPBACK, port, FIRST_UPSTREAM_PORT, shared=self._shared)
         self.adopt(name, sock)
         self._keep()
@@ -50,7 +50,7 @@ class ListenerPorts:
             port.serve()
 
     def update(self, specs: Sequence[ListenerSpec]) -> None:
-        """Have one port for each spec. A socket at the right address is reused, also from another listener."""
+        """Ensure that each spec has a port. A socket at the right address is reused, even from another listener."""
         if self._closed:
             return
         unused = self._release({spec.name: spec for spec in specs})
@@ -79,7 +79,7 @@ class ListenerPorts:
         try:
             if self._shared and not spec.port:
                 raise PortUnavailable(
-                    "it was added without a port, on which workers cannot agree: give it one, or reload the sidecar"
+                    "it was added without a port, and workers cannot agree on one: set a port, or reload the sidecar"
                 )
             if isinstance(spec, LocalListenerSpec) and not is_loopback(spec.host):
                 raise PortUnavailable(f"{spec.host} is not a loopback address, so other hosts could call as the app")

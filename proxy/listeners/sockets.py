@@ -1,4 +1,4 @@
-"""Binding listening sockets."""
+"""Creation of listening sockets."""
 
 from __future__ import annotations
 
@@ -61,14 +61,14 @@ def _listen(host: str, port: int, *, shared: bool = False) -> socket.socket:
         if shared:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         if host == "::":
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # all addresses: those of IPv4 too
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # the wildcard address includes IPv4
         sock.bind((host, port))
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # inherited by accepted sockets
         # Inherited as well. Without it a vanished peer looks like one that merely waits for its response.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in KEEPALIVE:
             sock.setsockopt(socket.IPPROTO_TCP, option, value)
-        sock.listen(BACKLOG)  # from now on nobody else can have the port
+        sock.listen(BACKLOG)  # from here on, no other socket can bind the port
         sock.setblocking(False)
     except OSError:
         sock.close()

@@ -72,12 +72,14 @@ class Upstream:
     # Configuration
 
     def update(self, spec: SidecarUpstream | None) -> list[Key]:
-        """Apply a new configuration. Return the instances that no longer exist; TCP calls to them have
-        :data:`LAST_CALLS_S` to end."""
+        """Apply a new configuration, and return the instances that no longer exist.
+
+        TCP calls to them have :data:`LAST_CALLS_S` to finish.
+        """
         before, self.spec, router = self.spec, spec, self.router
         if spec is not None and (before is None or before.config != spec.config):
             for text in ignored_settings(spec.config)[:20]:
-                log.warning("upstream %s: nothing acts on the setting %s", self.name, text[:300])
+                log.warning("upstream %s: ignoring the setting %s", self.name, text[:300])
         gone = self.cluster.update(spec, self._config.self)
         self.cluster.options = replace(self.cluster.options, http=self._http_options(self.cluster.options.http))
         router.telemetry.update(spec, self._config.self)
@@ -188,10 +190,10 @@ class Upstream:
             self._http.retire()
 
     def tick(self, now: float) -> None:
-        """Time out what no instance accepted. Called every second."""
+        """Time out the connections that no instance has accepted. Called every second."""
         self._tcp.tick(now)
         self.router.pools.tick(now)
 
     def sweep(self) -> None:
-        """Close what has been idle for too long. Called every half minute."""
+        """Close connections that have been idle for too long. Called every 30 seconds."""
         self.router.pools.sweep()

@@ -26,7 +26,7 @@ class LimitedLog:
         if len(self._seen) > 1000:
             self._seen.clear()
         self._seen[key] = (now, 0)
-        self._logger.warning("%s%s", text, f" (and {left_out} like it before)" if left_out else "")
+        self._logger.warning("%s%s", text, f" ({left_out} similar messages suppressed)" if left_out else "")
 
 
 class BurstLog:
@@ -47,5 +47,5 @@ class BurstLog:
             self._left_out += 1
             return
         self._tokens -= 1
-        self._logger.warning("%s%s", text, f" (and {self._left_out} left out before)" if self._left_out else "")
+        self._logger.warning("%s%s", text, f" ({self._left_out} messages suppressed)" if self._left_out else "")
         self._left_out = 0

@@ -1,4 +1,4 @@
-"""A file that lines are appended to, whatever others do to it: they rotate, truncate or delete it, or its folder."""
+"""An append-only log file that survives rotation, truncation, and the deletion of the file or its directory."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from proxy.logs.line_writer import write_some
 PASSING = frozenset(
     (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EROFS, errno.ESTALE, errno.ENXIO, errno.EMFILE, errno.ENFILE)
 )
-"""Errors of a disk, a pipe or this host, and not of a path. They keep nothing from starting."""
+"""Transient errors of a disk, a pipe or the host, as opposed to a wrong path. They do not prevent startup."""
 _OWN = {"/dev/stdout": 1, "/dev/stderr": 2}
-"""Output of this process by path. It may be a socket, which cannot be opened."""
+"""Paths of this process's own output, which may be a socket and so cannot be opened by path."""
 
 
 class LineFile:
-    """A file by its path: where another one, or none, has taken its place, that is opened or made."""
+    """A file identified by its path. It is reopened or recreated after it is replaced or deleted."""
 
     def __init__(self, path: str, mode: int = 0o644, *, make_folder: bool = False) -> None:
-        """Open the file. Raises OSError, but for :data:`PASSING` errors: then each write tries again."""
+        """Open the file. Raises OSError, except for :data:`PASSING` errors, after which each write retries."""
         self.name, self._mode = path, mode
         self._descriptor = -1
         self._opened: tuple[int, int] | None = None
@@ -38,7 +38,7 @@ class LineFile:
         if self.name in _OWN:
             fresh = os.dup(_OWN[self.name])
         else:
-            # Without waiting for the reader of a named pipe.
+            # Do not wait for the reader of a named pipe.
             flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK
             fresh = os.open(self.name, flags, self._mode)
         self.close()
@@ -49,20 +49,20 @@ class LineFile:
         os.makedirs(os.path.dirname(self.name) or ".", exist_ok=True)
 
     def is_regular(self) -> bool:
-        """Whether it is a file on a disk, and not a pipe or terminal."""
+        """Whether it is a regular file rather than a pipe or terminal."""
         return self._descriptor >= 0 and stat.S_ISREG(os.fstat(self._descriptor).st_mode)
 
     def size(self) -> int:
-        """Return how many bytes the open file has."""
+        """Return the size of the open file in bytes."""
         return os.fstat(self._descriptor).st_size
 
     def write(self, lines: memoryview) -> int:
-        """Append some of the lines; return how many bytes. Raises OSError."""
+        """Append some of the data; return the number of bytes written. Raises OSError."""
         self.follow()
         return write_some(self._descriptor, lines) if lines else 0
 
     def follow(self) -> None:
-        """Open the file that has the path now. Raises OSError where there is none and none can be made."""
+        """Open or create the file that is currently at the path. Raises OSError."""
         with suppress(OSError):
             if self._descriptor >= 0 and _identity(os.stat(self.name)) == self._opened:
                 return
@@ -72,7 +72,7 @@ class LineFile:
         except OSError:
             if self._descriptor < 0 or not os.fstat(self._descriptor).st_nlink:
                 raise
-            # It was moved, and its successor cannot be opened: lines go on to where it is now.
+            # The file was moved and its successor cannot be opened, so keep writing to the moved file.
 
     def close(self) -> None:
         """Close the file. Idempotent."""

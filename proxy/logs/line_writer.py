@@ -1,8 +1,8 @@
-"""Writer of lines for people, such as logs: to a file, a pipe or a daemon, by a thread.
+"""Writes log lines to a file, a pipe or a daemon from a background thread.
 
-What serves neither waits for such lines nor ends with them, whatever is wrong with the place: a full disk, a pipe
-that nobody reads, a folder that is gone. Lines that cannot be written are dropped and counted. When the place takes
-lines again, it is told how many are missing.
+A serving process must never block or crash because of its logs, even with a full disk, an unread pipe or a deleted
+directory. Lines that cannot be written are dropped and counted. When the sink recovers, a notice with the number of
+missing lines is written to it.
 """
 
 from __future__ import annotations
@@ -19,39 +19,39 @@ from raftstate.metrics import Counter, counter
 log = logging.getLogger("lictor.log")
 
 HELD_BYTES_MAX = 1024 * 1024
-"""Lines that wait for one place."""
+"""Maximum size of the queue for one sink."""
 RETRY_S = 5.0
-"""How often a place that has failed is tried while there are no new lines."""
+"""How often a failed sink is retried while there are no new lines."""
 FLUSH_S = 1.0
-"""How long the last lines may take at the end."""
+"""How long to wait for the last lines at shutdown."""
 
 DROPPED = counter(
     "lictor_log_lines_dropped_total",
-    "Lines of logs and output that were dropped because they could not be written, by where they were to go.",
+    "Log and output lines dropped because they could not be written, by destination.",
     "to",
 )
 
 
 def dropped_lines() -> list[tuple[tuple[tuple[str, str], ...], float]]:
-    """Return what :data:`DROPPED` has counted, with its labels by name."""
+    """Return the samples of :data:`DROPPED`, with their labels."""
     return [((("to", place),), count.value) for (place,), count in DROPPED.series()]
 
 
 class Place(Protocol):
-    """Where lines go."""
+    """A destination for lines."""
 
     name: str
-    """What people call it."""
+    """Its name in messages."""
 
     def write(self, lines: memoryview) -> int:
-        """Write some bytes of whole lines; return how many. May block. Raises OSError."""
+        """Write some of the data; return the number of bytes written. May block. Raises OSError."""
 
     def close(self) -> None:
-        """Release what it holds."""
+        """Release its resources."""
 
 
 class Descriptor:
-    """An open file, pipe or terminal of this process, which stays open."""
+    """A file, pipe or terminal that this process already has open, and that is never closed."""
 
     def __init__(self, name: str, descriptor: int) -> None:
         self.name, self._descriptor = name, descriptor
@@ -65,7 +65,7 @@ class Descriptor:
 
 
 def write_some(descriptor: int, data: memoryview) -> int:
-    """Write to a descriptor, also to one that another of its owners has made non-blocking. Raises OSError."""
+    """Write to a descriptor, even if another process has made it non-blocking. Raises OSError."""
     while True:
         try:
             return os.write(descriptor, data)
@@ -76,7 +76,7 @@ def write_some(descriptor: int, data: memoryview) -> int:
 
 
 class LineWriter:
-    """The queue of one place, and the thread that empties it."""
+    """The queue for one sink, and the thread that drains it."""
 
     def __init__(
         self,
@@ -86,21 +86,21 @@ class LineWriter:
         held_bytes_max: int = HELD_BYTES_MAX,
         dropped: Counter | None = None,
     ) -> None:
-        """``gather_s``: how long to gather lines that are then written at once."""
+        """``gather_s``: how long to batch lines before writing them."""
         self.place = place
         self.notice: Callable[[str], bytes] | None = None
-        """Makes a line about missing lines, in the form of the others. None: the log has it instead."""
+        """Formats the notice about missing lines like the other lines. If None, the notice is logged instead."""
         self._gather_s, self._held_bytes_max = gather_s, held_bytes_max
         self._dropped = dropped or DROPPED.labels(place.name)
         self._changed = threading.Condition()
-        """Guards what follows."""
+        """Guards the attributes below."""
         self._lines: list[bytes] = []
         self._held = 0
-        """Bytes that wait or are being written."""
+        """Bytes that are queued or being written."""
         self._thread: threading.Thread | None = None
         self._idle = self._hurried = self._closed = False
         self._missing = 0
-        """Lines that were dropped since the place was last told."""
+        """Lines dropped since the last notice."""
         self._why = ""
         self._broken = False
         """Whether the last attempt failed."""
@@ -111,13 +111,13 @@ class LineWriter:
         return int(self._dropped.value)
 
     def put(self, lines: bytes) -> None:
-        """Queue whole lines. Never waits for the place, and never raises."""
+        """Queue complete lines. Never blocks on the sink, and never raises."""
         with self._changed:
             if self._closed or self._held > self._held_bytes_max:
-                self._drop(lines.count(b"\n"), "they were not taken fast enough")
+                self._drop(lines.count(b"\n"), "they could not be written fast enough")
                 return
             if self._thread is None and not self._start():
-                self._drop(lines.count(b"\n"), "no thread could be started")
+                self._drop(lines.count(b"\n"), "the writer thread could not be started")
                 return
             self._lines.append(lines)
             self._held += len(lines)
@@ -126,7 +126,7 @@ class LineWriter:
                 self._changed.notify_all()
 
     def flush(self, timeout_s: float = FLUSH_S) -> None:
-        """Wait until all lines are written or dropped, for so long at most."""
+        """Wait until all lines are written or dropped, or until the timeout."""
         with self._changed:
             self._hurried = True
             self._changed.notify_all()
@@ -134,7 +134,7 @@ class LineWriter:
             self._hurried = False
 
     def close(self) -> None:
-        """Write the queued lines and close the place, which is left to the thread if it blocks. Idempotent."""
+        """Write the queued lines and close the sink. If that blocks, the thread finishes it. Idempotent."""
         with self._changed:
             was_closed, self._closed = self._closed, True
             self._changed.notify_all()
@@ -162,7 +162,7 @@ class LineWriter:
 
     def _run(self) -> None:
         while (lines := self._next()) is not None:
-            # Without lines the place is tried with the notice alone.
+            # If there are no lines, retry the sink with only the notice.
             for each in lines or [b""]:
                 self._write(each)
             with self._changed:
@@ -171,7 +171,7 @@ class LineWriter:
         self.place.close()
 
     def _next(self) -> list[bytes] | None:
-        """Wait for lines. Returns none when it is time to try a broken place, and None at the end."""
+        """Wait for lines. Returns no lines when it is time to retry a failed sink, and None at shutdown."""
         with self._changed:
             self._idle = True
             retry_s = RETRY_S if self._missing and self.notice is not None else None
@@ -185,7 +185,7 @@ class LineWriter:
         return [b"".join(lines)] if self._gather_s else lines
 
     def _write(self, lines: bytes) -> None:
-        """Write lines, or drop those that are left at a failure."""
+        """Write lines; after a failure, drop the rest."""
         missing = self._missing
         text = f"{missing} line{'' if missing == 1 else 's'} missing here: {self._why}" if missing else ""
         left = memoryview((self.notice(text) if missing and self.notice is not None else b"") + lines)
@@ -206,4 +206,4 @@ class LineWriter:
         self._drop(count, why)
         if not self._broken:
             self._broken = True
-            log.warning("%s cannot be written: %s; until it can, its lines are dropped", self.place.name, why)
+            log.warning("%s cannot be written: %s; its lines are dropped until it recovers", self.place.name, why)

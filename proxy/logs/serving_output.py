@@ -1,4 +1,4 @@
-"""Output and log of a process that serves: what it prints can neither end it nor keep it waiting."""
+"""Non-blocking standard output, standard error and logging for long-running processes."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from proxy.logs.line_writer import Descriptor, LineWriter
 
 
 class LineStream(io.TextIOBase):
-    """Standard output or error by way of a :class:`LineWriter`."""
+    """Standard output or error, written through a :class:`LineWriter`."""
 
     def __init__(self, writer: LineWriter, instead_of: TextIO) -> None:
         self.writer = writer
         self._instead_of = instead_of
         self._begun = ""
-        """A line without its end."""
+        """An incomplete line."""
 
     @property
     def encoding(self) -> str:  # type: ignore[override]
-        """The encoding of the stream in whose place this one stands."""
+        """The encoding of the stream that this one replaces."""
         return self._instead_of.encoding or "utf-8"
 
     def fileno(self) -> int:
@@ -32,15 +32,15 @@ class LineStream(io.TextIOBase):
         return self._instead_of.fileno()
 
     def isatty(self) -> bool:
-        """Whether people read it at a terminal."""
+        """Whether the stream is a terminal."""
         return self._instead_of.isatty()
 
     def writable(self) -> bool:
-        """Whether one can write: yes."""
+        """Return True."""
         return True
 
     def write(self, text: str) -> int:
-        """Queue the whole lines of a text."""
+        """Queue the complete lines of a text."""
         lines, end, rest = (self._begun + text).rpartition("\n")
         self._begun = rest
         if end:
@@ -48,7 +48,7 @@ class LineStream(io.TextIOBase):
         return len(text)
 
     def flush(self) -> None:
-        """Queue a line without its end, such as a question or a bar of progress."""
+        """Queue an incomplete line, such as a prompt or a progress bar."""
         begun, self._begun = self._begun, ""
         if begun:
             self._put(begun)
@@ -75,7 +75,7 @@ class LineHandler(logging.Handler):
         self.writer.put(line)
 
     def line_of(self, record: logging.LogRecord) -> bytes:
-        """Return a record as a line."""
+        """Format a record as a line."""
         return self.format(record).encode("utf-8", "backslashreplace") + b"\n"
 
     def _notice(self, text: str) -> bytes:
@@ -90,7 +90,7 @@ def log_handler() -> logging.Handler:
 
 @contextmanager
 def serving_output() -> Iterator[None]:
-    """Let nothing that this process prints or logs end it or keep it waiting, until the block ends."""
+    """Within the block, printing and logging can neither block nor crash this process."""
     before = sys.stdout, sys.stderr
     out, err = _descriptor(sys.stdout), _descriptor(sys.stderr)
     writers: list[LineWriter] = []
@@ -99,7 +99,7 @@ def serving_output() -> Iterator[None]:
             writers.append(LineWriter(Descriptor("stderr", err)))
             sys.stderr = LineStream(writers[0], sys.stderr)
         if out is not None:
-            # What goes to one place keeps its order.
+            # Streams with the same destination share a writer, to preserve their order.
             shared = err is not None and os.path.sameopenfile(out, err)
             writer = writers[0] if shared else LineWriter(Descriptor("stdout", out))
             writers.append(writer)
@@ -114,7 +114,7 @@ def serving_output() -> Iterator[None]:
 
 
 def _descriptor(stream: TextIO) -> int | None:
-    """Return a stream's descriptor; None for one that is kept in memory, as a test does."""
+    """Return a stream's descriptor; None for an in-memory stream, as in tests."""
     with suppress(OSError):
         stream.flush()
     try:

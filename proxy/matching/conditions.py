@@ -1,7 +1,7 @@
-"""What a route requires of a request, and whether a request fulfils it. Pure.
+"""The match conditions of a route, and their evaluation. Pure.
 
-A header that occurs several times fulfils a condition if any of its values does, and an inverted one if none does. An
-absent one counts as empty where the condition is inverted. Envoy decides alike.
+A repeated header matches a condition if any of its values does, and an inverted condition if none does. For an inverted
+condition, a missing header counts as empty. This is the same as in Envoy.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ log = logging.getLogger("lictor.proxy.outbound")
 EVERY_VALUE: Final = 0
 FIRST_VALUE: Final = 1
 LAST_VALUE: Final = 2
-"""Which values of a header count. With the first or the last, ``_`` in its name is ``-``."""
+"""Which values of a repeated header are matched. With the first or the last, ``_`` in its name is treated as ``-``."""
 
 
 class DecodedRequest:
@@ -37,13 +37,13 @@ class DecodedRequest:
         self._choice = EVERY_VALUE
 
     def read_as(self, path: str, choice: int, query: dict[str, str] | None) -> DecodedRequest:
-        """Return the request with another path, choice among a header's values and, unless None, parameters."""
+        """Return a copy with another path, header value selection and, unless None, query parameters."""
         other = DecodedRequest(RequestView(self.method.encode("latin-1"), b"?" + self.query, self.headers))
         other.path, other._choice, other._query = path, choice, query
         return other
 
     def values(self, name: bytes) -> list[bytes]:
-        """Return the values of a header that count."""
+        """Return the values of a header that are matched."""
         if self._choice == EVERY_VALUE:
             return self.headers.values(name)
         values = self.headers.values_folded(folded(name))
@@ -85,18 +85,18 @@ class Conditions:
             tests += [_header(condition) for condition in match.header]
             tests += [_parameter(condition) for condition in match.query_param]
         except ValueError as error:
-            log.warning("a route matches nothing: %s", error)
+            log.warning("a route can never match: %s", error)
             tests.append(lambda request: False)
         self._tests = tests
         self.always = not tests
-        """Whether every request fulfils them."""
+        """Whether every request matches."""
 
     def hold(self, request: DecodedRequest) -> bool:
-        """Return whether a request fulfils all of them."""
+        """Return whether a request matches all conditions."""
         return all(test(request) for test in self._tests)
 
     def hold_for_any(self, spellings: list[DecodedRequest]) -> bool:
-        """Return whether one of a request's spellings fulfils all of them."""
+        """Return whether any spelling of a request matches all conditions."""
         return any(self.hold(one) for one in spellings)
 
 

@@ -1,4 +1,4 @@
-"""Tests of texts by patterns and by the conditions on a header, for permissions and routes alike."""
+"""Regular expression and header value matchers, shared by permissions and routes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from raftstate.model.regex import compiled
 
 
 def full_match(pattern: str, *, fold: bool = False) -> Callable[[str | bytes], bool]:
-    """Return whether an expression matches all of a text. Raises ValueError if it does not compile."""
+    """Return a test of whether a regex matches a whole string. Raises ValueError if it does not compile."""
     try:
         fullmatch = compiled(pattern, fold=fold).fullmatch
     except ValueError as error:
@@ -18,8 +18,7 @@ def full_match(pattern: str, *, fold: bool = False) -> Callable[[str | bytes], b
 
 
 def value_test(match: HeaderMatch) -> Callable[[bytes], bool]:
-    """Return whether a header's value is as its condition says, which is another than ``present``. Raises
-    ValueError."""
+    """Return the test of a header value for any condition other than ``present``. Raises ValueError."""
     test = _plain_test(match)
     return (lambda value: test(value.lower())) if match.ignore_case else test
 

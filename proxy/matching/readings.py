@@ -1,8 +1,8 @@
-"""The other ways in which an app may read a request, for rules that a client must not evade by spelling. Pure.
+"""Alternative interpretations of a request, for rules that a client must not evade by spelling. Pure.
 
-Apps differ in whether they drop ``;parameters``, decode escapes, take a backslash for a slash, merge slashes and
-remove dot segments; whether ``_`` in a header's name is ``-``; and whether the first or the last of several values
-counts. Conditions compare a path as it is written, so each reading is offered in the usual spellings.
+Apps differ in whether they drop ``;parameters``, decode escapes, treat a backslash as a slash, merge slashes and remove
+dot segments; whether ``_`` in a header name means ``-``; and whether they use the first or the last of several values.
+Conditions compare a path literally, so each interpretation is returned in the common spellings.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ _SPELLINGS: Final = [
 """Tables that escape a path: with or without the optional escapes, in upper or lower case."""
 
 Reading = list[DecodedRequest]
-"""One meaning of a request, in each of its spellings."""
+"""One interpretation of a request, in each of its spellings."""
 
 
 def other_readings(request: DecodedRequest, *, by_values: bool) -> list[Reading]:
-    """Return what a request may mean besides what it says. ``by_values``: headers or query parameters matter."""
+    """Return a request's non-literal interpretations. ``by_values``: headers or query parameters matter."""
     path = request.path
     plain = _UNAMBIGUOUS.fullmatch(path) is not None
     if plain and not by_values:
@@ -47,7 +47,7 @@ def other_readings(request: DecodedRequest, *, by_values: bool) -> list[Reading]
 
 
 def _paths(path: str) -> list[set[str]]:
-    """Return the spellings of each path that is meant. A character of ``path`` stands for one byte."""
+    """Return the spellings of each interpretation of a path. Each character of ``path`` represents one byte."""
     sent = {path, path.partition("#")[0]}
     sent |= {_PARAMETERS.sub("", one) for one in sent}
     as_sent = {unquote(one, "latin-1"): one for one in sorted(sent)}

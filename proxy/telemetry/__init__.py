@@ -1,1 +1,1 @@
-"""What a sidecar reports of its calls: metrics, the access log, and traces."""
+"""Proxy telemetry: metrics, the access log, traces and the admin endpoint."""

@@ -1,7 +1,7 @@
-"""Access log: one line of JSON for each call that has ended.
+"""Access log: one line of JSON for each finished call.
 
-It is off by default, like spans (:mod:`proxy.telemetry.span_export`). Neither may delay a call: lines and spans wait
-in bounded queues, and those that do not fit are dropped and counted.
+It is off by default, like spans (:mod:`proxy.telemetry.span_export`). Neither may delay a call: lines and spans are
+buffered in bounded queues, and any overflow is dropped and counted.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ from raftstate.metrics import Counter
 
 INBOUND, OUTBOUND = "inbound", "outbound"
 LINES_MAX_BYTES = 4 * 1024 * 1024
-"""Lines that wait to be written."""
+"""Maximum size of the queue of unwritten lines."""
 FLUSH_S = 0.2
 
 
 class Outside(NamedTuple):
-    """What a gateway knows of a call from outside of the mesh."""
+    """The additional details that a gateway logs for an ingress request."""
 
     client: str
     """The client's address."""
     host: str
-    """The host that it asked for."""
+    """The requested host."""
     reason: str
-    """Why the gateway answered itself: the client is told less."""
+    """The full reason for a local reply, which is not disclosed to the client."""
 
 
 class Entry(NamedTuple):
@@ -61,7 +61,7 @@ class Entry(NamedTuple):
     trace: RequestTrace | None = None
     """The request's trace context, if this sidecar takes part in the trace."""
     outside: Outside | None = None
-    """Set for what came in at a gateway."""
+    """Set for ingress requests."""
 
 
 def path_of(target: bytes) -> str:
@@ -95,7 +95,7 @@ class _Line(msgspec.Struct, gc=False):
 
 
 class _OutsideLine(_Line, gc=False):
-    """The line of a call from outside of the mesh."""
+    """The line for an ingress request."""
 
     client: str
     host: str
@@ -112,7 +112,7 @@ class LineClock:
         self._text = ""
 
     def text(self, now_ns: int) -> str:
-        """Return ``now_ns``, nanoseconds of Unix time, by RFC 3339."""
+        """Format ``now_ns``, Unix time in nanoseconds, as in RFC 3339."""
         second, rest = divmod(now_ns, 1_000_000_000)
         if second != self._second:
             self._second = second
@@ -140,13 +140,13 @@ class AccessLog:
         trace, outside = entry.trace, entry.outside
         span_id = trace.span_id if trace is not None and trace.recorded else ""
         duration_ms = round(entry.seconds * 1000, 3)
-        # The line begins with the entry's own fields, up to the bytes.
+        # The line starts with the entry's own fields, up to the byte counts.
         fields = (self._clock.text(time.time_ns()), *entry[:11], duration_ms, entry.trace_id, span_id)
         line = _Line(*fields) if outside is None else _OutsideLine(*fields, *outside)
         self._writer.put(self._encoder.encode(line) + b"\n")
 
     def reopen(self) -> None:
-        """Make the file again now if it was moved, not with the next line."""
+        """Recreate the file now if it was moved, without waiting for the next line."""
         self._writer.put(b"")
 
     def close(self) -> None:
@@ -155,7 +155,7 @@ class AccessLog:
 
 
 def all_of(*given: Observer | None) -> Observer | None:
-    """Return one observer for all that there are of these; None for none."""
+    """Combine the observers that are not None into one; None if there are none."""
     observers = [each for each in given if each is not None]
     if len(observers) < 2:
         return observers[0] if observers else None

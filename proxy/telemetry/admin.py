@@ -1,4 +1,4 @@
-"""Admin endpoint on loopback: the sidecar's state for people, metrics for Prometheus. Never shows a key.
+"""The admin endpoint on loopback: the proxy's state and its Prometheus metrics. It never exposes a key.
 
 GET /ready, /stats, /metrics, /config_dump, /clusters; POST /drain[?timeout_s=N].
 """
@@ -23,7 +23,7 @@ log = logging.getLogger("lictor.proxy.admin")
 
 
 def _is_ours(record: logging.LogRecord) -> bool:
-    """Whether an error is more than a client's malformed request."""
+    """Whether an error was caused by something other than a malformed request."""
     error = record.exc_info[1] if record.exc_info else None
     return not isinstance(error, HttpProcessingError)
 
@@ -31,19 +31,19 @@ def _is_ours(record: logging.LogRecord) -> bool:
 log.addFilter(_is_ours)
 DRAIN_TIMEOUT_S = 30.0
 PAGES = {
-    "GET /ready": "200 once calls can be taken and made, else 503 and why not",
-    "GET /stats": "all figures, as JSON",
-    "GET /metrics": "the same for Prometheus",
+    "GET /ready": "200 when ready to accept and make calls, otherwise 503 with the reason",
+    "GET /stats": "all metrics, as JSON",
+    "GET /metrics": "all metrics, in Prometheus format",
     "GET /clusters": "the upstreams, with the state of each instance",
     "GET /config_dump": "the configuration from the agent, without keys",
-    "POST /drain?timeout_s=N": f"take no new calls, end with those that live, after {DRAIN_TIMEOUT_S:g} s at most",
+    "POST /drain?timeout_s=N": f"stop accepting calls, and exit when active ones finish or after {DRAIN_TIMEOUT_S:g} s",
 }
 _LOOPBACK = frozenset({"127.0.0.1", "localhost", "[::1]"})
 REDACTED = "<redacted>"
 
 
 def without_keys(upstream: SidecarUpstream) -> SidecarUpstream:
-    """Return an upstream as it is shown: a gateway's listener without the private keys of its certificates."""
+    """Return an upstream for display, without the private keys of a gateway listener's certificates."""
     listener = upstream.listener
     if listener is None or listener.tls is None:
         return upstream
@@ -56,7 +56,7 @@ def without_keys(upstream: SidecarUpstream) -> SidecarUpstream:
 
 
 class Subject(Protocol):
-    """The sidecar behind the endpoint: one in this process, or a group of worker processes."""
+    """The proxy that the endpoint describes: one in this process, or a group of worker processes."""
 
     config: Configuration
 
@@ -67,15 +67,15 @@ class Subject(Protocol):
 
     @property
     def ready(self) -> bool:
-        """Whether calls can be taken and made."""
+        """Whether the proxy can accept and make calls."""
         ...
 
     async def stats(self) -> dict[str, object]:
-        """Return all figures in plain values."""
+        """Return all metrics as builtins."""
         ...
 
     async def metrics_text(self) -> str:
-        """Return all figures as Prometheus text."""
+        """Return all metrics as Prometheus text."""
         ...
 
     async def cluster_list(self) -> list[dict[str, object]]:
@@ -83,12 +83,12 @@ class Subject(Protocol):
         ...
 
     def start_drain(self, timeout_s: float) -> None:
-        """Start to drain."""
+        """Start draining."""
         ...
 
 
 class AdminServer:
-    """HTTP server of one sidecar's admin endpoint, and of its metrics for other hosts, on sockets bound before."""
+    """Serves a proxy's admin endpoint, and its metrics for other hosts, on sockets that are already bound."""
 
     def __init__(self, admin: socket.socket | None, metrics: socket.socket | None, sidecar: Subject) -> None:
         self.port: int = admin.getsockname()[1] if admin is not None else 0
@@ -97,7 +97,7 @@ class AdminServer:
         self._runners: list[web.AppRunner] = []
 
     async def start(self) -> None:
-        """Start to serve."""
+        """Start serving."""
         if self._metrics_only is not None:
             metrics = web.Application()
             metrics.add_routes([web.get("/metrics", self._metrics)])
@@ -184,11 +184,10 @@ class AdminServer:
 async def _only_loopback_names(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Refuse other host names: a web page could reach the endpoint by a name of its own that resolves to loopback
-    (DNS rebinding)."""
+    """Reject other hostnames, to prevent DNS rebinding by a web page whose name resolves to loopback."""
     name = request.host.rpartition(":")[0] if ":" in request.host.rpartition("]")[2] else request.host
     if name not in _LOOPBACK or "Origin" in request.headers:
-        return web.Response(status=403, text="the admin endpoint answers on loopback names only\n")
+        return web.Response(status=403, text="the admin endpoint accepts only loopback hostnames\n")
     return await handler(request)
 
 

@@ -1,4 +1,4 @@
-"""Metrics of a sidecar: plain integers, rendered on request.
+"""Proxy metrics: plain integers, rendered on request.
 
 Text format: Prometheus exposition 0.0.4.
 """
@@ -53,7 +53,7 @@ class Metrics:
             pairs=[
                 (*key, stats.total, stats.active, stats.bytes_in, stats.bytes_out)
                 for key, stats in sorted(self.pairs.items())
-                if key[1] or stats.total  # before an upstream knows whose it is, its pair has no source
+                if key[1] or stats.total  # an upstream's pair has no source until the proxy is configured
             ],
             counters=[(name, labels, value) for (name, labels), value in sorted(self.counters.items())],
             gauges=[(name, labels, value) for name, read in sorted(self.gauges.items()) for labels, value in read()],
@@ -114,7 +114,7 @@ class Snapshot(msgspec.Struct):
         return "\n".join(lines) + "\n"
 
     def ended(self) -> Snapshot:
-        """Return the metrics that hold after the process has ended: those that only grow."""
+        """Return the metrics that remain valid after the process has exited: the monotonic ones."""
         return Snapshot(
             pairs=[(*pair[:4], 0, pair[5], pair[6]) for pair in self.pairs],
             counters=self.counters,
@@ -126,7 +126,7 @@ _HISTOGRAM = ("_bucket", "_sum", "_count")
 
 
 def _family(name: str) -> str:
-    """Return the metric of a series: a histogram has three series."""
+    """Return the metric name of a series; a histogram has three series."""
     return next((name.removesuffix(end) for end in _HISTOGRAM if name.endswith(end)), name)
 
 
@@ -138,11 +138,11 @@ _GROWING = ("_total", "_bucket", "_sum", "_count")
 _LEAST = frozenset({
     "lictor_audit_mode", "lictor_certificate_expiry_seconds", "lictor_certificate_issued_seconds", "lictor_ready",
 })  # fmt: skip
-"""Metrics of which the minimum counts instead of the sum."""
+"""Metrics that are merged by minimum instead of by sum."""
 
 
 def merged(snapshots: Iterable[Snapshot]) -> Snapshot:
-    """Return the metrics of several processes as if they were one."""
+    """Merge the metrics of several processes."""
     pairs: dict[tuple[str, str, str], tuple[int, int, int, int]] = {}
     counters: dict[tuple[str, Labels], float] = defaultdict(int)
     gauges: dict[tuple[str, Labels], float] = {}
@@ -162,7 +162,7 @@ def merged(snapshots: Iterable[Snapshot]) -> Snapshot:
     return Snapshot(
         pairs=[(*key, *counts) for key, counts in sorted(pairs.items())],
         counters=[(*key, value) for key, value in sorted(counters.items())],
-        gauges=[(*key, value) for key, value in gauges.items()],  # in their order: buckets by bound
+        gauges=[(*key, value) for key, value in gauges.items()],  # preserves the order of buckets
     )
 
 

@@ -1,8 +1,8 @@
-"""The headers with which spans are sent, from OpenTelemetry's environment variables: tokens of collectors, mostly.
+"""The span exporter's settings from OpenTelemetry's environment variables: endpoint, resource and headers.
 
-Source: OpenTelemetry protocol exporter, "Specifying headers via environment variables": ``key=value`` pairs with
-commas between them, keys and values percent-encoded. A value that is not encoded (``Bearer abc``) is taken as it
-stands, as by Go's exporter: users of stricter ones complain.
+Source: OpenTelemetry protocol exporter, "Specifying headers via environment variables": comma-separated ``key=value``
+pairs, percent-encoded. An unencoded value (``Bearer abc``) is used verbatim, as in Go's exporter, because users expect
+it to work.
 """
 
 from __future__ import annotations
@@ -29,17 +29,16 @@ PROTOCOLS = ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"
 
 
 def traces_url(base: str) -> str:
-    """Return where a collector takes spans; ``base`` is its address, or that very URL."""
+    """Return the collector's traces URL; ``base`` is its address, or already that URL."""
     base = base.rstrip("/")
     return base if base.endswith("/v1/traces") else f"{base}/v1/traces"
 
 
 def endpoint_of(environment: Mapping[str, str]) -> str:
-    """Return the URL in the environment to which spans go; empty if traces are switched off there, or exported by
-    gRPC, which a sidecar does not speak.
+    """Return the traces URL from the environment; empty if tracing is disabled or uses gRPC, which is unsupported.
 
-    Source: OpenTelemetry protocol exporter, "Endpoint URLs for OTLP/HTTP": the variable for traces alone goes first,
-    and is taken as it stands.
+    Source: OpenTelemetry protocol exporter, "Endpoint URLs for OTLP/HTTP": the traces-specific variable takes
+    precedence, and is used verbatim.
     """
     if (
         environment.get("OTEL_SDK_DISABLED", "").lower() == "true"
@@ -101,6 +100,6 @@ def read_headers(text: str) -> Headers:
             raise ValueError(f"{name} cannot be set")
         value = unquote(value.strip())
         if not _VALUE.fullmatch(value):
-            raise ValueError(f"the value of {name} may only hold printable ASCII characters")
+            raise ValueError(f"the value of {name} may contain only printable ASCII characters")
         headers.append((name, value.strip()))
     return tuple(headers)

@@ -1,6 +1,7 @@
-"""Calls of our app that this sidecar sent to no instance, by the service that they were for.
+"""Counts the outbound calls that this proxy rejected without sending them to any instance, by destination.
 
-No other sidecar hears of them, so this one reports them. What an instance's sidecar has refused, that one counts.
+No other proxy sees these calls, so this one reports them. Calls that the destination's sidecar rejects are counted
+there.
 """
 
 from __future__ import annotations
@@ -17,18 +18,18 @@ TEXT_MAX = 500
 
 
 class OwnRefusals:
-    """The refusals of one upstream; its configuration may lead to one service after the other."""
+    """The locally rejected calls of one upstream, whose destination may change over time."""
 
     def __init__(self) -> None:
         self._counts: dict[tuple[str, str], CallerCounts] = {}
         self.source_revoked = False
-        """Whether this sidecar's own identity is revoked, so that it refuses every call."""
+        """Whether this proxy's own identity is revoked, so that it rejects every call."""
         self._plan: Plan | None = None
         self._behind: frozenset[str] = frozenset()
         """The services of ``_plan``."""
 
     def add(self, me: SidecarSelf, upstream: SidecarUpstream, text: str, now: float) -> None:
-        """Count a call. ``text``: why it was refused; ``now``: seconds since the epoch."""
+        """Count a call. ``text`` is why it was rejected; ``now`` is Unix time."""
         if upstream.plan is not self._plan:
             self._plan, self._behind = upstream.plan, services_behind(upstream.plan)
         if destination := destination_of(upstream, self._behind, text):
@@ -36,7 +37,7 @@ class OwnRefusals:
             self._add(me.service, destination, upstream.protocol, reason, now)
 
     def add_outside(self, gateway: str, destination: str, reply: LocalReply, now: float) -> None:
-        """Count a request from outside that a gateway refused because of a limit or its token."""
+        """Count an ingress request that a gateway rejected because of a rate limit or its JWT."""
         if reply.reason is RATE_LIMIT:
             text = f"Clients of {gateway} make too many requests to {destination}: the limit is {reply.message}."
             reason = Refusal("limited", "", text)
@@ -73,8 +74,10 @@ def services_behind(plan: Plan | None) -> frozenset[str]:
 
 
 def destination_of(upstream: SidecarUpstream, behind: frozenset[str], text: str) -> str:
-    """Return the service that a refused call was for. Behind a gateway's listener there may be several: the one that
-    the reason begins with, if it does; empty where it can't be told."""
+    """Return the service that a rejected call was for; empty if unknown.
+
+    A gateway's listener may route to several services. Then it is the one with which the reason begins, if any.
+    """
     named = upstream.denied or upstream.service or upstream.name
     if not is_listener(named):
         return named
@@ -84,6 +87,6 @@ def destination_of(upstream: SidecarUpstream, behind: frozenset[str], text: str)
 
 def _reason(source: str, upstream: SidecarUpstream, text: str, code: str) -> Refusal:
     if upstream.denied and text == upstream.error:
-        said = f"The upstream {upstream.name} leads by its port to {upstream.denied}, which no intention lets"
+        said = f"The port of the upstream {upstream.name} routes to {upstream.denied}, which no intention lets"
         return Refusal("denied", "", f"{said} {source} call.")
     return Refusal(code, "", f"The sidecar of {source} sent the call to no instance: {text[:TEXT_MAX]}.")

@@ -1,6 +1,6 @@
-"""Export of spans to a collector: OTLP over HTTP, in JSON.
+"""Exports spans to a collector, using OTLP over HTTP with JSON encoding.
 
-It must not delay requests, and memory is bounded: spans wait in a queue and leave in batches. Those that do not fit,
+Exporting must not delay requests, and memory is bounded: spans are queued and sent in batches. Those that do not fit,
 or are not accepted in time, are dropped and counted by reason.
 
 Source: OpenTelemetry protocol 1.x, "OTLP/HTTP": retryable responses, ``Retry-After``, partial success.
@@ -37,7 +37,7 @@ EXPORT_S = 1.0
 """How long spans are collected, unless a batch is full."""
 EXPORT_TIMEOUT_S = 5.0
 BACKOFF_S = 0.5
-"""After a failure; doubles with each further one, up to:"""
+"""The delay after a failure. It doubles with each further failure, up to the maximum below."""
 BACKOFF_S_MAX = 30.0
 GIVE_UP_S = 60.0
 """How long a batch is retried."""
@@ -45,7 +45,7 @@ RETRY_AFTER_S_MAX = 300.0
 """Limit of a collector's ``Retry-After``."""
 ANSWER_BYTES_MAX = 64 * 1024
 EXIT_S = 2.0
-"""How long an ending sidecar waits for spans to be accepted."""
+"""How long to wait at shutdown for spans to be accepted."""
 RETRYABLE = frozenset({429, 502, 503, 504})
 
 FULL, REFUSED, UNREACHABLE, STOPPING = "full", "refused", "unreachable", "stopping"
@@ -67,8 +67,10 @@ class SpanExporter:
     def __init__(
         self, endpoint: str, resource: Callable[[], Mapping[str, str]], tasks: Tasks, *, headers: Headers = ()
     ) -> None:
-        """``endpoint`` is where spans go, such as ``http://127.0.0.1:4318/v1/traces``; ``resource`` returns the
-        attributes of whose spans they are; ``headers`` go with each request, and are shown nowhere."""
+        """``endpoint`` is the traces URL, such as ``http://127.0.0.1:4318/v1/traces``.
+
+        ``resource`` returns the resource attributes. ``headers`` are sent with each request, and never logged.
+        """
         self.exported = 0
         self.dropped_by: Counter[str] = Counter()
         """Dropped spans by reason."""
@@ -117,7 +119,7 @@ class SpanExporter:
             self._hurry.set()
 
     async def close(self, timeout_s: float = EXIT_S) -> None:
-        """Send what waits, for at most ``timeout_s``; what is left then is dropped and counted. Idempotent."""
+        """Send the queued spans for at most ``timeout_s``, then drop and count the rest. Idempotent."""
         self._closing.set()
         self._hurry.set()
         task = self._export_task
@@ -134,7 +136,7 @@ class SpanExporter:
 
     async def _export(self) -> None:
         try:
-            # Nothing is awaited between the last answer to this and the end: a span that came then would be left.
+            # Nothing is awaited between the last check and the exit, so that no span is left behind.
             while self._waiting:
                 if len(self._waiting) < SPANS_PER_BATCH:
                     self._hurry.clear()
@@ -146,7 +148,7 @@ class SpanExporter:
             self._export_task = None
 
     async def _client(self) -> aiohttp.ClientSession:
-        """Return what keeps the connection to the collector from one batch to the next."""
+        """Return the HTTP client, which keeps its connection to the collector between batches."""
         if self._session is None:
             tls = await asyncio.to_thread(tls_client_context) if self._url.lower().startswith("https:") else True
             timeout, connector = aiohttp.ClientTimeout(total=EXPORT_TIMEOUT_S), aiohttp.TCPConnector(ssl=tls)
@@ -156,7 +158,7 @@ class SpanExporter:
         return self._session
 
     async def _deliver(self, batch: list[bytes]) -> None:
-        """Send a batch until it is taken or refused, or too old."""
+        """Retry a batch until it is accepted, rejected or too old."""
         clock = asyncio.get_running_loop().time
         give_up_at = clock() + GIVE_UP_S
         left = True
@@ -170,11 +172,11 @@ class SpanExporter:
                 elif self._closing.is_set() or self._not_before > give_up_at:
                     break
         finally:
-            if left:  # cancelled, too
+            if left:  # also when cancelled
                 self.dropped_by[STOPPING if self._closing.is_set() else UNREACHABLE] += len(batch)
 
     async def _send(self, batch: list[bytes]) -> bool:
-        """Send a batch once; return whether it is worth another attempt, not before the time that is set then."""
+        """Send a batch once; return whether to retry it, and set the earliest time to do so."""
         attributes: list[Attribute] = [attribute(key, value) for key, value in self._resource().items()]
         scope = {"scope": {"name": "lictor"}, "spans": [msgspec.Raw(span) for span in batch]}
         body = msgspec.json.encode(
@@ -193,7 +195,7 @@ class SpanExporter:
                     self.dropped_by[REFUSED] += len(batch)
                     self._failures = 0
                     self._log.warning(
-                        "refused", f"the collector at {self._shown} refuses spans: HTTP status {status}"
+                        "refused", f"the collector at {self._shown} rejects spans: HTTP status {status}"
                     )
                     return False
                 wait_s = read_retry_after(answer.headers.get("Retry-After", ""), time.time())
@@ -205,7 +207,7 @@ class SpanExporter:
         if wait_s is None:
             wait_s = min(BACKOFF_S_MAX, BACKOFF_S * 2 ** min(self._failures - 1, 16)) * random.uniform(0.5, 1.0)
         self._not_before = asyncio.get_running_loop().time() + wait_s
-        self._log.warning("away", f"the collector at {self._shown} takes no spans: {problem}")
+        self._log.warning("away", f"cannot export spans to the collector at {self._shown}: {problem}")
         return True
 
     def _taken(self, count: int, answer: bytes) -> None:
@@ -216,12 +218,12 @@ class SpanExporter:
         self.exported += count - rejected
         if rejected:
             self.dropped_by[REFUSED] += rejected
-            text = f"the collector at {self._shown} refused {rejected} of {count} spans: {why[:200]!r}"
+            text = f"the collector at {self._shown} rejected {rejected} of {count} spans: {why[:200]!r}"
             self._log.warning("rejected", text)
 
 
 async def _until(event: asyncio.Event, timeout_s: float) -> None:
-    """Wait so long, or until the event."""
+    """Wait for the event, or until the timeout."""
     if timeout_s <= 0:
         return
     try:
@@ -232,7 +234,7 @@ async def _until(event: asyncio.Event, timeout_s: float) -> None:
 
 
 async def _read_some(content: aiohttp.StreamReader) -> bytes:
-    """Return the answer's body, as far as anybody needs it."""
+    """Read the response body, up to a limit."""
     pieces: list[bytes] = []
     size = 0
     async for piece in content.iter_any():
@@ -244,17 +246,19 @@ async def _read_some(content: aiohttp.StreamReader) -> bytes:
 
 
 def read_rejected(answer: bytes) -> tuple[int, str]:
-    """Return how many spans a collector that answered well has not taken all the same, and its reason."""
+    """Return the number of rejected spans and the reason from a partial success response."""
     try:
         partial = msgspec.json.decode(answer, type=_Answer).partial_success if answer else None
         return (max(0, int(partial.rejected_spans)), partial.error_message) if partial is not None else (0, "")
     except (msgspec.DecodeError, ValueError):
-        return 0, ""  # not what the protocol says; the status is what counts
+        return 0, ""  # the body is malformed, so rely on the status
 
 
 def read_retry_after(value: str, now_s: float) -> float | None:
-    """Return how many seconds to wait by a ``Retry-After`` (RFC 9110, section 10.2.3), within
-    :data:`RETRY_AFTER_S_MAX`; None when there is none or it can't be read. ``now_s``: Unix time."""
+    """Return the seconds to wait for a ``Retry-After`` (RFC 9110, section 10.2.3); None if missing or invalid.
+
+    The result is capped at :data:`RETRY_AFTER_S_MAX`. ``now_s`` is Unix time.
+    """
     if value.isascii() and value.isdigit():
         return min(float(value[:12]), RETRY_AFTER_S_MAX)
     try:

@@ -17,7 +17,7 @@ from proxy.telemetry.tracing import RequestTrace
 SERVER, CLIENT = 2, 3
 ERROR = 2
 TEXT_MAX = 1024
-"""Length of attributes that a caller chooses; longer ones are cut."""
+"""Maximum length of caller-controlled attributes; longer ones are truncated."""
 METHODS = frozenset({"CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "QUERY", "TRACE"})
 """Methods in the conventions; others are ``_OTHER``."""
 GRPC_STATUSES = (
@@ -64,7 +64,7 @@ def attribute(key: str, value: str | int) -> Attribute:
 
 
 def split_host(host: bytes) -> tuple[str, int]:
-    """Return host and port (0: none) of a ``Host`` header or ``:authority``; ``("", 0)`` for what is neither."""
+    """Return the host and port (0: none) of a ``Host`` header or ``:authority``; ``("", 0)`` if invalid."""
     found = _HOST.fullmatch(host[:TEXT_MAX])
     if found is None:
         return "", 0
@@ -138,7 +138,7 @@ def _common(
 def _add_http(
     entry: Entry, trace: RequestTrace, attributes: list[Attribute | msgspec.Raw], *, inbound: bool
 ) -> tuple[str, str]:
-    """Add what else is HTTP's; return the span's name and its ``error.type``."""
+    """Add the HTTP attributes; return the span's name and its ``error.type``."""
     path = entry.path[:TEXT_MAX]
     attributes.append(attribute("url.path", path))
     if not inbound:
@@ -156,7 +156,7 @@ def _add_http(
 def _add_grpc(
     entry: Entry, trace: RequestTrace, attributes: list[Attribute | msgspec.Raw], *, inbound: bool
 ) -> tuple[str, str]:
-    """As :func:`_add_http`, of a gRPC call."""
+    """Like :func:`_add_http`, for a gRPC call."""
     method = entry.path[1 : TEXT_MAX + 1] or "_OTHER"
     attributes += (attribute("rpc.system.name", "grpc"), attribute("rpc.method", method))
     number = trace.grpc_status

@@ -1,4 +1,4 @@
-"""Calls as they happen, for somebody who looks: an observer that is there only as long as that lasts."""
+"""The observer behind ``lictor tap``. It is installed only while someone is watching."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from proxy.telemetry.access_log import Entry, LineClock
 from raftstate.model.traffic import Tap, TappedCall, matches
 
 CALLS_PER_S = 200
-"""Calls that one process passes on in a second; nobody reads more."""
+"""Maximum calls per second that one process reports; nobody can read more."""
 
 Take = Callable[[TappedCall], None]
 
@@ -25,7 +25,7 @@ class CallTap:
         self._second = self._passed = self._missed = 0
 
     def observe(self, entry: Entry) -> None:
-        """Take a call that has ended."""
+        """Report a finished call if it matches."""
         now_ns = time.time_ns()
         call = TappedCall(
             time=self._clock.text(now_ns),

@@ -1,10 +1,10 @@
-"""W3C trace context: whose span a request belongs to, and what is said of it to whoever gets the request next.
+"""W3C trace context: parsing, sampling and propagation.
 
-A sidecar that exports spans takes part in the traces that its requests bring: it makes a span of its own for each
-sampled request and sends the request on as that span's child. One that exports nothing passes all of it on untouched.
+A proxy that exports spans joins the traces of its requests: it creates a span for each sampled request, and forwards
+the request as that span's child. A proxy that exports nothing forwards the trace context unchanged.
 
-Source: W3C Trace Context, levels 1 and 2 (https://www.w3.org/TR/trace-context-2/). Pure: randomness
-and clock are handed in.
+Source: W3C Trace Context, levels 1 and 2 (https://www.w3.org/TR/trace-context-2/). Pure: randomness and the clock are
+passed in.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _PARENT_AND_STATE = HeaderNames((b"traceparent", b"tracestate"))
 _STATE_BYTES_MAX = 512
 """Length of a ``tracestate`` that must be supported (section 3.3.1.5); a longer one is forwarded but not exported."""
 _THRESHOLD_BITS = 56
-"""The part of a trace id that is random by level 2, by which all who sample at a ratio decide alike."""
+"""The bits of a trace ID that level 2 defines as random, so that all ratio samplers make the same decision."""
 
 
 class TraceParent(NamedTuple):
@@ -114,7 +114,7 @@ class RequestTrace:
         return bool(self.flags & SAMPLED)
 
     def sent_to(self, key: Key) -> None:
-        """Note an attempt at the instance with this key."""
+        """Record an attempt on the instance with this key."""
         self.attempts += 1
         self.peer = (key.address, key.port)
 
@@ -137,15 +137,18 @@ class Tracer:
         random: Callable[[int], bytes] = os.urandom,
         clock: Callable[[], int] = time.time_ns,
     ) -> None:
-        """``ratio``: of the requests that belong to no trace, begin one for each, and record so many of them, 0 to 1;
-        0: begin none. ``random`` returns so many random bytes, ``clock`` nanoseconds of Unix time."""
+        """``ratio`` (0 to 1) is the sampling ratio for requests that belong to no trace.
+
+        Unless it is 0, a trace is started for each of them. ``random`` returns a given number of random bytes, and
+        ``clock`` returns Unix time in nanoseconds.
+        """
         self._begins = ratio > 0
         self._threshold = round((1 - ratio) * (1 << _THRESHOLD_BITS))
         self._random = random
         self._clock = clock
 
     def begin(self, headers: Headers) -> RequestTrace | None:
-        """Return the trace context of a request; None if it is forwarded as it came, as an unsampled one is."""
+        """Return a request's trace context; None if it is forwarded unchanged, as for an unsampled request."""
         parents, states = headers.values(b"traceparent"), headers.values(b"tracestate")
         parent, state, host = _traceparent_of(parents), b",".join(states), headers.first(b"host") or b""
         if parent is not None:

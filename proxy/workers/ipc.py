@@ -50,7 +50,7 @@ class Drain(msgspec.Struct, tag="drain"):
     app_runs: bool = False
     """Whether the app may call its upstreams until :class:`AppEnded`."""
     replaced: bool = False
-    """Whether the next process serves at the same sockets already."""
+    """Whether the next process is already serving on the same sockets."""
 
 
 class AppEnded(msgspec.Struct, tag="app-ended"):
@@ -132,12 +132,12 @@ class Link:
         try:
             (length,) = _LENGTH.unpack(await self._reader.readexactly(_LENGTH.size))
             if length > MAX_MESSAGE_BYTES:
-                raise ProxyError(f"a message of {length} bytes between a sidecar and its worker")
+                raise ProxyError(f"a message between the sidecar and its worker is too large: {length} bytes")
             return self._decoder.decode(await self._reader.readexactly(length))
         except (asyncio.IncompleteReadError, ConnectionError):
             return None
         except msgspec.DecodeError as error:
-            raise ProxyError(f"sidecar and worker do not understand each other: {error}") from error
+            raise ProxyError(f"invalid message between the sidecar and its worker: {error}") from error
 
     async def flush(self) -> None:
         """Wait until queued messages have been sent, or cannot be."""

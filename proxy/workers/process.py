@@ -1,4 +1,4 @@
-"""One worker process of a sidecar, from its parent's view: its start, its messages and its end."""
+"""The parent's handle on one worker process: startup, messages and exit."""
 
 from __future__ import annotations
 
@@ -74,14 +74,14 @@ class WorkerProcess:
             while (message := await self.link.receive()) is not None:
                 self._take_message(message)
         except ProxyError as error:
-            log.warning("worker %d is replaced: %s", self.index, error)
+            log.warning("replacing worker %d: %s", self.index, error)
 
     async def started(self) -> None:
         """Wait until the process runs, or has ended. Call before :meth:`follow`."""
         try:
             await self.link.receive()
         except ProxyError as error:
-            log.warning("worker %d does not start: %s", self.index, error)
+            log.warning("worker %d failed to start: %s", self.index, error)
 
     def _take_message(self, message: FromWorker) -> None:
         if isinstance(message, Started):
@@ -103,7 +103,7 @@ class WorkerProcess:
             waiter.set_result(message)
 
     def disconnect(self) -> None:
-        """Close the link, and wake all that waits for the worker's messages."""
+        """Close the link, and wake everything that waits for the worker's messages."""
         self.gone = True
         self.changed.set()
         for waiter in self.reports.values():
@@ -118,7 +118,7 @@ class WorkerProcess:
             await self.changed.wait()
 
     async def end(self, grace_s: float) -> None:
-        """Return when the process has ended; kill it after ``grace_s``."""
+        """Wait for the process to exit; kill it after ``grace_s``."""
         if grace_s:
             try:
                 await asyncio.to_thread(self.process.wait, grace_s)

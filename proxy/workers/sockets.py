@@ -30,7 +30,7 @@ class WorkerSockets:
         self.mesh = kept.bind_shared("public", "", options.public_host, options.public_port, FIRST_PUBLIC_PORT, count)
         for name, host, port in options.upstreams:
             if name in self.upstreams:
-                raise PortUnavailable(f"upstream {name} is named twice")
+                raise PortUnavailable(f"upstream {name} is specified twice")
             self.upstreams[name] = kept.bind_shared(
                 "upstream", name, host or LOOPBACK, port, FIRST_UPSTREAM_PORT, count
             )

@@ -212,7 +212,7 @@ class WorkerGroup:
         return found
 
     def on_unknown_key(self, call: Callable[[], None]) -> None:
-        """Have ``call`` called when :meth:`unknown_keys` has a new entry."""
+        """Register a callback for when :meth:`unknown_keys` has a new entry."""
         self._on_unknown_key = call
 
     def _note_unknown_keys(self, providers: Sequence[str]) -> None:

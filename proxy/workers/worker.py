@@ -1,7 +1,7 @@
-"""One worker process of a sidecar, configured by the parent (:mod:`proxy.workers.supervisor`).
+"""One worker process of a proxy, configured by the parent (:mod:`proxy.workers.supervisor`).
 
-Started by the parent as ``python -m proxy.workers.worker FD``; the descriptor is its end of a socketpair. When the
-other end is gone, so is the sidecar, and the worker ends.
+The parent starts it as ``python -m proxy.workers.worker FD``, where FD is the worker's end of a socketpair. The worker
+exits when the other end is closed.
 """
 
 from __future__ import annotations
@@ -109,7 +109,7 @@ class Worker:
 
 
 async def _nothing() -> AsyncIterator[SidecarUpdate]:
-    """Yield nothing: updates come by :meth:`Worker._follow`, which acknowledges each."""
+    """Yield nothing: updates arrive through :meth:`Worker._follow`, which acknowledges each."""
     await asyncio.Event().wait()
     yield SidecarUpdate(version=0)
 
@@ -130,7 +130,7 @@ async def _main(descriptor: int) -> None:
 
 @serving_output()
 def main() -> int:
-    """Run one worker to its end."""
+    """Run one worker until it exits."""
     raise_limit()
     try:
         with asyncio.Runner(loop_factory=SidecarLoop) as runner:

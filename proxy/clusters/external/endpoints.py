@@ -12,7 +12,7 @@ from raftstate.model.address import host_port, is_ip
 from raftstate.model.external import ExternalEndpoint, ExternalService
 from raftstate.model.sidecar import Endpoint, Key, key_of
 
-NO_ENDPOINTS = "the catalog has no instance of it, and its service-defaults no Destination"
+NO_ENDPOINTS = "it has no instance in the catalog, and no Destination in its service-defaults"
 WILDCARD_HOSTS_MAX = 1000
 """Hosts that matched a wildcard, whose addresses are cached."""
 

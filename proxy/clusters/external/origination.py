@@ -41,7 +41,7 @@ class TlsOrigination:
         try:
             context = await asyncio.to_thread(client_context, self.settings, alpn_protocols(self._protocol))
         except TlsConfigError as error:
-            log.warning("%s cannot be called: %s", self._service, error)
+            log.warning("cannot call %s: %s", self._service, error)
             self._context, self.error = None, str(error)
         else:
             self._context, self.error = context, ""

@@ -92,7 +92,7 @@ def explain_failure(error: OSError, name: str, tls: ExternalTls | None) -> str:
 def _explain_verification(error: ssl.SSLCertVerificationError, name: str, tls: ExternalTls) -> str:
     code = error.verify_code
     if code == _EXPIRED:
-        return "its certificate has expired: it must be renewed there"
+        return "its certificate has expired: it must be renewed on that server"
     if code == _NOT_YET:
         return "its certificate is not valid yet: compare the clocks"
     if code in _NAME_MISMATCH:
