@@ -1,7 +1,7 @@
 """Per-caller statistics of the calls to the local app, which the sidecar reports to its agent.
 
-Calls are counted in :class:`PairStats` and :class:`HttpCounters`. This module adds the rarer rejections and connection
-failures, and combines them all when a report is due, so it adds no cost per call.
+Calls are counted in :class:`PairStats` and :class:`HttpCounters`. This module adds the rarer rejections and
+connection failures, and combines them all when a report is due, so it adds no cost per call.
 """
 
 from __future__ import annotations

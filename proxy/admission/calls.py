@@ -1,4 +1,5 @@
-"""Admission of calls to the local app. Each mux stream, and each connection from a non-Lictor peer, needs an intention.
+"""Admission of calls to the local app. Each mux stream, and each connection from a non-Lictor peer, needs an
+intention.
 
 Whenever intentions or revocations change, active calls are authorized again, and those no longer allowed are closed.
 """

@@ -27,8 +27,8 @@ SideKey = str | tuple[str, str]
 class Decision:
     """The result of authorizing a call, with the reason.
 
-    If :meth:`Policy.decide` returns ``allowed`` with ``permissions``, the connection is accepted, and each of its HTTP
-    requests must be authorized with :meth:`Policy.decide_request`.
+    If :meth:`Policy.decide` returns ``allowed`` with ``permissions``, the connection is accepted, and each of its
+    HTTP requests must be authorized with :meth:`Policy.decide_request`.
     """
 
     allowed: bool

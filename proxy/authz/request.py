@@ -11,7 +11,7 @@ A permission is only as good as the agreement between sidecar and app about what
    a dot, slash or backslash escaped twice, a dot segment with a parameter (``/..;x/``), one that climbs above the
    root, a byte that is not ASCII.
 4. A segment's parameters (what follows a ``;`` in it) are part of the path to some apps, and not to others. Where
-   there are any, an ``allow`` must cover both interpretations, and a ``deny`` covers either; a rule that has a ``;`` itself
+   there are any, an ``allow`` must cover both forms, and a ``deny`` covers either; a rule that has a ``;`` itself
    means the path as it is.
 
 The rule applies where permissions do; without them a path is forwarded unchanged.

@@ -1,7 +1,7 @@
 """TLS connections to and from other proxies, before it is known what they carry.
 
-That is either a mux session with another Lictor proxy, or one call of a foreign peer such as Envoy or Consul's built-in
-proxy.
+That is either a mux session with another Lictor proxy, or one call of a foreign peer such as Envoy or Consul's
+built-in proxy.
 """
 
 from __future__ import annotations

@@ -157,8 +157,8 @@ def _prefer_short_keys(context: Any) -> None:
 def proof_of(ssl_object: ssl.SSLObject | ssl.SSLSocket, shown: Sequence[bytes] = ()) -> PeerProof:
     """Return the result of a finished handshake. Raises :class:`BadCertificate`.
 
-    ``shown`` is the chain from a resumed session's full handshake. OpenSSL keeps the certificate, but a client session
-    that Python has copied lacks the intermediates.
+    ``shown`` is the chain from a resumed session's full handshake. OpenSSL keeps the certificate, but a client
+    session that Python has copied lacks the intermediates.
     """
     der = ssl_object.getpeercert(binary_form=True)
     if not der:

@@ -1,7 +1,7 @@
 """TLS termination for ingress clients: certificates are selected by SNI, and reloaded when their files change.
 
-Unlike in the mesh (:mod:`proxy.identity.contexts`), TLS 1.2 is also accepted, and clients present a certificate only if
-the listener is configured with client CAs.
+Unlike in the mesh (:mod:`proxy.identity.contexts`), TLS 1.2 is also accepted, and clients present a certificate only
+if the listener is configured with client CAs.
 """
 
 from __future__ import annotations

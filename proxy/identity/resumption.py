@@ -40,8 +40,8 @@ class ServerContext:
 
     Tickets are *stateful*: the session is stored in the context, and the ticket only identifies it. Sessions are
     discarded with the context, which is replaced before they get too numerous or too old. A stateless ticket would
-    contain the encrypted session, and creating one decodes the peer's certificate again, which in OpenSSL 3.0 costs as
-    much as verifying it.
+    contain the encrypted session, and creating one decodes the peer's certificate again, which in OpenSSL 3.0 costs
+    as much as verifying it.
     """
 
     __slots__ = ("_clock", "_context", "_made_s", "_make")

@@ -38,7 +38,8 @@ KEYS_MAX: Final = 10_000
 DEMANDS_MAX: Final = 200
 """Maximum number of buckets per limit in one report. Those with the highest demand are reported."""
 ASKED_MIN: Final = 1 / 64
-"""Demand below this fraction of a limit is not reported: 64 proxies with as much would be needed to reach the limit."""
+"""Demand below this fraction of a limit is not reported: 64 proxies with as much would be needed to reach the limit.
+"""
 _ROUNDING: Final = 1e-6
 
 

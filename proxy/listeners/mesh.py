@@ -227,8 +227,8 @@ class MeshListener:
     def drain(self, reason: str, *, replaced: bool = False) -> None:
         """Stop accepting connections and streams; calls in flight continue.
 
-        ``replaced``: still serve the streams that peers open before they see the GOAWAY, because there may be no other
-        instance.
+        ``replaced``: still serve the streams that peers open before they see the GOAWAY, because there may be no
+        other instance.
         """
         self._closed, self._replaced = True, replaced
         self.port.close()

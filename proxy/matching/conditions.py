@@ -1,7 +1,7 @@
 """The match conditions of a route, and their evaluation. Pure.
 
-A repeated header matches a condition if any of its values does, and an inverted condition if none does. For an inverted
-condition, a missing header counts as empty. This is the same as in Envoy.
+A repeated header matches a condition if any of its values does, and an inverted condition if none does. For an
+inverted condition, a missing header counts as empty. This is the same as in Envoy.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ log = logging.getLogger("lictor.proxy.outbound")
 EVERY_VALUE: Final = 0
 FIRST_VALUE: Final = 1
 LAST_VALUE: Final = 2
-"""Which values of a repeated header are matched. With the first or the last, ``_`` in its name is treated as ``-``."""
+"""Which values of a repeated header are matched. With the first or the last, ``_`` in its name is treated as ``-``.
+"""
 
 
 class DecodedRequest:

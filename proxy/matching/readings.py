@@ -1,8 +1,8 @@
 """Alternative interpretations of a request, for rules that a client must not evade by spelling. Pure.
 
-Apps differ in whether they drop ``;parameters``, decode escapes, treat a backslash as a slash, merge slashes and remove
-dot segments; whether ``_`` in a header name means ``-``; and whether they use the first or the last of several values.
-Conditions compare a path literally, so each interpretation is returned in the common spellings.
+Apps differ in whether they drop ``;parameters``, decode escapes, treat a backslash as a slash, merge slashes and
+remove dot segments; whether ``_`` in a header name means ``-``; and whether they use the first or the last of several
+values. Conditions compare a path literally, so each interpretation is returned in the common spellings.
 """
 
 from __future__ import annotations

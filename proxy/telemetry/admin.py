@@ -36,7 +36,7 @@ PAGES = {
     "GET /metrics": "all metrics, in Prometheus format",
     "GET /clusters": "the upstreams, with the state of each instance",
     "GET /config_dump": "the configuration from the agent, without keys",
-    "POST /drain?timeout_s=N": f"stop accepting calls, and exit when active ones finish or after {DRAIN_TIMEOUT_S:g} s",
+    "POST /drain?timeout_s=N": f"stop accepting calls; exit when active ones end, or after {DRAIN_TIMEOUT_S:g} s",
 }
 _LOOPBACK = frozenset({"127.0.0.1", "localhost", "[::1]"})
 REDACTED = "<redacted>"

@@ -1,8 +1,8 @@
 """The span exporter's settings from OpenTelemetry's environment variables: endpoint, resource and headers.
 
 Source: OpenTelemetry protocol exporter, "Specifying headers via environment variables": comma-separated ``key=value``
-pairs, percent-encoded. An unencoded value (``Bearer abc``) is used verbatim, as in Go's exporter, because users expect
-it to work.
+pairs, percent-encoded. An unencoded value (``Bearer abc``) is used verbatim, as in Go's exporter, because users
+expect it to work.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """One worker process of a proxy, configured by the parent (:mod:`proxy.workers.supervisor`).
 
-The parent starts it as ``python -m proxy.workers.worker FD``, where FD is the worker's end of a socketpair. The worker
-exits when the other end is closed.
+The parent starts it as ``python -m proxy.workers.worker FD``, where FD is the worker's end of a socketpair. The
+worker exits when the other end is closed.
 """
 
 from __future__ import annotations

@@ -31,10 +31,10 @@ def test_a_certificate_that_ends_soon_or_cannot_be_read(lictor: Mesh, tmp_path: 
     log = tmp_path / "log"
     command = [sys.executable, "-m", "cli", "gateway", "way"]
     with log.open("w") as output, running(command, env=lictor.environment(), stdout=output, stderr=output):
-        assert wait_until(lambda: "the certificate of 127.0.0.1 ends on" in status(), PATIENCE_S), status()
-        assert "the certificate of 127.0.0.1 ends on" in " ".join(lictor.lictor("status").stdout.split())
+        assert wait_until(lambda: "the certificate for 127.0.0.1 expires on" in status(), PATIENCE_S), status()
+        assert "the certificate for 127.0.0.1 expires on" in " ".join(lictor.lictor("status").stdout.split())
         Path(files.certificate).write_text("nonsense")
-        said = f"the certificate {files.certificate} cannot be shown"
+        said = f"the certificate {files.certificate} cannot be loaded"
         assert wait_until(lambda: said in status(), PATIENCE_S), status()
         assert said in " ".join(lictor.lictor("status").stdout.split())
         assert get(f"https://127.0.0.1:{listener}/", certificate.certificate)[0] == 404, "it is shown on"

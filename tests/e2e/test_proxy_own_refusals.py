@@ -44,7 +44,7 @@ async def test_a_port_that_no_intention_opens(mesh: Mesh, protocol: str) -> None
     assert (found.source, found.destination, found.refusals, found.calls) == ("web", "api", 2, 0)
     assert found.last_refusal > 0
     assert found.refused_by.reason == "denied"
-    assert found.refused_by.text == "The upstream backend leads by its port to api, which no intention lets web call."
+    assert found.refused_by.text.endswith("upstream backend routes to api, which no intention lets web call.")
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http", "http2"])

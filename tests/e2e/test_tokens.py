@@ -73,7 +73,7 @@ async def test_callers_show_tokens_whose_keys_change(
                 ):
                     status, body = await curl(port, token)
                     assert (status, said in json.loads(body)["error"]) == (401, True), body
-                asked = "The intention from web to api asks GET /orders for a token"
+                asked = "The intention from web to api requires a token for GET /orders"
                 await stand.expect("token", f"api rejects requests from web: {asked}, and {said}", "web", "api")
                 login.signer = Signer()
                 await expect(signed(login.signer), 200, '"x-user": "jo"')

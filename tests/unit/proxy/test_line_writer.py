@@ -68,7 +68,7 @@ def test_a_full_disk_costs_the_lines_and_the_next_one_says_how_many(caplog: pyte
             writer.flush()
         assert writer.dropped == 3
         assert [record.getMessage() for record in caplog.records] == [
-            "disk cannot be written: No space left on device; until it can, its lines are dropped"
+            "disk cannot be written: No space left on device; its lines are dropped until it recovers"
         ], "said once, to the other places of the log"
         disk.full = False
         writer.put(b"kept\n")
@@ -138,7 +138,7 @@ def test_a_pipe_that_nobody_reads_holds_up_nobody() -> None:
     os.close(out)
     whole = [each for each in read.splitlines() if each == line[:-1]]
     assert len(whole) + writer.dropped >= 10_000
-    assert b" lines missing here: they were not taken fast enough)\n" in read
+    assert b" lines missing here: they could not be written fast enough)\n" in read
 
 
 def test_a_pipe_that_another_process_has_made_non_blocking_gets_all_lines() -> None:

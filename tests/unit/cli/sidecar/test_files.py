@@ -96,9 +96,9 @@ def test_an_upstream_says_how_it_is_called() -> None:
     [
         ([], "config: must be an object"),
         ({"localty": "zone"}, "config: localty (known: "),
-        ({"locality": "rack"}, "config: locality: 'rack' is neither node nor zone"),
-        ({"slow_start_ms": "5s"}, "config: slow_start_ms: '5s' is no number of 0 or more"),
-        ({"load_balancer": "luck"}, "config: load_balancer: 'luck' is none of least_request"),
+        ({"locality": "rack"}, "config: locality: 'rack' must be node or zone"),
+        ({"slow_start_ms": "5s"}, "config: slow_start_ms: '5s' must be a number of 0 or more"),
+        ({"load_balancer": "luck"}, "config: load_balancer: 'luck' must be one of least_request"),
         ({"limits": 3}, "config: limits: it must be an object"),
     ],
 )

@@ -159,7 +159,7 @@ async def test_txn_commits_whole_or_not_at_all(tmp_path: Path) -> None:
     [
         ({"PathRegex": "/api/("}, "regular expression"),
         ({"PathExact": "/a", "PathPrefix": "/b"}, "only one of"),
-        ({"PathPrefix": "/a/../b"}, "can match nothing"),
+        ({"PathPrefix": "/a/../b"}, "can never match"),
         ({"Header": [{"Name": "x", "Regex": "[", "Present": False}]}, "regular expression"),
         ({"Header": [{"Name": "x"}]}, "exactly one of"),
     ],

@@ -140,7 +140,7 @@ def test_files_that_are_half_written_change_nothing(tmp_path: Path) -> None:
     assert held.renewed() is None, "the key is still the old one's"
     assert held.context is not None
     (said,) = held.trouble(time.time())
-    assert f"the certificate {paths.certificate} cannot be shown" in said
+    assert f"the certificate {paths.certificate} cannot be loaded" in said
     Path(paths.private_key).write_text(other.private_key)
     renewed = held.renewed()
     assert renewed is not None
@@ -150,21 +150,21 @@ def test_files_that_are_half_written_change_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("age", "days", "said"),
-    [(60, 30, ""), (83, 6, "ends on"), (91, -1, "ended on"), (3, 3, ""), (5, 1, "ends on")],
+    [(60, 30, ""), (83, 6, "expires on"), (91, -1, "expired on"), (3, 3, ""), (5, 1, "expires on")],
 )
 def test_a_certificate_that_ends_soon_is_told_of(age: float, days: float, said: str) -> None:
     held = PublicCertificates(ListenerTls((certificate_for("b.example", "a.example", days=days, age=age),)), ())
     told = held.trouble(time.time())
-    assert [text[: text.index(said) + len(said)] for text in told] == [f"the certificate of a.example {said}"] * bool(
-        said
-    )
+    assert [text[: text.index(said) + len(said)] for text in told] == [
+        f"the certificate for a.example {said}"
+    ] * bool(said)
 
 
 @pytest.mark.parametrize(
     ("certificate", "said"),
     [
         (ListenerCertificate("/nowhere/cert.pem", "/nowhere/key.pem", from_files=True), "/nowhere/cert.pem"),
-        (ListenerCertificate("no PEM", "no PEM"), "cannot be shown"),
+        (ListenerCertificate("no PEM", "no PEM"), "cannot be loaded"),
         (ListenerCertificate(certificate_for("a").certificate, certificate_for("a").private_key), "another"),
     ],
 )

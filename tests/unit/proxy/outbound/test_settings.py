@@ -25,24 +25,24 @@ def test_what_is_acted_on_is_not_told() -> None:
     ("config", "said"),
     [
         ({"lod_balancer": "maglev"}, "lod_balancer (known: connect_timeout_ms, "),
-        ({"load_balancer": "best"}, "load_balancer: 'best' is none of least_request, "),
-        ({"locality": "planet"}, "locality: 'planet' is neither node nor zone"),
-        ({"connect_timeout_ms": "5s"}, "connect_timeout_ms: '5s' is no number of 0 or more"),
-        ({"slow_start_ms": -1}, "slow_start_ms: -1 is no number of 0 or more"),
-        ({"max_attempts": True}, "max_attempts: True is no number of 0 or more"),
+        ({"load_balancer": "best"}, "load_balancer: 'best' must be one of least_request, "),
+        ({"locality": "planet"}, "locality: 'planet' must be node or zone"),
+        ({"connect_timeout_ms": "5s"}, "connect_timeout_ms: '5s' must be a number of 0 or more"),
+        ({"slow_start_ms": -1}, "slow_start_ms: -1 must be a number of 0 or more"),
+        ({"max_attempts": True}, "max_attempts: True must be a number of 0 or more"),
         ({"limits": 7}, "limits: it must be an object"),
         (
             {"limits": {"max_conections": 7}},
             "limits.max_conections (known: max_concurrent_requests, max_connections, ",
         ),
-        ({"limits": {"max_connections": "7"}}, "limits.max_connections: '7' is no number of 0 or more"),
+        ({"limits": {"max_connections": "7"}}, "limits.max_connections: '7' must be a number of 0 or more"),
         (
             {"passive_health_check": {"max_failurs": 1}},
             "passive_health_check.max_failurs (known: base_ejection_time, ",
         ),
         ({"passive_health_check": {"interval": "soon"}}, "passive_health_check.interval: invalid duration 'soon'"),
         ({"passive_health_check": {"base_ejection_time": []}}, "passive_health_check.base_ejection_time: invalid"),
-        ({"panic_threshold": 50}, "panic_threshold: 50 is no share: 0 to 1"),
+        ({"panic_threshold": 50}, "panic_threshold: 50 must be between 0 and 1"),
     ],
 )
 def test_what_is_not_acted_on_is_told_with_the_reason(config: dict[str, Any], said: str) -> None:
@@ -60,5 +60,5 @@ async def test_it_is_told_once(caplog: pytest.LogCaptureFixture) -> None:
         client, server, _ = await mesh.pair()
         for _ in range(3):
             await client.route("backend", server.endpoint, config={"lod_balancer": "maglev"})
-        assert caplog.text.count("upstream backend: nothing acts on the setting lod_balancer") == 1
+        assert caplog.text.count("upstream backend: ignoring the setting lod_balancer") == 1
         assert await client.ask() == b"hi\n"

@@ -64,7 +64,7 @@ def test_the_first_permission_that_covers_a_request_decides_whatever_its_token()
     assert policy.decide_request(WEB, "api", "", Request.of("GET", "/x")).allowed
     denied = policy.decide_request(WEB, "api", "", Request.of("GET", "/admin/x"))
     assert not denied.allowed
-    assert "asks GET /admin/x for a token, and" in refusal_of(denied, "GET /admin/x", "web", "api").text
+    assert "requires a token for GET /admin/x, and" in refusal_of(denied, "GET /admin/x", "web", "api").text
     assert not policy.decide_l4(WEB, "api", "").allowed
     assert not compile_policy([WHOLE], default_allow=False).decide_l4(WEB, "api", "").allowed
 

@@ -61,8 +61,8 @@ def test_each_refusal_says_what_is_wrong() -> None:
     assert good.claims["sub"] == "jo"
     for wrong, said in (
         (request(), "this request needs a token: send Authorization: Bearer TOKEN"),
-        (request("x"), "the token is no JSON Web Token"),
-        (request(SIGNER.token(iss="https://evil", aud="api")), "the token is issued by 'https://evil'"),
+        (request("x"), "the token is not a valid JWT"),
+        (request(SIGNER.token(iss="https://evil", aud="api")), "the token's issuer is 'https://evil'"),
         (request(SIGNER.token(iss=ISSUER, aud="else")), "for 'else' (aud), and must be for 'api' or 'shop'"),
         (request(SIGNER.token(iss=ISSUER)), "the token is for nobody (aud)"),
         (
@@ -70,7 +70,7 @@ def test_each_refusal_says_what_is_wrong() -> None:
             "it was valid until 1970-01-01 00:16:40",
         ),
         (request(SIGNER.token(iss=ISSUER, aud="api", nbf=2e9)), "the token is not valid before 2033-05-18"),
-        (request(SIGNER.token(iss=ISSUER, aud="api", nbf="x")), "the token's nbf is no time"),
+        (request(SIGNER.token(iss=ISSUER, aud="api", nbf="x")), "the token's nbf claim is not a valid time"),
         (request(Signer().token(iss=ISSUER, aud="api")), "signed by a key that its issuer does not publish (key id "),
         (request(token, "/?access_token=" + SIGNER.token(iss=ISSUER)), "has several tokens"),
         (request("a" * 20_000), "longer than 16384 bytes"),
@@ -89,7 +89,7 @@ def test_a_public_key_makes_no_shared_secret_and_none_is_no_signature() -> None:
 
     forged = hmac.digest(SIGNER.pem().encode(), f"{head}.{body}".encode(), hashlib.sha256)
     for token in (unsigned, f"{head}.{body}.{base64.urlsafe_b64encode(forged).decode().rstrip('=')}"):
-        assert "is not taken" in refusal(made, request(token))[1]
+        assert "is not accepted" in refusal(made, request(token))[1]
     secret = {"kty": "oct", "k": base64.urlsafe_b64encode(b"x" * 32).decode(), "kid": "s"}
     shared = tokens(provider(key_set=json.dumps({"keys": [secret]})))
     assert refusal(shared, request(SIGNER.token(iss=ISSUER)))[0] == 503
