@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from proxy.authz import Decision, Policy, Request, Tokens, compile_policy
+from proxy.authz import Decision, JwtVerifier, Policy, Request, compile_policy
 from raftstate.model.identity import Identity
 from raftstate.model.intention import WILDCARD, Intention
 from raftstate.model.wire import Wire
@@ -48,7 +48,7 @@ def simulated(
 
     ``before`` and ``after``: the intentions, and whether a call that none of them matches is allowed.
     """
-    tokens = Tokens(assumes_valid=True)
+    tokens = JwtVerifier(assumes_valid=True)
     old, new = compile_policy(*before, tokens), compile_policy(*after, tokens)
     instances = _of_instances(before[0]) ^ _of_instances(after[0])
     found: list[Effect] = []

@@ -16,7 +16,7 @@ from envoy.config.core.v3.base_pb2 import RequestMethod
 
 from node.xds import jwt, rbac
 from node.xds.snapshot import Snapshot
-from proxy.authz import Decision, Policy, Request, Tokens, compile_policy, refusal_of
+from proxy.authz import Decision, JwtVerifier, Policy, Request, compile_policy, refusal_of
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 from raftstate.model.intention import ENFORCE
 from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal, SidecarTraffic
@@ -41,7 +41,7 @@ class EnvoyCalls:
         self._counts: dict[str, CallerCounts] = {}
         self._connections: OrderedDict[str, None] = OrderedDict()
         self._compiled: tuple[Snapshot, Policy] | None = None
-        self._tokens = Tokens(unable=UNKNOWN_JWT_FAILURE)
+        self._tokens = JwtVerifier(unable=UNKNOWN_JWT_FAILURE)
         self._unknown_keys = False
 
     def report(self) -> SidecarTraffic:
@@ -115,7 +115,7 @@ class EnvoyCalls:
             return Refusal(
                 "denied", "", f"The Envoy of {own.service} denied the call under rules that have since changed."
             )
-        by_request = request is not None and (decision.permissions or decision.token_fault)
+        by_request = request is not None and (decision.permissions or decision.jwt_error)
         asked = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if by_request and request is not None else ""
         return refusal_of(decision, asked, caller.service, own.service)
 

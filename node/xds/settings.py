@@ -87,7 +87,7 @@ class ClusterSettings:
             "enforcing_consecutive_local_origin_failure": enforced,
             "enforcing_local_origin_success_rate": 0,
             "consecutive_5xx": failures,
-            "enforcing_consecutive_5xx": enforced if options.judges_answers else 0,
+            "enforcing_consecutive_5xx": enforced if options.passive_health_check else 0,
             "enforcing_consecutive_gateway_failure": 0,
             "enforcing_success_rate": 0,
             "base_ejection_time": seconds(options.base_ejection_s),

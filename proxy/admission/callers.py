@@ -29,7 +29,7 @@ NONE: Mapping[str, int] = {}
 
 
 @dataclass(slots=True)
-class _Trouble:
+class _CallerErrors:
     """The rejections and failures of one caller."""
 
     refusals: int = 0
@@ -57,7 +57,7 @@ class Callers:
         self.seen = SeenRequests()
         self.noting_since: float | None = None
         """Unix time since which all requests are recorded in ``seen``; None if they are not recorded."""
-        self._troubles: dict[str, _Trouble] = {}
+        self._errors: dict[str, _CallerErrors] = {}
         self._reported: dict[str, CallerCounts] = {}
         self._failed: dict[str, Counter[str]] = {}
         """By calling service: the failure counts at the last report, by kind of failure."""
@@ -65,46 +65,46 @@ class Callers:
 
     def refused_connection(self, source: str, decision: Decision, now: float) -> None:
         """Count a rejected connection. ``now`` is Unix time."""
-        if (trouble := self._of(source)) is not None:
-            trouble.refusals += 1
-            trouble.last_refusal, trouble.decision, trouble.request = now, decision, ""
-            trouble.limited_by = None
+        if (errors := self._of(source)) is not None:
+            errors.refusals += 1
+            errors.last_refusal, errors.decision, errors.request = now, decision, ""
+            errors.limited_by = None
 
     def refused_request(self, source: str, decision: Decision, request: Request, now: float) -> None:
         """Record why a request was denied. :class:`HttpCounters` counts it."""
-        if (trouble := self._of(source)) is not None:
-            trouble.last_refusal, trouble.decision, trouble.limited_by = now, decision, None
-            judged = decision.permissions or decision.token_fault
-            trouble.request = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if judged else ""
+        if (errors := self._of(source)) is not None:
+            errors.last_refusal, errors.decision, errors.limited_by = now, decision, None
+            per_request = decision.permissions or decision.jwt_error
+            errors.request = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if per_request else ""
 
     def limited_request(self, source: str, destination: str, limit: str, now: float) -> None:
         """Record the description of the rate limit that rejected a request. :class:`HttpCounters` counts it."""
-        if (trouble := self._of(source)) is not None:
+        if (errors := self._of(source)) is not None:
             text = f"{source} makes too many requests to {destination}: the limit is {limit}."
-            trouble.last_refusal, trouble.limited_by = now, Refusal("limited", "", text)
+            errors.last_refusal, errors.limited_by = now, Refusal("limited", "", text)
 
     def audited(self, source: str, destination: str, decision: Decision, request: Request | None, now: float) -> str:
         """Count a call that only audit mode allowed, and return why it would be denied."""
         asked = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if request is not None else ""
-        by = refusal_of(decision, asked if decision.permissions or decision.token_fault else "", source, destination)
+        by = refusal_of(decision, asked if decision.permissions or decision.jwt_error else "", source, destination)
         if request is None and decision.intention is not None and decision.intention.permissions:
             text = f"The intention for {source} has HTTP permissions, but {destination} has no declared protocol."
             by = Refusal(by.reason, by.intention_id, text)
-        if (trouble := self._of(source)) is not None:
-            trouble.audited += 1
-            trouble.last_audited, trouble.audited_by = now, by
+        if (errors := self._of(source)) is not None:
+            errors.audited += 1
+            errors.last_audited, errors.audited_by = now, by
         return by.text
 
     def failed_connection(self, source: str, reason: str = "") -> None:
         """Count a failed connection to the app."""
-        if (trouble := self._of(source)) is not None:
-            trouble.failures += 1
-            trouble.failure = reason
+        if (errors := self._of(source)) is not None:
+            errors.failures += 1
+            errors.failure = reason
 
-    def _of(self, source: str) -> _Trouble | None:
-        found = self._troubles.get(source)
-        if found is None and len(self._troubles) < CALLERS_MAX:
-            found = self._troubles[source] = _Trouble()
+    def _of(self, source: str) -> _CallerErrors | None:
+        found = self._errors.get(source)
+        if found is None and len(self._errors) < CALLERS_MAX:
+            found = self._errors[source] = _CallerErrors()
         return found
 
     def report(
@@ -123,14 +123,14 @@ class Callers:
         caller, the requests that the app is still processing although the caller has given up.
         """
         connections = dict(pairs)
-        for source in list({**connections, **self._troubles})[:CALLERS_MAX]:
-            trouble = self._troubles.get(source) or _Trouble()
+        for source in list({**connections, **self._errors})[:CALLERS_MAX]:
+            errors = self._errors.get(source) or _CallerErrors()
             seen, waiting = http.get(source), unanswered.get(source, 0)
             counts = self._count(destination, protocol, source, connections.get(source), seen, waiting, now)
             if counts.calls or counts.refusals:
                 failed = _failed(seen) if seen is not None else Counter[str]()
                 failed[NO_ANSWER] += waiting  # when they end, they move to the regular counters
-                failed[f"took no connection: {trouble.failure}".removesuffix(": ")] = trouble.failures
+                failed[f"took no connection: {errors.failure}".removesuffix(": ")] = errors.failures
                 self._reported[source] = self._with_failures(counts, failed, instance or destination, now)
         self._reported_at = now
         return tuple(self._reported.values())
@@ -145,11 +145,11 @@ class Callers:
         unanswered: int,
         now: float,
     ) -> CallerCounts:
-        trouble, before = self._troubles.get(source) or _Trouble(), self._before(source)
-        calls, refusals = pair.total if pair is not None else 0, trouble.refusals
+        errors, before = self._errors.get(source) or _CallerErrors(), self._before(source)
+        calls, refusals = pair.total if pair is not None else 0, errors.refusals
         if http is not None:
             denied = sum(count for (_, _, origin), count in http.requests.items() if origin in REFUSED)
-            calls = http.latency_count - denied + trouble.failures + unanswered
+            calls = http.latency_count - denied + errors.failures + unanswered
             refusals += denied
             if protocol == "tcp":  # no protocol is declared; use the detected one
                 protocol = "grpc" if http.grpc_calls else "http"
@@ -164,11 +164,11 @@ class Callers:
             active=pair.active if pair is not None else 0,
             latency=tuple(http.latency_buckets) if http is not None else (),
             last_call=now if calls > before.calls else before.last_call,
-            last_refusal=trouble.last_refusal,
-            refused_by=trouble.limited_by or refusal_of(trouble.decision, trouble.request, source, destination),
-            audited=trouble.audited,
-            last_audited=trouble.last_audited,
-            audited_by=trouble.audited_by,
+            last_refusal=errors.last_refusal,
+            refused_by=errors.limited_by or refusal_of(errors.decision, errors.request, source, destination),
+            audited=errors.audited,
+            last_audited=errors.last_audited,
+            audited_by=errors.audited_by,
             requests=self.seen.of(source),
         )
 

@@ -10,7 +10,7 @@ from proxy.admission.callers import Callers
 from proxy.config.configuration import Configuration
 from proxy.http.counters import HttpCounters
 from proxy.http.exchange import Exchange
-from proxy.http.passive import PassingHttp
+from proxy.http.passive import PassiveHttpCounter
 from proxy.logs.limited_log import LimitedLog
 from proxy.message.local_reply import LocalReply
 from proxy.telemetry.access_log import INBOUND, Entry, Observer
@@ -48,9 +48,9 @@ class InboundTraffic:
         """Return the counters of a caller's requests."""
         return self.requests.setdefault(identity.service, HttpCounters())
 
-    def passive_counter(self, identity: Identity) -> PassingHttp:
+    def passive_counter(self, identity: Identity) -> PassiveHttpCounter:
         """Return a request counter for a connection that is relayed unmodified."""
-        return PassingHttp(self.requests, identity.service)
+        return PassiveHttpCounter(self.requests, identity.service)
 
     def rate_limited(self, exchange: Exchange, reply: LocalReply) -> None:
         """Record which limit rejected a request."""

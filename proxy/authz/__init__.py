@@ -5,9 +5,9 @@ A *policy* is a compiled set of intentions. A *decision* is its result, with the
 """
 
 from proxy.authz.intentions import Decision, Policy, compile_policy
-from proxy.authz.jwt import Tokens
+from proxy.authz.jwt import JwtVerifier
 from proxy.authz.permission import check_permission
 from proxy.authz.reasons import refusal_of
 from proxy.authz.request import Request
 
-__all__ = ["Decision", "Policy", "Request", "Tokens", "check_permission", "compile_policy", "refusal_of"]
+__all__ = ["Decision", "JwtVerifier", "Policy", "Request", "check_permission", "compile_policy", "refusal_of"]

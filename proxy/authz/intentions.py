@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from proxy.authz.jwt import TokenRefused, Tokens
+from proxy.authz.jwt import JwtRejected, JwtVerifier
 from proxy.authz.jwt_locations import HeadEdit
 from proxy.authz.permission import CompiledPermission, compile_permission
 from proxy.authz.request import Request
@@ -41,7 +41,7 @@ class Decision:
     """The edits to apply to an allowed request, if any."""
 
     @property
-    def token_fault(self) -> str:
+    def jwt_error(self) -> str:
         """Why the request's JWT was rejected; empty if it was not."""
         return self.jwt_reply.message if self.jwt_reply is not None else ""
 
@@ -71,7 +71,7 @@ class _Rule:
 class Policy:
     """An immutable set of compiled intentions, created by :func:`compile_policy`."""
 
-    def __init__(self, rules: dict[SideKey, dict[SideKey, _Rule]], default_allow: bool, tokens: Tokens) -> None:
+    def __init__(self, rules: dict[SideKey, dict[SideKey, _Rule]], default_allow: bool, tokens: JwtVerifier) -> None:
         self.default_allow = default_allow
         self._tokens = tokens
         self._rules = rules
@@ -120,8 +120,8 @@ class Policy:
     def _with_token(self, allowed: Decision, asks: tuple[JwtRequirement, ...], request: Request) -> Decision:
         """Return the decision for a request that is allowed if its JWT meets the requirements."""
         try:
-            edit = self._tokens.judge(request, asks)
-        except TokenRefused as error:
+            edit = self._tokens.verify(request, asks)
+        except JwtRejected as error:
             reason = f"{allowed.reason}, but {error}"
             return Decision(False, allowed.intention, reason, allowed.permissions, error.reply())
         return Decision(True, allowed.intention, allowed.reason, allowed.permissions, edit=edit)
@@ -149,7 +149,7 @@ class Policy:
         return None
 
 
-def compile_policy(intentions: Iterable[Intention], default_allow: bool, tokens: Tokens | None = None) -> Policy:
+def compile_policy(intentions: Iterable[Intention], default_allow: bool, tokens: JwtVerifier | None = None) -> Policy:
     """Compile ``intentions``; ``default_allow`` applies when none matches.
 
     ``tokens`` verifies the JWTs that intentions require; without it, no JWT is accepted. Invalid input denies: an
@@ -164,7 +164,7 @@ def compile_policy(intentions: Iterable[Intention], default_allow: bool, tokens:
         other = by_source.get(key)
         if other is None or rule.strictness < other.strictness:
             by_source[key] = rule
-    return Policy(rules, default_allow, tokens or Tokens(unable="JWT verification is not available here"))
+    return Policy(rules, default_allow, tokens or JwtVerifier(unable="JWT verification is not available here"))
 
 
 def _key(name: str, service: str) -> SideKey:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from proxy.authz.claims import as_header, claim_at, unmet
 from proxy.authz.jwks import BadKeySet, BadSignature, SigningKey, claims_of, read_key_set, verified_claims
-from proxy.authz.jwt_locations import HeadEdit, Place
+from proxy.authz.jwt_locations import HeadEdit, TokenLocation
 from proxy.authz.request import Request
 from proxy.message.headers import Field, HeaderNames, Headers, headers_of
 from proxy.message.local_reply import JWT_MISSING, JWT_REJECTED, LocalReply
@@ -35,7 +35,7 @@ _CLAIMS: Final = 5
 """The stage at which verification failed. With several providers, the error from the latest stage is reported."""
 
 
-class TokenRefused(Exception):
+class JwtRejected(Exception):
     """A request's JWT was rejected. The message is meant for the client's developer."""
 
     def __init__(self, text: str, reached: int, status: int = UNAUTHORIZED, *, unknown_key: bool = False) -> None:
@@ -73,7 +73,7 @@ class _Provider:
 
     def __init__(self, given: SidecarJwtProvider, clock: Callable[[], float]) -> None:
         self.given = given
-        self.places = [Place(location) for location in given.locations]
+        self.locations = [TokenLocation(location) for location in given.locations]
         self.claim_headers = HeaderNames(self.made())
         self._clock = clock
         self._kept: dict[bytes, _Verified] = {}
@@ -88,22 +88,22 @@ class _Provider:
             except BadKeySet as error:
                 self.problem = str(error)
 
-    def find(self, request: Request, places: list[Place]) -> bytes:
-        """Return the request's token, or empty if it has none, and add its location to ``places``.
+    def find(self, request: Request, locations: list[TokenLocation]) -> bytes:
+        """Return the request's token, or empty if it has none, and add its location to ``locations``.
 
-        Raises TokenRefused if the request has several.
+        Raises JwtRejected if the request has several.
         """
         found = b""
-        for place in self.places:
-            for token in place.find(request):
+        for location in self.locations:
+            for token in location.find(request):
                 if found and found != token:
-                    raise TokenRefused("the request has several tokens: send one", _UNREADABLE)
+                    raise JwtRejected("the request has several tokens: send one", _UNREADABLE)
                 found = token
-                places.append(place)
+                locations.append(location)
         return found
 
     def verified(self, token: bytes, *, in_flight: bool) -> _Verified:
-        """Verify a token. Raises TokenRefused. ``in_flight``: it was valid when its request began."""
+        """Verify a token. Raises JwtRejected. ``in_flight``: it was valid when its request began."""
         now = self._clock()
         known = self._kept.get(token)
         if known is None:
@@ -114,9 +114,9 @@ class _Provider:
             return known
         skew = self.given.clock_skew_s
         if now < known.begins:
-            raise TokenRefused(f"the token is not valid before {_moment(known.begins + skew)}", _INVALID)
+            raise JwtRejected(f"the token is not valid before {_moment(known.begins + skew)}", _INVALID)
         self._drop(token)
-        raise TokenRefused(f"the token has expired: it was valid until {_moment(known.ends - skew)}", _INVALID)
+        raise JwtRejected(f"the token has expired: it was valid until {_moment(known.ends - skew)}", _INVALID)
 
     def _keep(self, token: bytes, verified: _Verified) -> None:
         self._kept[token] = verified
@@ -133,27 +133,27 @@ class _Provider:
         try:
             issuer = claims_of(token).get("iss")
             if given.issuer and issuer != given.issuer:
-                said = f"{str(issuer)[:200]!r}" if issuer else "nobody"
-                raise TokenRefused(f"the token's issuer is {said}, but must be {given.issuer!r}", _FOREIGN)
+                issuer = f"{str(issuer)[:200]!r}" if issuer else "nobody"
+                raise JwtRejected(f"the token's issuer is {issuer}, but must be {given.issuer!r}", _FOREIGN)
             if not self._keys:
                 reason = self.problem or "they have not been fetched yet"
                 text = f"cannot verify the token: its issuer's keys are unavailable: {reason}"
-                raise TokenRefused(text, _UNSIGNED, UNAVAILABLE)
+                raise JwtRejected(text, _UNSIGNED, UNAVAILABLE)
             claims = verified_claims(token, self._keys)
         except BadSignature as error:
-            raise TokenRefused(str(error), _UNSIGNED, unknown_key=error.unknown_key) from None
+            raise JwtRejected(str(error), _UNSIGNED, unknown_key=error.unknown_key) from None
         if given.audiences:
             aud: Any = claims.get("aud")
             audiences: list[Any] = aud if isinstance(aud, list) else [aud]
             if not any(one in given.audiences for one in audiences):
                 meant = ", ".join(repr(str(one)[:200]) for one in audiences[:5] if one) or "nobody"
                 asked = " or ".join(map(repr, given.audiences))
-                raise TokenRefused(f"the token is for {meant} (aud), and must be for {asked}", _INVALID)
+                raise JwtRejected(f"the token is for {meant} (aud), and must be for {asked}", _INVALID)
         skew = given.clock_skew_s
         begins, ends = _time(claims, "nbf", 0.0) - skew, _time(claims, "exp", float("inf")) + skew
-        return _Verified(claims, begins, ends, headers_of(self._told(token, claims)))
+        return _Verified(claims, begins, ends, headers_of(self._claim_headers(token, claims)))
 
-    def _told(self, token: bytes, claims: dict[str, Any]) -> list[Field]:
+    def _claim_headers(self, token: bytes, claims: dict[str, Any]) -> list[Field]:
         """Return the claim headers for a token."""
         forwarding = self.given.forwarding
         told: list[Field] = []
@@ -174,12 +174,12 @@ class _Provider:
 
 
 def _time(claims: dict[str, Any], name: str, default: float) -> float:
-    said = claims.get(name)
-    if said is None:
+    value = claims.get(name)
+    if value is None:
         return default
-    if isinstance(said, int | float) and not isinstance(said, bool):
-        return float(said)
-    raise TokenRefused(f"the token's {name} claim is not a valid time", _INVALID)
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        return float(value)
+    raise JwtRejected(f"the token's {name} claim is not a valid time", _INVALID)
 
 
 def _moment(seconds: float) -> str:
@@ -191,7 +191,7 @@ def _no_clock() -> float:
     raise AssertionError("JWT verification requires a clock")
 
 
-class Tokens:
+class JwtVerifier:
     """Verifies JWTs against the current providers."""
 
     def __init__(
@@ -225,15 +225,15 @@ class Tokens:
         found, self._unknown = tuple(self._unknown), set()
         return found
 
-    def judge(self, request: Request, asked: Sequence[JwtRequirement]) -> HeadEdit:
-        """Verify a request's token, and return the edits to apply to the request. Raises TokenRefused.
+    def verify(self, request: Request, asked: Sequence[JwtRequirement]) -> HeadEdit:
+        """Verify a request's token, and return the edits to apply to the request. Raises JwtRejected.
 
         The verified claims are stored in :attr:`Request.claims`.
         """
         if self._assumes_valid:
             return HeadEdit()
         if self.unable:
-            raise TokenRefused(self.unable, _UNSIGNED, UNAVAILABLE)
+            raise JwtRejected(self.unable, _UNSIGNED, UNAVAILABLE)
         edit = HeadEdit()
         claims: dict[str, Any] = {}
         for one in asked:
@@ -244,11 +244,11 @@ class Tokens:
         return edit
 
     def _judge(self, request: Request, asked: JwtRequirement, edit: HeadEdit) -> _Verified | None:
-        refused: TokenRefused | None = None
+        refused: JwtRejected | None = None
         for use in asked.providers:
             try:
                 found = self._judge_by(request, use, edit)
-            except TokenRefused as error:
+            except JwtRejected as error:
                 if error.unknown_key and use.name not in self._unknown:
                     self._unknown.add(use.name)
                     if self.on_unknown_key is not None:
@@ -258,7 +258,7 @@ class Tokens:
                 continue
             return found
         if refused is None:
-            refused = TokenRefused("no JWT provider is specified", _UNSIGNED, UNAVAILABLE)
+            refused = JwtRejected("no JWT provider is specified", _UNSIGNED, UNAVAILABLE)
         if refused.reached == _MISSING and asked.allow_missing:
             return None
         raise refused
@@ -266,17 +266,17 @@ class Tokens:
     def _judge_by(self, request: Request, use: ProviderUse, edit: HeadEdit) -> _Verified:
         provider = self._providers.get(use.name)
         if provider is None:
-            raise TokenRefused(f"the JWT provider {use.name!r} is not known yet", _UNSIGNED, UNAVAILABLE)
-        places: list[Place] = []
-        token = provider.find(request, places)
+            raise JwtRejected(f"the JWT provider {use.name!r} is not known yet", _UNSIGNED, UNAVAILABLE)
+        locations: list[TokenLocation] = []
+        token = provider.find(request, locations)
         if not token:
-            raise TokenRefused(f"this request needs a token: send {provider.places[0].described()}", _MISSING)
+            raise JwtRejected(f"this request needs a token: send {provider.locations[0].described()}", _MISSING)
         verified = provider.verified(token, in_flight=request.in_flight)
         if use.verify_claims and (failed := unmet(use, verified.claims)):
-            raise TokenRefused(failed, _CLAIMS, FORBIDDEN)
-        for place in places:
-            if not place.forward:
-                place.remove(request, edit)
+            raise JwtRejected(failed, _CLAIMS, FORBIDDEN)
+        for location in locations:
+            if not location.forward:
+                location.remove(request, edit)
         if (provider.claim_headers, verified.added) not in edit.claims:
             edit.claims.append((provider.claim_headers, verified.added))
         return verified

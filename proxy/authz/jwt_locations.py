@@ -42,7 +42,7 @@ class HeadEdit:
         return path + mark + b"&".join(kept) if kept else path
 
 
-class Place:
+class TokenLocation:
     """A header, query parameter or cookie that may carry a JWT."""
 
     def __init__(self, location: JwtLocation) -> None:

@@ -16,8 +16,8 @@ def refusal_of(decision: Decision | None, request: str, source: str, destination
         text = f"No intention covers calls from {source} to {destination}, and the default is to deny."
         return Refusal("denied", "", text)
     named = f"The intention from {_side(intention, 'source')} to {_side(intention, 'destination')}"
-    if decision.token_fault:
-        text = f"{named} requires a token for {request or 'requests'}, and {decision.token_fault}."
+    if decision.jwt_error:
+        text = f"{named} requires a token for {request or 'requests'}, and {decision.jwt_error}."
         return Refusal("token", intention.id, text)
     if not intention.permissions:
         text = (

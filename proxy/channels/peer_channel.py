@@ -18,7 +18,7 @@ from proxy.net.tls import TlsTransport
 
 if TYPE_CHECKING:
     from proxy.identity.contexts import PeerProof
-    from proxy.identity.resumption import Place, SessionCache
+    from proxy.identity.resumption import CacheKey, SessionCache
     from raftstate.model.sidecar import Key
 
 
@@ -80,7 +80,7 @@ class ForeignChannel(PeerChannel):
     def __init__(self) -> None:
         super().__init__()
         self.pool: dict[ForeignChannel, tuple[Key, PeerProof]] = {}
-        self.at: Place | None = None
+        self.at: CacheKey | None = None
         self.resumable: SessionCache | None = None
         """Receives the TLS session when the connection ends, for the next connection to :attr:`at`."""
 

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any, Protocol
 
 from proxy.channels.socket_channel import SocketChannel
-from proxy.http.passive import PassingHttp
+from proxy.http.passive import PassiveHttpCounter
 from proxy.net.channel import NO_PEER, Data
 from proxy.telemetry.metrics import PairStats
 
@@ -50,7 +50,7 @@ class AppChannel(SocketChannel):
     ) -> None:
         """``owner``, or ``waiter``, gets the outcome of connecting."""
         super().__init__()
-        self.passing: PassingHttp | None = None
+        self.passing: PassiveHttpCounter | None = None
         """Counts the requests of a relayed call, as long as it may carry HTTP."""
         self.lease: EndpointLease | None = None
         """Set by a cluster that has a choice of endpoints."""

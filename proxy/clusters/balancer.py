@@ -69,10 +69,11 @@ class BalancerOptions(NamedTuple):
     base_ejection_s: float = 1.0
     """The first ejection time. It doubles with each ejection, or grows linearly with a passive health check."""
     max_ejection_s: float = 30.0
-    judges_answers: bool = False
+    passive_health_check: bool = False
     """Passive health checking: a 5xx response counts as a failure, and only another response as a success."""
     server_errors_to_eject: int = 5
-    """Consecutive 5xx responses after which an instance is ejected, unless ``judges_answers`` is set; 0: never."""
+    """Consecutive 5xx responses after which an instance is ejected, unless ``passive_health_check`` is set; 0: never.
+    """
     enforced_share: float = 1.0
     """Share of the due ejections that are carried out."""
     ejected_share_max: float = 1.0
@@ -93,7 +94,9 @@ class BalancerOptions(NamedTuple):
 
 
 DEFAULT_OPTIONS = BalancerOptions()
-FOR_ERRORS = BalancerOptions(judges_answers=True, base_ejection_s=30.0, max_ejection_s=300.0, ejected_share_max=0.1)
+FOR_ERRORS = BalancerOptions(
+    passive_health_check=True, base_ejection_s=30.0, max_ejection_s=300.0, ejected_share_max=0.1
+)
 """Ejection settings for an instance that only returns 5xx responses.
 
 These are Envoy's defaults, and therefore Consul's, for a service without ``PassiveHealthCheck``.
@@ -111,7 +114,7 @@ class Balancer:
         self.ejections_total = 0
         self._random = random
         self._healthy: list[Instance] = []
-        self._troubled_until = 0.0
+        self._degraded_until = 0.0
         """Latest end of an ejection or avoidance; before it, pick() examines each instance."""
         self._warming_until = 0.0
         self._even = True
@@ -160,7 +163,7 @@ class Balancer:
 
     def able(self, now: float, exclude: Collection[Key] = ()) -> bool:
         """Whether an instance outside ``exclude`` is healthy and not ejected."""
-        if not exclude and now >= self._troubled_until:
+        if not exclude and now >= self._degraded_until:
             return bool(self._healthy)
         return any(i.ejected_until <= now and i.key not in exclude for i in self._healthy)
 
@@ -177,7 +180,7 @@ class Balancer:
         usable = list(self.instances.values()) if self.panicking else self._healthy
         if exclude:
             usable = [i for i in usable if i.key not in exclude]
-        if now < self._troubled_until:
+        if now < self._degraded_until:
             usable = self._calm(usable, now)
         options = self.options
         if hashed is not None and options.policy in (RING_HASH, MAGLEV):
@@ -221,7 +224,7 @@ class Balancer:
             if left <= options.panic_threshold * len(self.instances):
                 working = usable
         if not working and usable:
-            if not options.judges_answers:
+            if not options.passive_health_check:
                 # All instances appear unreachable: use the one whose ejection ends first.
                 return [min(usable, key=lambda i: (i.ejected_until, i.active))]
             working = usable  # they accept connections: spread the load instead of sending all to one
@@ -230,7 +233,7 @@ class Balancer:
     def succeeded(self, instance: Instance) -> None:
         """Record that the instance accepted a connection."""
         instance.avoid_until = 0.0
-        if not self.options.judges_answers:
+        if not self.options.passive_health_check:
             instance.failures = 0
             if not instance.ejected_for_errors:
                 instance.ejections = 0
@@ -240,7 +243,7 @@ class Balancer:
         """Record the status of a response. Return whether it ejects the instance."""
         instance.silences = 0
         options = self.options
-        if options.judges_answers:
+        if options.passive_health_check:
             if status >= 500:
                 return self.failed(instance, now)
             instance.failures = 0
@@ -256,7 +259,7 @@ class Balancer:
 
         A single request that crashes or stalls every app must not eject the instances for all other requests.
         """
-        if self.options.judges_answers:
+        if self.options.passive_health_check:
             return self.answered(instance, 504, now)
         instance.silences += 1
         if instance.silences < SILENCES_TO_EJECT:
@@ -272,7 +275,7 @@ class Balancer:
         instance.failures += 1
         if instance.failures < options.failures_to_eject:
             return False
-        instance.failures = 0 if options.judges_answers else instance.failures
+        instance.failures = 0 if options.passive_health_check else instance.failures
         return self._eject(instance, now, options)
 
     def _eject(self, instance: Instance, now: float, options: BalancerOptions) -> bool:
@@ -282,7 +285,7 @@ class Balancer:
         if instance.ejected_for_errors is not (options is FOR_ERRORS):
             instance.ejected_for_errors = options is FOR_ERRORS
             instance.ejections = 0
-        if options.judges_answers:
+        if options.passive_health_check:
             if now - instance.ejected_until > options.max_ejection_s:
                 instance.ejections = 0  # it has been healthy for a long time
             back_off = options.base_ejection_s * (instance.ejections + 1)
@@ -292,7 +295,7 @@ class Balancer:
         instance.ejected_until = now + min(options.max_ejection_s, back_off)
         if options.interval_s:
             instance.ejected_until = math.ceil(instance.ejected_until / options.interval_s) * options.interval_s
-        self._troubled_until = max(self._troubled_until, instance.ejected_until)
+        self._degraded_until = max(self._degraded_until, instance.ejected_until)
         self.ejections_total += 1
         return True
 
@@ -307,7 +310,7 @@ class Balancer:
     def refused(self, instance: Instance, now: float) -> None:
         """Briefly prefer other instances, because this one is up but rejected the call (denied or draining)."""
         instance.avoid_until = now + AVOID_S
-        self._troubled_until = max(self._troubled_until, instance.avoid_until)
+        self._degraded_until = max(self._degraded_until, instance.avoid_until)
 
     def _hashed(self, usable: list[Instance], hashed: int) -> Instance | None:
         """Return the usable instance for a hash. The table holds all instances, so only the calls of unusable ones

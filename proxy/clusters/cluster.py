@@ -75,7 +75,7 @@ class Cluster:
     def report_response(self, instance: Instance, status: int) -> None:
         """Report a response with this status, or with a gRPC status that corresponds to it."""
         if status < 500 and not (
-            instance.owner.options.judges_answers or instance.silences or instance.server_errors
+            instance.owner.options.passive_health_check or instance.silences or instance.server_errors
         ):
             return
         if instance.owner.answered(instance, status, monotonic()):

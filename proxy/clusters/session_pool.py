@@ -24,7 +24,7 @@ from proxy.config.configuration import LAST_CALLS_S
 from proxy.errors import BadCertificate, ConnectFailed, StreamClosed
 from proxy.identity.contexts import PeerProof, TlsMaterial, explain_handshake_failure, proof_of
 from proxy.identity.peer import Revoked, Window, check_expected, check_peer, check_trusted
-from proxy.identity.resumption import Kept, Place, SessionCache
+from proxy.identity.resumption import CachedSession, CacheKey, SessionCache
 from proxy.mux import ALPN, frames
 from proxy.mux.core import MAX_STREAMS
 from proxy.mux.flow import MemoryBudget
@@ -262,7 +262,7 @@ class SessionPool:
         return await self._handshake_with(key, place, None, http2=http2)
 
     async def _handshake_with(
-        self, key: Key, place: Place | None, kept: Kept | None, *, http2: bool
+        self, key: Key, place: CacheKey | None, kept: CachedSession | None, *, http2: bool
     ) -> MuxSession | ForeignChannel:
         material = self._material
         if material is None:

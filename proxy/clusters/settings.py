@@ -56,7 +56,7 @@ class UpstreamSettings:
         )
         passive = config.get("passive_health_check")
         if isinstance(passive, Mapping):
-            self.balancer = _judging(self.balancer, passive, http=http)
+            self.balancer = _outlier_detection(self.balancer, passive, http=http)
         self._config = config
         self._me = me
 
@@ -125,7 +125,7 @@ def resolvers_by_target(plan: Plan | None) -> dict[str, ResolverNode]:
     return failing_over | {node.target: node for node in nodes}
 
 
-def _judging(options: BalancerOptions, passive: Mapping[str, object], *, http: bool) -> BalancerOptions:
+def _outlier_detection(options: BalancerOptions, passive: Mapping[str, object], *, http: bool) -> BalancerOptions:
     """Return the outlier detection settings for a passive health check.
 
     Source: ``PassiveHealthCheck`` of Consul's service-defaults, with the defaults of Envoy's outlier detection.
@@ -135,7 +135,7 @@ def _judging(options: BalancerOptions, passive: Mapping[str, object], *, http: b
         failures_to_eject=max(1, int(number(passive.get("max_failures"), 0)) or CONSECUTIVE_5XX),
         base_ejection_s=base_s,
         max_ejection_s=max(MAX_EJECTION_S, base_s),
-        judges_answers=http,
+        passive_health_check=http,
         enforced_share=min(1.0, number(passive.get("enforcing_consecutive_5xx"), 100) / 100),
         ejected_share_max=min(1.0, number(passive.get("max_ejection_percent"), EJECTION_PERCENT_MAX) / 100),
         interval_s=_seconds(passive.get("interval")),

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import time
 
-from proxy.authz import Policy, Tokens, compile_policy
+from proxy.authz import JwtVerifier, Policy, compile_policy
 from proxy.config.listeners import ListenerSpecs, listener_specs
 from proxy.errors import BadConfiguration
 from proxy.identity.contexts import TlsMaterial, make_material
@@ -56,7 +56,7 @@ class Configuration:
         """None while intentions are unknown or invalid: nothing is admitted then."""
         self.policy_version = 0
         """Incremented whenever authorization results may change, to invalidate cached decisions."""
-        self.tokens = Tokens(time.time)
+        self.tokens = JwtVerifier(time.time)
         """Verifies the JWTs that intentions require."""
         self.trust: CallerTrust | None = None
         self.claim_headers: frozenset[bytes] = frozenset()

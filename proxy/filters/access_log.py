@@ -5,7 +5,7 @@ from __future__ import annotations
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
-from proxy.telemetry.access_log import INBOUND, OUTBOUND, Entry, Observer, Outside, path_of
+from proxy.telemetry.access_log import INBOUND, OUTBOUND, Entry, IngressInfo, Observer, path_of
 from proxy.telemetry.tracing import trace_id_of
 
 
@@ -23,14 +23,14 @@ class AccessLogFilter(Filter):
         trace, head = exchange.trace, exchange.received
         if trace is not None and head.grpc:
             trace.grpc, trace.grpc_status = True, exchange.grpc_status
-        ingress: Outside | None = None
+        ingress: IngressInfo | None = None
         if self._inbound:
             source, destination = (exchange.client.identity.service, exchange.client.identity.instance), self._me
         elif self._ingress:
             source, destination = self._me, (exchange.route.service if exchange.route else "", exchange.instance)
             message = exchange.local_reply.message if exchange.local_reply is not None else ""
             address = exchange.client_address or exchange.client.address
-            ingress = Outside(address, head.authority.decode("latin-1"), message)
+            ingress = IngressInfo(address, head.authority.decode("latin-1"), message)
         else:
             source, destination = self._me, (self._service, exchange.instance)
         self._observer(

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from proxy.authz import Decision, Request, Tokens
+from proxy.authz import Decision, JwtVerifier, Request
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
 from proxy.limits.fair_shares import FairShares
@@ -55,7 +55,7 @@ class FilterContext:
     """Set if requests are routed to the mesh."""
     has_routes: bool = False
     routes_need_jwt: bool = False
-    tokens: Tokens | None = None
+    tokens: JwtVerifier | None = None
     claim_headers: frozenset[bytes] = frozenset()
     """Headers that carry verified JWT claims to the app."""
     trust: CallerTrust | None = None

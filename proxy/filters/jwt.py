@@ -5,7 +5,7 @@ The JWTs that intentions require are part of their decision (:mod:`proxy.filters
 
 from __future__ import annotations
 
-from proxy.authz.jwt import TokenRefused, Tokens
+from proxy.authz.jwt import JwtRejected, JwtVerifier
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
@@ -15,7 +15,7 @@ from proxy.message.local_reply import LocalReply
 class JwtFilter(Filter):
     """Rejects requests without a valid token."""
 
-    def __init__(self, context: FilterContext, tokens: Tokens) -> None:
+    def __init__(self, context: FilterContext, tokens: JwtVerifier) -> None:
         self._tokens = tokens
         self._on_rejected = context.on_rejected
 
@@ -25,8 +25,8 @@ class JwtFilter(Filter):
             return None
         request = exchange.verified = exchange.request()
         try:
-            edit = self._tokens.judge(request, route.jwt)
-        except TokenRefused as error:
+            edit = self._tokens.verify(request, route.jwt)
+        except JwtRejected as error:
             reply = error.reply()
             if self._on_rejected is not None:
                 self._on_rejected(exchange, reply)
@@ -39,4 +39,4 @@ def build(context: FilterContext) -> Filter | None:
     """Return the filter if a route requires a JWT."""
     if not context.routes_need_jwt:
         return None
-    return JwtFilter(context, context.tokens or Tokens(unable="JWTs are not verified here"))
+    return JwtFilter(context, context.tokens or JwtVerifier(unable="JWTs are not verified here"))

@@ -37,7 +37,7 @@ STREAMS_MAX: Final = 10_000
 """Requests of a connection that wait for their answer."""
 
 
-class PassingHttp:
+class PassiveHttpCounter:
     """The requests on one connection. :meth:`request` and :meth:`answer` get what passes, before it is sent on, and
     return whether there is more to look at."""
 
@@ -151,7 +151,7 @@ class PassingHttp2:
         self._block_of = (0, False)
 
     def request(self, data: Data) -> bool:
-        """See :meth:`PassingHttp.request`."""
+        """See :meth:`PassiveHttpCounter.request`."""
         frames = self._requests.split(data)
         if frames is None:
             return False
@@ -165,7 +165,7 @@ class PassingHttp2:
         return len(self._started) <= STREAMS_MAX
 
     def answer(self, data: Data) -> bool:
-        """See :meth:`PassingHttp.answer`."""
+        """See :meth:`PassiveHttpCounter.answer`."""
         frames = self._answers.split(data)
         if frames is None:
             return False
@@ -205,11 +205,11 @@ class PassingHttp2:
             self._end(stream, _CODES.get(status, 200), "app")
 
     def waiting(self, since: float) -> int:
-        """See :meth:`PassingHttp.waiting`."""
+        """See :meth:`PassiveHttpCounter.waiting`."""
         return len([stream for stream, began in self._started.items() if began <= since and stream not in self._grpc])
 
     def ended(self) -> None:
-        """See :meth:`PassingHttp.ended`."""
+        """See :meth:`PassiveHttpCounter.ended`."""
         for stream in list(self._started):
             self._given_up(stream)
 

@@ -60,7 +60,7 @@ class TlsMaterial(NamedTuple):
             check_peer(proof.identity, trust_domain, revoked)
         except BadCertificate as error:
             return error
-        if not self.bundle.leads_here(proof.chain_der):
+        if not self.bundle.trusts_chain(proof.chain_der):
             return BadCertificate("untrusted-certificate", "peer's root has left the trust bundle")
         return None
 
@@ -100,7 +100,7 @@ def make_material(leaf: Leaf, roots_pem: Sequence[str]) -> TlsMaterial:
         raise BadConfiguration(f"the trust bundle cannot be used: {error}") from error
     if not len(bundle):
         raise BadConfiguration("the trust bundle is empty; the cluster has no certificate authority yet")
-    leaf = msgspec.structs.replace(leaf, cert_pem=shown_chain(leaf.cert_pem, bundle))
+    leaf = msgspec.structs.replace(leaf, cert_pem=presented_chain(leaf.cert_pem, bundle))
     try:
         server = ServerContext(partial(_server_context, leaf, roots_pem, (ALPN, "http/1.1")))
         server_http2 = ServerContext(partial(_server_context, leaf, roots_pem, (ALPN, "h2", "http/1.1")))
@@ -112,7 +112,7 @@ def make_material(leaf: Leaf, roots_pem: Sequence[str]) -> TlsMaterial:
     return TlsMaterial(server, server_http2, clients, bundle, identity, *lifetime)
 
 
-def shown_chain(chain_pem: str, bundle: TrustBundle) -> str:
+def presented_chain(chain_pem: str, bundle: TrustBundle) -> str:
     """Return the chain to present as PEM, appending the root to a lone certificate that the root issued.
 
     OpenSSL would send the same chain, but it would search the trusted roots and verify the chain in every handshake,

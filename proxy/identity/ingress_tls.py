@@ -37,26 +37,26 @@ SOON_S: Final = 7 * 86_400.0
 """How long before expiry a certificate should have been renewed; for short-lived ones, a third of their lifetime."""
 
 
-class BadPublicCertificate(ProxyError):
+class BadIngressCertificate(ProxyError):
     """A certificate cannot be served. The message says which and why, and contains no key material."""
 
 
-class PublicTlsObject(ssl.SSLObject):
+class IngressTlsObject(ssl.SSLObject):
     """A connection's TLS state, including the certificate that was selected by SNI."""
 
-    chosen: tuple[PublicCertificates, int] | None = None
+    chosen: tuple[IngressCertificates, int] | None = None
     """The listener's certificates and the index of the selected one; None if the client sent no SNI."""
     hello: ClientHello | None = None
     """Set while ACME challenges are pending."""
 
-    def answers_for(self, host: str) -> bool:
+    def serves_host(self, host: str) -> bool:
         """Whether this connection's certificate is also the one for ``host``, a ``Host`` value with optional port."""
         if self.chosen is None:
             return True
-        certificates, place = self.chosen
-        return certificates.place_of(host_name(host)) == place
+        certificates, index = self.chosen
+        return certificates.index_for(host_name(host)) == index
 
-    def client_fields(self) -> list[tuple[bytes, bytes]]:
+    def client_cert_headers(self) -> list[tuple[bytes, bytes]]:
         """Return the headers that describe the client's certificate to the app; none if it presented none."""
         der = self.getpeercert(binary_form=True)
         if der is None:
@@ -87,7 +87,7 @@ def _escaped(text: str) -> str:
     return re.sub(r"[\x00-\x1f\x7f]", lambda found: f"\\{ord(found[0]):02X}", text)
 
 
-def answers_challenge(connection: Any, name: str) -> bool:
+def select_challenge(connection: Any, name: str) -> bool:
     """If the client is a CA validating a challenge for this host, select its certificate and return True."""
     context = connection.hello.context_of(host_name(name)) if connection.hello is not None else None
     if context is not None:
@@ -99,10 +99,10 @@ def challenge_context() -> ssl.SSLContext:
     """Return a context for a listener that has no certificate yet. It serves only ACME challenges."""
 
     def choose(connection: Any, name: str | None, _: ssl.SSLContext) -> int | None:
-        return None if name and answers_challenge(connection, name) else ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
+        return None if name and select_challenge(connection, name) else ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.sslobject_class = PublicTlsObject
+    context.sslobject_class = IngressTlsObject
     context.sni_callback = choose
     return context
 
@@ -114,7 +114,7 @@ def host_name(host: str) -> str:
     return host.partition(":")[0].rstrip(".").lower()
 
 
-class _Shown:
+class _Loaded:
     """A loaded certificate."""
 
     __slots__ = ("context", "names", "not_after_s", "of_mesh", "soon_s")
@@ -149,7 +149,7 @@ def names_of(certificate: x509.Certificate) -> frozenset[str]:
 
 def _context(tls: ListenerTls, alpn: Sequence[str]) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.sslobject_class = PublicTlsObject
+    context.sslobject_class = IngressTlsObject
     context.minimum_version = _VERSIONS.get(tls.min_version, ssl.TLSVersion.TLSv1_2)
     context.maximum_version = _VERSIONS.get(tls.max_version, ssl.TLSVersion.TLSv1_3)
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION | ssl.OP_CIPHER_SERVER_PREFERENCE
@@ -164,7 +164,7 @@ def _context(tls: ListenerTls, alpn: Sequence[str]) -> ssl.SSLContext:
 
 
 def _ask_clients(context: ssl.SSLContext, validation: ClientValidation) -> None:
-    """Configure a context to request client certificates. Raises BadPublicCertificate."""
+    """Configure a context to request client certificates. Raises BadIngressCertificate."""
     context.verify_mode = ssl.CERT_OPTIONAL if validation.allow_missing else ssl.CERT_REQUIRED
     try:
         trust_pem(context, validation.ca_cert or _read_file(validation.ca_file))
@@ -172,7 +172,7 @@ def _ask_clients(context: ssl.SSLContext, validation: ClientValidation) -> None:
         why = f"{validation.ca_file or 'CACert'} has no certificate in PEM format"
         if isinstance(error, OSError) and not isinstance(error, ssl.SSLError):
             why = f"{validation.ca_file} cannot be read: {error.strerror}"
-        raise BadPublicCertificate(
+        raise BadIngressCertificate(
             f"all clients are rejected because the client CAs cannot be loaded: {why}"
         ) from None
     # A ticket would substitute for the client certificate, and listeners share their ticket keys.
@@ -180,7 +180,7 @@ def _ask_clients(context: ssl.SSLContext, validation: ClientValidation) -> None:
     context.num_tickets = 0
 
 
-class PublicCertificates:
+class IngressCertificates:
     """The certificates of one listener. Connections use those that were current when they began."""
 
     def __init__(
@@ -188,7 +188,7 @@ class PublicCertificates:
         tls: ListenerTls,
         alpn: Sequence[str],
         ticket_keys: bytes = b"",
-        before: PublicCertificates | None = None,
+        before: IngressCertificates | None = None,
     ) -> None:
         """Load the certificates, skipping unusable ones with a warning.
 
@@ -208,7 +208,7 @@ class PublicCertificates:
             try:
                 self._loaded[one] = _read(one, tls, alpn, ticket_keys)
                 self._loaded[one].context.sni_callback = self._selector.choose
-            except BadPublicCertificate as error:
+            except BadIngressCertificate as error:
                 self.problems.append(str(error))
                 log.warning("%s", error)
         self._loaded = {one: self._loaded[one] for one in tls.certificates if one in self._loaded}
@@ -216,7 +216,7 @@ class PublicCertificates:
         self._places = {name: at for at, shown in reversed(list(enumerate(self._shown))) for name in shown.names}
         self._selector.certificates = self
 
-    def _still_valid(self, after: PublicCertificates) -> dict[ListenerCertificate, _Shown]:
+    def _still_valid(self, after: IngressCertificates) -> dict[ListenerCertificate, _Loaded]:
         """Return the loaded certificates that ``after`` would load the same way."""
         settings = [(replace(one._tls, certificates=()), one._alpn, one._ticket_keys) for one in (self, after)]
         written = {path for path, stamp in after._files.items() if self._files.get(path) != stamp}
@@ -238,19 +238,19 @@ class PublicCertificates:
         """A name and the Unix expiry time of each certificate, except those that the agent renews."""
         return [(min(shown.names, default=""), shown.not_after_s) for shown in self._shown if not shown.of_mesh]
 
-    def place_of(self, name: str) -> int:
+    def index_for(self, name: str) -> int:
         """Return the index of the certificate for ``name``: the first exact match, else a wildcard match, else 0."""
         found = self._places.get(name)
         return found if found is not None else self._places.get("*." + name.partition(".")[2], 0)
 
     def choose(self, connection: Any, name: str | None) -> None:
         """Select a connection's certificate by its SNI."""
-        if name and not answers_challenge(connection, name) and self._shown:
-            place = self.place_of(host_name(name))
-            connection.chosen = self, place
-            connection.context = self._shown[place].context
+        if name and not select_challenge(connection, name) and self._shown:
+            index = self.index_for(host_name(name))
+            connection.chosen = self, index
+            connection.context = self._shown[index].context
 
-    def renewed(self) -> PublicCertificates | None:
+    def renewed(self) -> IngressCertificates | None:
         """Reload the certificates; return None if their files have not changed or are not usable yet."""
         stamps = self._stamps()
         if stamps == self._files:
@@ -258,7 +258,7 @@ class PublicCertificates:
             return None
         if stamps == self._unusable:
             return None
-        made = PublicCertificates(self._tls, self._alpn, self._ticket_keys, self)
+        made = IngressCertificates(self._tls, self._alpn, self._ticket_keys, self)
         if len(made.problems) > len(self.problems):
             # Only one of the two files may have been written so far, so keep serving the current certificate.
             self._unusable, self._awaited = stamps, made.problems
@@ -266,7 +266,7 @@ class PublicCertificates:
             return None
         return made
 
-    def trouble(self, now: float) -> list[str]:
+    def warnings(self, now: float) -> list[str]:
         """Describe the certificates that cannot be served or that expire soon. ``now`` is Unix time."""
         ending = [
             f"the certificate for {min(shown.names, default='?')} "
@@ -287,7 +287,7 @@ class PublicCertificates:
 class _Selector:
     """The SNI callback of all of a listener's contexts, which outlive the set that they were loaded for."""
 
-    def __init__(self, certificates: PublicCertificates) -> None:
+    def __init__(self, certificates: IngressCertificates) -> None:
         self.certificates = certificates
         """The newest set."""
 
@@ -299,17 +299,17 @@ def _ca_file(tls: ListenerTls) -> str:
     return tls.client_validation.ca_file if tls.client_validation is not None else ""
 
 
-def _read(one: ListenerCertificate, tls: ListenerTls, alpn: Sequence[str], ticket_keys: bytes) -> _Shown:
+def _read(one: ListenerCertificate, tls: ListenerTls, alpn: Sequence[str], ticket_keys: bytes) -> _Loaded:
     what = f"the certificate {one.certificate}" if one.from_files else "a certificate"
     try:
         chain, key = (_content(one, part) for part in (one.certificate, one.private_key))
-        return _Shown(chain, key, tls, alpn, ticket_keys, of_mesh=one.of_mesh)
+        return _Loaded(chain, key, tls, alpn, ticket_keys, of_mesh=one.of_mesh)
     except OSError as error:
         if isinstance(error, ssl.SSLError):
-            raise BadPublicCertificate(f"{what} cannot be loaded: {_why(error)}") from None
-        raise BadPublicCertificate(f"{error.filename} cannot be read: {error.strerror}") from None
+            raise BadIngressCertificate(f"{what} cannot be loaded: {_why(error)}") from None
+        raise BadIngressCertificate(f"{error.filename} cannot be read: {error.strerror}") from None
     except ValueError as error:
-        raise BadPublicCertificate(f"{what} cannot be loaded: {error}") from None
+        raise BadIngressCertificate(f"{what} cannot be loaded: {error}") from None
 
 
 def _why(error: ssl.SSLError) -> str:

@@ -141,7 +141,7 @@ class TrustBundle:
         issuers = [root for root in self._roots if _issued(certificate, root)]
         return max(issuers, key=lambda root: root.not_valid_after_utc) if issuers else None
 
-    def leads_here(self, chain_der: Sequence[bytes]) -> bool:
+    def trusts_chain(self, chain_der: Sequence[bytes]) -> bool:
         """Whether ``chain_der[0]`` chains to a root, directly or through the others, ignoring validity periods."""
         return self.window(chain_der) is not None
 

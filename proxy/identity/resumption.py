@@ -70,7 +70,7 @@ class ServerContext:
         self._context = None
 
 
-class Giver(Protocol):
+class SessionSource(Protocol):
     """An open connection that may provide a TLS session."""
 
     received: int
@@ -90,26 +90,26 @@ class Origin(NamedTuple):
     """Unix time at which the first certificate of the chain expires."""
 
 
-class Kept(NamedTuple):
+class CachedSession(NamedTuple):
     """A session that can be resumed."""
 
     session: ssl.SSLSession
     origin: Origin
 
 
-class _Place:
+class _PeerSessions:
     """Sessions of one instance."""
 
     __slots__ = ("failed", "live", "sessions", "ticketless")
 
     def __init__(self) -> None:
-        self.sessions: list[Kept] = []
-        self.live: dict[Giver, Origin] = {}
+        self.sessions: list[CachedSession] = []
+        self.live: dict[SessionSource, Origin] = {}
         self.ticketless = 0
         self.failed = 0
 
 
-Place = tuple[Key, bool]
+CacheKey = tuple[Key, bool]
 """An instance, and whether HTTP/2 is offered to it, because a session belongs to one context."""
 
 
@@ -125,79 +125,84 @@ class SessionCache:
     ) -> None:
         self._monotonic = monotonic
         self._wall = wall
-        self._places: OrderedDict[Place, _Place] = OrderedDict()
+        self._peers: OrderedDict[CacheKey, _PeerSessions] = OrderedDict()
 
     def __len__(self) -> int:
-        return sum(len(place.sessions) for place in self._places.values())
+        return sum(len(peer.sessions) for peer in self._peers.values())
 
     def watch(
-        self, at: Place, giver: Giver, chain_der: tuple[bytes, ...], until_s: float, before: Kept | None
+        self,
+        at: CacheKey,
+        source: SessionSource,
+        chain_der: tuple[bytes, ...],
+        until_s: float,
+        before: CachedSession | None,
     ) -> None:
         """Expect a session from a new connection. ``before``: the session that it resumed."""
-        place = self._places.get(at)
-        if place is None:
-            place = self._places[at] = _Place()
-            if len(self._places) > MAX_PEERS:
-                self._places.popitem(last=False)
-        self._places.move_to_end(at)
+        peer = self._peers.get(at)
+        if peer is None:
+            peer = self._peers[at] = _PeerSessions()
+            if len(self._peers) > MAX_PEERS:
+                self._peers.popitem(last=False)
+        self._peers.move_to_end(at)
         if before is not None:
-            place.failed = 0
-        if max(place.ticketless, place.failed) < TICKETLESS_CONNECTIONS_MAX and len(place.live) < SESSIONS_PER_PEER:
+            peer.failed = 0
+        if max(peer.ticketless, peer.failed) < TICKETLESS_CONNECTIONS_MAX and len(peer.live) < SESSIONS_PER_PEER:
             since_s = before.origin.since_s if before is not None else self._monotonic()
-            place.live[giver] = Origin(chain_der, since_s, until_s)
+            peer.live[source] = Origin(chain_der, since_s, until_s)
 
-    def ended(self, at: Place, giver: Giver) -> None:
+    def ended(self, at: CacheKey, source: SessionSource) -> None:
         """Cache the session of a connection that has ended."""
-        place = self._places.get(at)
-        if place is None:
+        peer = self._peers.get(at)
+        if peer is None:
             return
-        origin = place.live.pop(giver, None)
-        if origin is not None and len(place.sessions) < SESSIONS_PER_PEER:
-            kept = self._read(place, giver, origin)
+        origin = peer.live.pop(source, None)
+        if origin is not None and len(peer.sessions) < SESSIONS_PER_PEER:
+            kept = self._read(peer, source, origin)
             if kept is not None:
-                place.sessions.append(kept)
+                peer.sessions.append(kept)
 
-    def take(self, at: Place) -> Kept | None:
+    def take(self, at: CacheKey) -> CachedSession | None:
         """Return the newest session that can be resumed, and remove it."""
-        place = self._places.get(at)
-        if place is None:
+        peer = self._peers.get(at)
+        if peer is None:
             return None
-        while place.sessions:
-            kept = place.sessions.pop()
+        while peer.sessions:
+            kept = peer.sessions.pop()
             if self._usable(kept):
                 return kept
-        for giver in reversed(place.live):
-            if giver.received:
-                kept_now = self._read(place, giver, place.live.pop(giver))
+        for source in reversed(peer.live):
+            if source.received:
+                kept_now = self._read(peer, source, peer.live.pop(source))
                 return kept_now if kept_now is not None and self._usable(kept_now) else None
         return None
 
-    def failed(self, at: Place) -> None:
+    def failed(self, at: CacheKey) -> None:
         """Drop an instance's sessions after a resumption attempt failed."""
-        place = self._places.get(at)
-        if place is not None:
-            place.failed += 1
-            place.sessions.clear()
-            place.live.clear()
+        peer = self._peers.get(at)
+        if peer is not None:
+            peer.failed += 1
+            peer.sessions.clear()
+            peer.live.clear()
 
     def drop(self, key: Key) -> None:
         """Drop all sessions of an instance."""
         for at in ((key, False), (key, True)):
-            self._places.pop(at, None)
+            self._peers.pop(at, None)
 
     def clear(self) -> None:
         """Drop all sessions."""
-        self._places.clear()
+        self._peers.clear()
 
-    def _read(self, place: _Place, giver: Giver, origin: Origin) -> Kept | None:
-        session = giver.transport.get_extra_info("ssl_object").session
+    def _read(self, peer: _PeerSessions, source: SessionSource, origin: Origin) -> CachedSession | None:
+        session = source.transport.get_extra_info("ssl_object").session
         if session is None or not session.has_ticket:
-            place.ticketless += 1
+            peer.ticketless += 1
             return None
-        place.ticketless = 0
-        return Kept(session, origin)
+        peer.ticketless = 0
+        return CachedSession(session, origin)
 
-    def _usable(self, kept: Kept) -> bool:
+    def _usable(self, kept: CachedSession) -> bool:
         session, origin = kept
         now_s = self._wall()
         age_s = now_s - session.time

@@ -180,7 +180,7 @@ class RequestLimiter:
         self._by_values = any(limit.by_values for _, limits in self._entries for limit in limits)
         self._reported_at: float = 0.0
 
-    def refuse(self, request: Request, caller: str, now: float, client: str = "") -> LocalReply | None:
+    def check(self, request: Request, caller: str, now: float, client: str = "") -> LocalReply | None:
         """Admit and count a request and return None, or return the reply that rejects it.
 
         ``caller`` is the calling service, ``client`` the address of an ingress client, and ``now`` a time in seconds,

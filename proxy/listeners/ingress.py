@@ -13,7 +13,7 @@ from proxy.channels.peername import source_address
 from proxy.config.listeners import IngressListenerSpec
 from proxy.identity.challenge_tls import ChallengeCertificates, ClientHello
 from proxy.identity.contexts import explain_handshake_failure
-from proxy.identity.ingress_tls import HTTP_ALPN, PublicCertificates, challenge_context
+from proxy.identity.ingress_tls import HTTP_ALPN, IngressCertificates, challenge_context
 from proxy.limits.fair_shares import FairShares, client_of
 from proxy.listeners.http_connection import HttpAppConnection
 from proxy.listeners.ingress_upstream import IngressUpstream
@@ -45,7 +45,7 @@ class IngressListener:
     """Admits the connections to one gateway port, and passes them to the upstream that has its routes."""
 
     def __init__(self, upstream: IngressUpstream, poller: Poller, metrics: Metrics, ticket_keys: bytes) -> None:
-        self.certificates: PublicCertificates | None = None
+        self.certificates: IngressCertificates | None = None
         """None if the listener is plaintext."""
         self._tls: ListenerTls | None = None
         self._challenges: tuple[AcmeChallenge, ...] = ()
@@ -78,12 +78,12 @@ class IngressListener:
             self._tls, self._speaks_http = tls, speaks_http
             alpn = HTTP_ALPN if speaks_http else ()
             before = self.certificates
-            self.certificates = None if tls is None else PublicCertificates(tls, alpn, self._ticket_keys, before)
+            self.certificates = None if tls is None else IngressCertificates(tls, alpn, self._ticket_keys, before)
 
     @property
     def certificate_error(self) -> str:
         """What is wrong with the listener's certificates; empty if nothing is."""
-        found = self.certificates.trouble(time.time()) if self.certificates is not None else ()
+        found = self.certificates.warnings(time.time()) if self.certificates is not None else ()
         return f"listener {self._upstream.name}: {'; '.join(found)}" if found else ""
 
     def tick(self) -> None:

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from proxy.logs.line_writer import write_some
 
-PASSING = frozenset(
+TRANSIENT = frozenset(
     (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EROFS, errno.ESTALE, errno.ENXIO, errno.EMFILE, errno.ENFILE)
 )
 """Transient errors of a disk, a pipe or the host, as opposed to a wrong path. They do not prevent startup."""
@@ -21,7 +21,7 @@ class LineFile:
     """A file identified by its path. It is reopened or recreated after it is replaced or deleted."""
 
     def __init__(self, path: str, mode: int = 0o644, *, make_folder: bool = False) -> None:
-        """Open the file. Raises OSError, except for :data:`PASSING` errors, after which each write retries."""
+        """Open the file. Raises OSError, except for :data:`TRANSIENT` errors, after which each write retries."""
         self.name, self._mode = path, mode
         self._descriptor = -1
         self._opened: tuple[int, int] | None = None
@@ -31,7 +31,7 @@ class LineFile:
                 self._make_folder()
             self._open()
         except OSError as error:
-            if error.errno not in PASSING:
+            if error.errno not in TRANSIENT:
                 raise
 
     def _open(self) -> None:

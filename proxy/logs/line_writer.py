@@ -34,10 +34,10 @@ DROPPED = counter(
 
 def dropped_lines() -> list[tuple[tuple[tuple[str, str], ...], float]]:
     """Return the samples of :data:`DROPPED`, with their labels."""
-    return [((("to", place),), count.value) for (place,), count in DROPPED.series()]
+    return [((("to", sink),), count.value) for (sink,), count in DROPPED.series()]
 
 
-class Place(Protocol):
+class Sink(Protocol):
     """A destination for lines."""
 
     name: str
@@ -57,7 +57,7 @@ class Descriptor:
         self.name, self._descriptor = name, descriptor
 
     def write(self, lines: memoryview) -> int:
-        """As :meth:`Place.write`."""
+        """As :meth:`Sink.write`."""
         return write_some(self._descriptor, lines)
 
     def close(self) -> None:
@@ -80,18 +80,18 @@ class LineWriter:
 
     def __init__(
         self,
-        place: Place,
+        sink: Sink,
         *,
         gather_s: float = 0.0,
         held_bytes_max: int = HELD_BYTES_MAX,
         dropped: Counter | None = None,
     ) -> None:
         """``gather_s``: how long to batch lines before writing them."""
-        self.place = place
+        self.sink = sink
         self.notice: Callable[[str], bytes] | None = None
         """Formats the notice about missing lines like the other lines. If None, the notice is logged instead."""
         self._gather_s, self._held_bytes_max = gather_s, held_bytes_max
-        self._dropped = dropped or DROPPED.labels(place.name)
+        self._dropped = dropped or DROPPED.labels(sink.name)
         self._changed = threading.Condition()
         """Guards the attributes below."""
         self._lines: list[bytes] = []
@@ -141,7 +141,7 @@ class LineWriter:
         if self._thread is not None:
             self._thread.join(FLUSH_S)
         elif not was_closed:
-            self.place.close()
+            self.sink.close()
 
     def _start(self) -> bool:
         thread = threading.Thread(target=self._run, name="lines", daemon=True)
@@ -168,7 +168,7 @@ class LineWriter:
             with self._changed:
                 self._held -= sum(map(len, lines))
                 self._changed.notify_all()
-        self.place.close()
+        self.sink.close()
 
     def _next(self) -> list[bytes] | None:
         """Wait for lines. Returns no lines when it is time to retry a failed sink, and None at shutdown."""
@@ -190,20 +190,20 @@ class LineWriter:
         text = f"{missing} line{'' if missing == 1 else 's'} missing here: {self._why}" if missing else ""
         left = memoryview((self.notice(text) if missing and self.notice is not None else b"") + lines)
         try:
-            left = left[self.place.write(left) :]
+            left = left[self.sink.write(left) :]
             while left:
-                left = left[self.place.write(left) :]
+                left = left[self.sink.write(left) :]
         except OSError as error:
             self._fail(error.strerror or str(error), min(bytes(left).count(b"\n"), lines.count(b"\n")))
             return
         with self._changed:
             self._missing -= missing
         if missing and self.notice is None:
-            log.warning("%s: %s", self.place.name, text)
+            log.warning("%s: %s", self.sink.name, text)
         self._broken = False
 
     def _fail(self, why: str, count: int) -> None:
         self._drop(count, why)
         if not self._broken:
             self._broken = True
-            log.warning("%s cannot be written: %s; its lines are dropped until it recovers", self.place.name, why)
+            log.warning("%s cannot be written: %s; its lines are dropped until it recovers", self.sink.name, why)

@@ -7,7 +7,7 @@ from typing import Any
 from proxy.channels.socket_channel import SocketChannel
 from proxy.http.client import Client
 from proxy.http.counters import HttpCounters
-from proxy.identity.ingress_tls import PublicTlsObject
+from proxy.identity.ingress_tls import IngressTlsObject
 from proxy.message.headers import NO_HEADERS, Field, Headers
 from proxy.net.channel import Channel
 from proxy.net.trusted import TrustedProxies
@@ -20,10 +20,10 @@ class IngressClient(Client):
         super().__init__(channel, counters)
         transport: Any = channel.transport if isinstance(channel, SocketChannel) else None
         tls = transport.get_extra_info("ssl_object") if transport is not None else None
-        self._tls: PublicTlsObject | None = tls if isinstance(tls, PublicTlsObject) else None
+        self._tls: IngressTlsObject | None = tls if isinstance(tls, IngressTlsObject) else None
         self._origin = (self.address, b"http" if tls is None else b"https")
         self._trusted: TrustedProxies | None = trusted if self.address in trusted else None
-        self.certificate_fields: list[Field] = self._tls.client_fields() if self._tls is not None else []
+        self.certificate_fields: list[Field] = self._tls.client_cert_headers() if self._tls is not None else []
         """Headers that describe the client's certificate."""
         self.forwarded_for: tuple[bytes, str, bytes] = (b"", "", b"")
         """The authority, address and scheme for which the forwarded-headers filter has cached the next two."""
@@ -45,4 +45,4 @@ class IngressClient(Client):
 
     def serves(self, host: bytes) -> bool:
         """Whether the certificate that this connection was made with is the one for ``host``."""
-        return self._tls is None or self._trusted is not None or self._tls.answers_for(host.decode("latin-1"))
+        return self._tls is None or self._trusted is not None or self._tls.serves_host(host.decode("latin-1"))

@@ -24,7 +24,7 @@ from proxy.net.trusted import plain_address
 from proxy.router.request_hash import hash_connection
 from proxy.router.route import InstancePicker
 from proxy.router.router import Router
-from proxy.telemetry.access_log import Outside
+from proxy.telemetry.access_log import IngressInfo
 
 REPLAY_BYTES = 64 * 1024
 """Bytes stored for another attempt; the app is read no further until an instance has accepted."""
@@ -115,7 +115,7 @@ class AppConnection(SocketChannel):
         if telemetry.observer is not None:
             instance = self.call.instance.key.instance if self.call.instance is not None else ""
             client = (
-                Outside(plain_address(source_address(self)), "", self.call.reason)
+                IngressInfo(plain_address(source_address(self)), "", self.call.reason)
                 if self._calls.logs_clients
                 else None
             )

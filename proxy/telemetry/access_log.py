@@ -24,7 +24,7 @@ LINES_MAX_BYTES = 4 * 1024 * 1024
 FLUSH_S = 0.2
 
 
-class Outside(NamedTuple):
+class IngressInfo(NamedTuple):
     """The additional details that a gateway logs for an ingress request."""
 
     client: str
@@ -60,7 +60,7 @@ class Entry(NamedTuple):
     """Trace id of the request; empty without one."""
     trace: RequestTrace | None = None
     """The request's trace context, if this sidecar takes part in the trace."""
-    outside: Outside | None = None
+    ingress: IngressInfo | None = None
     """Set for ingress requests."""
 
 
@@ -94,7 +94,7 @@ class _Line(msgspec.Struct, gc=False):
     """Span id of the request; empty without one."""
 
 
-class _OutsideLine(_Line, gc=False):
+class _IngressLine(_Line, gc=False):
     """The line for an ingress request."""
 
     client: str
@@ -137,12 +137,12 @@ class AccessLog:
 
     def take(self, entry: Entry) -> None:
         """Queue a line."""
-        trace, outside = entry.trace, entry.outside
+        trace, ingress = entry.trace, entry.ingress
         span_id = trace.span_id if trace is not None and trace.recorded else ""
         duration_ms = round(entry.seconds * 1000, 3)
         # The line starts with the entry's own fields, up to the byte counts.
         fields = (self._clock.text(time.time_ns()), *entry[:11], duration_ms, entry.trace_id, span_id)
-        line = _Line(*fields) if outside is None else _OutsideLine(*fields, *outside)
+        line = _Line(*fields) if ingress is None else _IngressLine(*fields, *ingress)
         self._writer.put(self._encoder.encode(line) + b"\n")
 
     def reopen(self) -> None:

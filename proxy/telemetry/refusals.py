@@ -17,7 +17,7 @@ from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal
 TEXT_MAX = 500
 
 
-class OwnRefusals:
+class LocalRejections:
     """The locally rejected calls of one upstream, whose destination may change over time."""
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class OwnRefusals:
             reason = _reason(me.service, upstream, text, "revoked" if self.source_revoked else "unavailable")
             self._add(me.service, destination, upstream.protocol, reason, now)
 
-    def add_outside(self, gateway: str, destination: str, reply: LocalReply, now: float) -> None:
+    def add_ingress(self, gateway: str, destination: str, reply: LocalReply, now: float) -> None:
         """Count an ingress request that a gateway rejected because of a rate limit or its JWT."""
         if reply.reason is RATE_LIMIT:
             text = f"Clients of {gateway} make too many requests to {destination}: the limit is {reply.message}."

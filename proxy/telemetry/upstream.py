@@ -7,9 +7,9 @@ import time
 
 from proxy.logs.limited_log import LimitedLog
 from proxy.message.local_reply import LocalReply
-from proxy.telemetry.access_log import OUTBOUND, Entry, Observer, Outside
+from proxy.telemetry.access_log import OUTBOUND, Entry, IngressInfo, Observer
 from proxy.telemetry.metrics import Metrics, PairStats
-from proxy.telemetry.refusals import OwnRefusals
+from proxy.telemetry.refusals import LocalRejections
 from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
 
 log = logging.getLogger("lictor.proxy.outbound")
@@ -21,7 +21,7 @@ class UpstreamTelemetry:
     def __init__(self, name: str, metrics: Metrics, observer: Observer | None) -> None:
         self.observer = observer
         self.stats: PairStats = metrics.pair("outbound", "", name)
-        self.refusals = OwnRefusals()
+        self.refusals = LocalRejections()
         self._name, self._metrics = name, metrics
         self._spec: SidecarUpstream | None = None
         self._me: SidecarSelf | None = None
@@ -46,9 +46,9 @@ class UpstreamTelemetry:
     def rejected_by_policy(self, destination: str, reply: LocalReply) -> None:
         """Count an ingress request that a rate limit or JWT check rejected, for the mesh's topology."""
         if self._me is not None and destination:
-            self.refusals.add_outside(self._me.service, destination, reply, time.time())
+            self.refusals.add_ingress(self._me.service, destination, reply, time.time())
 
-    def connection_ended(self, instance: str, received: int, seconds: float, ingress: Outside | None) -> None:
+    def connection_ended(self, instance: str, received: int, seconds: float, ingress: IngressInfo | None) -> None:
         """Log a TCP connection that has ended; ``instance`` is empty if none accepted it."""
         if self.observer is None:
             return
@@ -56,4 +56,4 @@ class UpstreamTelemetry:
         source = (me.service, me.service_id) if me else ("", "")
         origin = "app" if instance else "cut"
         call = (OUTBOUND, "tcp", *source, service, instance, "", "", 0, origin, received, seconds)
-        self.observer(Entry(*call, outside=ingress))
+        self.observer(Entry(*call, ingress=ingress))

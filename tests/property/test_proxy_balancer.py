@@ -119,13 +119,13 @@ def test_requests_that_are_not_answered_eject_only_when_none_is_for_a_while() ->
     assert [made.silent(one, 0.0) for _ in range(SILENCES_TO_EJECT)][-1]
     assert set(picks(made, 50, now=0.5)) == {other.key.instance}
     assert len(picks(made, 50, now=1.5)) == 2
-    judged = balancer(*endpoints(2), judges_answers=True, failures_to_eject=2)
+    judged = balancer(*endpoints(2), passive_health_check=True, failures_to_eject=2)
     bad = next(iter(judged.instances.values()))
     assert [judged.silent(bad, 0.0), judged.answered(bad, 500, 0.0)] == [False, True], "as an answer of 504"
 
 
 def test_where_all_are_ejected_for_their_answers_none_gets_the_load_of_all() -> None:
-    made = balancer(*endpoints(4), judges_answers=True, base_ejection_s=30.0)
+    made = balancer(*endpoints(4), passive_health_check=True, base_ejection_s=30.0)
     for number, instance in enumerate(made.instances.values()):
         assert made.answered(instance, 500, number)
     assert min(picks(made, 400, now=5.0).values()) > 50, "they take connections, and may answer again"
@@ -149,7 +149,7 @@ def test_panic_ignores_ejections_too_but_not_who_refuses_us() -> None:
 
 
 def test_what_was_under_way_when_an_instance_was_ejected_does_not_eject_it_again() -> None:
-    made = balancer(*endpoints(2), judges_answers=True, failures_to_eject=3, base_ejection_s=10.0)
+    made = balancer(*endpoints(2), passive_health_check=True, failures_to_eject=3, base_ejection_s=10.0)
     bad = next(iter(made.instances.values()))
     assert [made.answered(bad, 500, 0.0) for _ in range(12)] == [False, False, True] + [False] * 9
     assert [made.answered(bad, 500, 20.0) for _ in range(3)] == [False, False, True]
@@ -190,7 +190,7 @@ def test_retry_budget_bounds_retries() -> None:
 
 def test_answers_of_500_and_above_in_a_row_leave_an_instance_out() -> None:
     made = balancer(
-        *endpoints(4), judges_answers=True, failures_to_eject=3, base_ejection_s=10.0, max_ejection_s=300.0
+        *endpoints(4), passive_health_check=True, failures_to_eject=3, base_ejection_s=10.0, max_ejection_s=300.0
     )
     bad = next(iter(made.instances.values()))
     for status in (500, 503, 200, 500, 503):
@@ -210,7 +210,9 @@ def test_answers_of_500_and_above_in_a_row_leave_an_instance_out() -> None:
 
 @given(st.integers(1, 12), st.integers(0, 100))
 def test_no_more_than_a_share_of_the_instances_is_left_out_but_one_always_may_be(count: int, percent: int) -> None:
-    made = balancer(*endpoints(count), judges_answers=True, base_ejection_s=10.0, ejected_share_max=percent / 100)
+    made = balancer(
+        *endpoints(count), passive_health_check=True, base_ejection_s=10.0, ejected_share_max=percent / 100
+    )
     ejected = sum(made.answered(instance, 500, 0.0) for instance in made.instances.values())
     assert ejected >= 1
     assert ejected <= max(1, percent / 100 * count + 1)
@@ -219,10 +221,10 @@ def test_no_more_than_a_share_of_the_instances_is_left_out_but_one_always_may_be
 
 
 def test_ejections_are_enforced_for_a_share_and_end_at_intervals() -> None:
-    made = balancer(*endpoints(1000), judges_answers=True, enforced_share=0.3)
+    made = balancer(*endpoints(1000), passive_health_check=True, enforced_share=0.3)
     enforced = sum(made.answered(instance, 500, 0.0) for instance in made.instances.values())
     assert 230 < enforced < 370
-    made = balancer(*endpoints(2), judges_answers=True, base_ejection_s=7.0, interval_s=10.0)
+    made = balancer(*endpoints(2), passive_health_check=True, base_ejection_s=7.0, interval_s=10.0)
     one = next(iter(made.instances.values()))
     made.answered(one, 500, 1.0)
     assert one.ejected_until == 10.0

@@ -28,7 +28,7 @@ from node.mesh.problems import RECENT_S
 from node.mesh.reports import TRY, TrialReply, TrialRequest
 from node.mesh.why import CAUSES, NOTHING, Facts, RecentCalls, Share, Verdict, explain, instance_problems
 from node.queries.gateways import entries_of
-from proxy.authz import Policy, Request, Tokens, compile_policy
+from proxy.authz import JwtVerifier, Policy, Request, compile_policy
 from proxy.message.head import RequestView
 from proxy.message.headers import NO_HEADERS
 from raftstate.acl import READ
@@ -330,7 +330,7 @@ class _FactCollector:
         return refused
 
     def _policy(self, rows: Iterable[Intention]) -> Policy:
-        return compile_policy(rows, self._ctx.agent.options.default_allow, Tokens(assumes_valid=True))
+        return compile_policy(rows, self._ctx.agent.options.default_allow, JwtVerifier(assumes_valid=True))
 
     async def _is_audited(self, service: str) -> bool:
         entries = [

@@ -23,7 +23,7 @@ def limiter(*limits: RequestLimit, shared: bool = False) -> RequestLimiter:
 
 
 def admitted(one: RequestLimiter, count: int, now: float, path: str = "/") -> int:
-    return sum(one.refuse(Request("GET", path), "web", now) is None for _ in range(count))
+    return sum(one.check(Request("GET", path), "web", now) is None for _ in range(count))
 
 
 def test_a_burst_then_the_rate() -> None:
@@ -56,8 +56,8 @@ def test_the_first_route_that_matches_counts_however_its_path_is_spelt() -> None
 
 def test_who_is_refused_learns_the_limit_and_when_to_ask_again() -> None:
     one = limiter(RequestLimit(0.1, 0, Match(path_prefix="/a")))
-    assert one.refuse(Request("GET", "/a"), "web", 50.0) is None
-    refused = one.refuse(Request("GET", "/a"), "web", 52.5)
+    assert one.check(Request("GET", "/a"), "web", 50.0) is None
+    refused = one.check(Request("GET", "/a"), "web", 52.5)
     assert refused is not None
     assert refused.headers.first(b"retry-after") == b"8"
     assert refused.message == "0.1 requests a second for each instance to /a, by service-defaults 'api'"
@@ -65,7 +65,7 @@ def test_who_is_refused_learns_the_limit_and_when_to_ask_again() -> None:
 
 def asking(one: RequestLimiter, count: int, caller: str = "web", client: str = "", **headers: str) -> int:
     request = Request.of("GET", "/", {name.replace("_", "-"): value for name, value in headers.items()})
-    return sum(one.refuse(request, caller, 100.0, client) is None for _ in range(count))
+    return sum(one.check(request, caller, 100.0, client) is None for _ in range(count))
 
 
 def test_each_client_caller_or_value_has_a_limit_of_its_own() -> None:
@@ -84,7 +84,7 @@ def test_those_who_have_the_same_claim_in_their_tokens_have_one_limit() -> None:
     def passed(count: int, **claims: object) -> int:
         request = Request("GET", "/")
         request.claims = dict(claims)
-        return sum(one.refuse(request, "web", 100.0) is None for _ in range(count))
+        return sum(one.check(request, "web", 100.0) is None for _ in range(count))
 
     assert (passed(3, org={"name": "a"}, sub="x"), passed(3, org={"name": "a"}, sub="y")) == (2, 0)
     assert (passed(3, org={"name": ["a", 1]}), passed(3, sub="x"), passed(3)) == (2, 2, 0)
@@ -98,11 +98,11 @@ def test_a_request_counts_for_each_limit_and_a_refused_one_for_none() -> None:
 def test_the_memory_for_clients_is_bounded_and_their_values_are_not_kept() -> None:
     one = limiter(RequestLimit(1, per="header", header="x-key"), shared=True)
     for number in range(KEYS_MAX + 10):
-        one.refuse(Request("GET", "/", headers_of([(b"x-key", b"secret%d" % number)])), "web", number / 1000)
+        one.check(Request("GET", "/", headers_of([(b"x-key", b"secret%d" % number)])), "web", number / 1000)
     (limit,) = one._shared
     assert len(limit.buckets) <= KEYS_MAX
     newest = Request("GET", "/", headers_of([(b"x-key", b"secret%d" % (KEYS_MAX - 1))]))
-    assert one.refuse(newest, "web", (KEYS_MAX + 10) / 1000) is not None, "the oldest buckets are evicted"
+    assert one.check(newest, "web", (KEYS_MAX + 10) / 1000) is not None, "the oldest buckets are evicted"
     told = one.demands(20.0)
     assert len(told) == DEMANDS_MAX
     assert "secret" not in str(told)

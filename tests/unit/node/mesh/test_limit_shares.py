@@ -34,7 +34,7 @@ def admitted(rates: Rates, seconds: int, limit: RequestLimit, client: str = "bus
         for number, gateway in enumerate(gateways):
             expected = rates(now - 100.0)[number] * STEP_S
             for _ in range(int(expected) + (chance.random() < expected % 1)):
-                count += gateway.refuse(Request("GET", "/"), "", now, client) is None
+                count += gateway.check(Request("GET", "/"), "", now, client) is None
             if now >= report_at[number]:
                 report_at[number] += EVERY_S
                 shares.take(str(number), limit_ids(entries), gateway.demands(now), now)

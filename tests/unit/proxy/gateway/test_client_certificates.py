@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from proxy.identity.ingress_tls import PublicCertificates
+from proxy.identity.ingress_tls import IngressCertificates
 from raftstate.model.sidecar import ClientValidation, ListenerTls
 from tests.support.apps import serving_http
 from tests.support.gateways import Mirror, certificate_for, gateway, https, stored, to_all
@@ -66,9 +66,9 @@ def test_without_the_authorities_nobody_is_served(tmp_path: Path, content: str |
     file = tmp_path / "ca.pem"
     if content is not None:
         file.write_text(content)
-    held = PublicCertificates(ListenerTls((SHOP,), client_validation=ClientValidation(ca_file=str(file))), ())
+    held = IngressCertificates(ListenerTls((SHOP,), client_validation=ClientValidation(ca_file=str(file))), ())
     assert held.context is None
-    (said,) = held.trouble(0)
+    (said,) = held.warnings(0)
     assert str(file) in said
     file.write_text(PARTNER.certificate)
     renewed = held.renewed()

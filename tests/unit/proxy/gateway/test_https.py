@@ -13,7 +13,7 @@ from typing import Any, cast
 import pytest
 from cryptography import x509
 
-from proxy.identity.ingress_tls import PublicCertificates
+from proxy.identity.ingress_tls import IngressCertificates
 from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls
 from tests.support.apps import serving_http
 from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, stored, to_all
@@ -134,17 +134,17 @@ async def test_a_replaced_certificate_is_taken_and_no_request_is_lost(
 def test_files_that_are_half_written_change_nothing(tmp_path: Path) -> None:
     one, other = certificate_for("a.example"), certificate_for("b.example")
     paths = stored(one, tmp_path)
-    held = PublicCertificates(ListenerTls((paths,)), ())
+    held = IngressCertificates(ListenerTls((paths,)), ())
     assert held.renewed() is None
     Path(paths.certificate).write_text(other.certificate)
     assert held.renewed() is None, "the key is still the old one's"
     assert held.context is not None
-    (said,) = held.trouble(time.time())
+    (said,) = held.warnings(time.time())
     assert f"the certificate {paths.certificate} cannot be loaded" in said
     Path(paths.private_key).write_text(other.private_key)
     renewed = held.renewed()
     assert renewed is not None
-    assert renewed.trouble(time.time()) == []
+    assert renewed.warnings(time.time()) == []
     assert [name for name, _ in renewed.expiries] == ["b.example"]
 
 
@@ -153,8 +153,8 @@ def test_files_that_are_half_written_change_nothing(tmp_path: Path) -> None:
     [(60, 30, ""), (83, 6, "expires on"), (91, -1, "expired on"), (3, 3, ""), (5, 1, "expires on")],
 )
 def test_a_certificate_that_ends_soon_is_told_of(age: float, days: float, said: str) -> None:
-    held = PublicCertificates(ListenerTls((certificate_for("b.example", "a.example", days=days, age=age),)), ())
-    told = held.trouble(time.time())
+    held = IngressCertificates(ListenerTls((certificate_for("b.example", "a.example", days=days, age=age),)), ())
+    told = held.warnings(time.time())
     assert [text[: text.index(said) + len(said)] for text in told] == [
         f"the certificate for a.example {said}"
     ] * bool(said)
@@ -172,7 +172,7 @@ def test_a_certificate_that_cannot_be_shown_is_named_and_stops_no_other(
     certificate: ListenerCertificate, said: str
 ) -> None:
     good = certificate_for("a.example")
-    held = PublicCertificates(ListenerTls((certificate, good)), ())
+    held = IngressCertificates(ListenerTls((certificate, good)), ())
     (problem,) = held.problems
     assert said in problem
     assert "PRIVATE" not in problem
@@ -200,7 +200,7 @@ async def test_tls_in_front_of_a_service_of_tcp() -> None:
 
 
 def test_one_renewal_loads_one_certificate(tmp_path: Path) -> None:
-    def contexts(held: PublicCertificates) -> list[ssl.SSLContext]:
+    def contexts(held: IngressCertificates) -> list[ssl.SSLContext]:
         """Return the context that each host is served with."""
         connections = [SimpleNamespace(hello=None, context=None) for _ in hosts]
         for host, connection in zip(hosts, connections, strict=True):
@@ -208,19 +208,19 @@ def test_one_renewal_loads_one_certificate(tmp_path: Path) -> None:
             cast(Any, held.context.sni_callback)(connection, host, held.context)
         return [one.context for one in connections]
 
-    def reloaded(before: list[ssl.SSLContext], held: PublicCertificates | None) -> list[str]:
+    def reloaded(before: list[ssl.SSLContext], held: IngressCertificates | None) -> list[str]:
         assert held is not None
         return [host for host, old, new in zip(hosts, before, contexts(held), strict=True) if old is not new]
 
     hosts = ["a.example", "b.example", "c.example"]
     a, b, c = map(certificate_for, hosts)
     c = stored(c, tmp_path)
-    held = PublicCertificates(ListenerTls((a, b, c)), ())
+    held = IngressCertificates(ListenerTls((a, b, c)), ())
     before = contexts(held)
-    held = PublicCertificates(ListenerTls((a, certificate_for("b.example"), c)), (), before=held)
+    held = IngressCertificates(ListenerTls((a, certificate_for("b.example"), c)), (), before=held)
     assert reloaded(before, held) == ["b.example"]
     before = contexts(held)
     stored(certificate_for("c.example"), tmp_path)
     assert reloaded(before, held.renewed()) == ["c.example"]
-    stricter = PublicCertificates(ListenerTls((a, b, c), min_version="TLSv1_3"), (), before=held)
+    stricter = IngressCertificates(ListenerTls((a, b, c), min_version="TLSv1_3"), (), before=held)
     assert reloaded(before, stricter) == hosts

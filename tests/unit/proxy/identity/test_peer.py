@@ -7,7 +7,7 @@ import ssl
 import pytest
 
 from proxy.errors import BadCertificate, BadConfiguration
-from proxy.identity.contexts import make_material, proof_of, shown_chain
+from proxy.identity.contexts import make_material, presented_chain, proof_of
 from proxy.identity.peer import Revoked, TrustBundle, check_expected, check_peer, identity_of
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import Identity
@@ -75,12 +75,12 @@ def test_bundle_knows_which_chains_lead_to_it() -> None:
     old, new, evil = TestCA("old"), TestCA("new"), TestCA("evil")
     crossed = der(old.cross_sign(new))
     by_new = der(new.leaf("web").cert_pem)
-    assert TrustBundle([old.root_pem]).leads_here([der(old.leaf("web").cert_pem)])
-    assert not TrustBundle([old.root_pem]).leads_here([by_new])
-    assert TrustBundle([old.root_pem]).leads_here([by_new, crossed])
-    assert TrustBundle([new.root_pem]).leads_here([by_new, crossed])
-    assert not TrustBundle([evil.root_pem]).leads_here([by_new, crossed])
-    assert not TrustBundle([old.root_pem]).leads_here([])
+    assert TrustBundle([old.root_pem]).trusts_chain([der(old.leaf("web").cert_pem)])
+    assert not TrustBundle([old.root_pem]).trusts_chain([by_new])
+    assert TrustBundle([old.root_pem]).trusts_chain([by_new, crossed])
+    assert TrustBundle([new.root_pem]).trusts_chain([by_new, crossed])
+    assert not TrustBundle([evil.root_pem]).trusts_chain([by_new, crossed])
+    assert not TrustBundle([old.root_pem]).trusts_chain([])
 
 
 def test_a_leaf_does_not_certify_another() -> None:
@@ -88,7 +88,7 @@ def test_a_leaf_does_not_certify_another() -> None:
     ca = TestCA()
     rogue = TestCA("rogue")
     not_ca = der(ca.leaf("rogue").cert_pem)
-    assert not TrustBundle([ca.root_pem]).leads_here([der(rogue.leaf("web").cert_pem), not_ca])
+    assert not TrustBundle([ca.root_pem]).trusts_chain([der(rogue.leaf("web").cert_pem), not_ca])
 
 
 def test_material_says_what_is_wrong_with_it() -> None:
@@ -112,11 +112,11 @@ def test_a_leaf_alone_is_shown_with_its_root_and_a_chain_as_it_is() -> None:
     leaf = ca.leaf("web", "web-1")
     bundle = TrustBundle([old.root_pem, ca.root_pem])
     chain = leaf.cert_pem.rstrip() + "\n" + ca.root_pem
-    assert shown_chain(leaf.cert_pem, bundle) == chain
-    assert shown_chain(leaf.cert_pem.rstrip(), bundle) == chain
-    assert shown_chain(leaf.cert_pem, TrustBundle([old.root_pem])) == leaf.cert_pem, "its root is not known"
+    assert presented_chain(leaf.cert_pem, bundle) == chain
+    assert presented_chain(leaf.cert_pem.rstrip(), bundle) == chain
+    assert presented_chain(leaf.cert_pem, TrustBundle([old.root_pem])) == leaf.cert_pem, "its root is not known"
     crossed = ca.leaf("web", "web-1", intermediates=old.cross_sign(ca))
-    assert shown_chain(crossed.cert_pem, bundle) == crossed.cert_pem
+    assert presented_chain(crossed.cert_pem, bundle) == crossed.cert_pem
 
 
 def test_peers_see_the_chain_that_openssl_would_have_made() -> None:

@@ -14,7 +14,7 @@ from proxy.identity.resumption import (
     MAX_PEERS,
     SESSIONS_PER_PEER,
     TICKETLESS_CONNECTIONS_MAX,
-    Kept,
+    CachedSession,
     ServerContext,
     SessionCache,
 )
@@ -28,7 +28,7 @@ def key(port: int = 1) -> Key:
 
 
 @dataclass(eq=False)
-class Giver:
+class SessionSource:
     """A connection whose peer has given a ticket, or not."""
 
     ticket: bool = True
@@ -55,17 +55,19 @@ class Clocks:
         self.now_s = 0.0
         self.cache = SessionCache(lambda: self.now_s, lambda: self.now_s)
 
-    def give(self, giver: Giver, port: int = 1, until_s: float = FOREVER, before: Kept | None = None) -> None:
-        self.cache.watch((key(port), False), giver, CHAIN, until_s, before)
-        self.cache.ended((key(port), False), giver)
+    def give(
+        self, source: SessionSource, port: int = 1, until_s: float = FOREVER, before: CachedSession | None = None
+    ) -> None:
+        self.cache.watch((key(port), False), source, CHAIN, until_s, before)
+        self.cache.ended((key(port), False), source)
 
-    def take(self, port: int = 1, *, http2: bool = False) -> Kept | None:
+    def take(self, port: int = 1, *, http2: bool = False) -> CachedSession | None:
         return self.cache.take((key(port), http2))
 
 
 def test_a_session_is_taken_once_for_its_own_instance_and_context() -> None:
     c = Clocks()
-    c.give(Giver())
+    c.give(SessionSource())
     assert c.take(2) is None
     assert c.take(http2=True) is None
     kept = c.take()
@@ -78,7 +80,7 @@ def test_no_more_are_kept_than_allowed() -> None:
     c = Clocks()
     for port in range(MAX_PEERS + 10):
         for _ in range(SESSIONS_PER_PEER + 3):
-            c.give(Giver(), port)
+            c.give(SessionSource(), port)
     assert len(c.cache) == MAX_PEERS * SESSIONS_PER_PEER
     assert c.take(0) is None
     assert c.take(MAX_PEERS + 9) is not None
@@ -86,29 +88,29 @@ def test_no_more_are_kept_than_allowed() -> None:
 
 def test_nothing_outlives_certificate_ticket_or_the_age_of_what_it_stems_from() -> None:
     c = Clocks()
-    c.give(Giver(), until_s=100.0)
+    c.give(SessionSource(), until_s=100.0)
     c.now_s = 100.0
     assert c.take() is None
-    c.give(Giver(made_s=100.0, lifetime_s=50))
+    c.give(SessionSource(made_s=100.0, lifetime_s=50))
     c.now_s = 150.0
     assert c.take() is None
-    c.give(Giver(made_s=160.0))  # the clock was set back
+    c.give(SessionSource(made_s=160.0))  # the clock was set back
     assert c.take() is None
-    c.give(Giver(made_s=150.0))
+    c.give(SessionSource(made_s=150.0))
     kept = c.take()
     assert kept is not None
     c.now_s = 150.0 + MAX_AGE_S - 1
-    c.give(Giver(made_s=c.now_s), before=kept)  # resumed: its age goes on
+    c.give(SessionSource(made_s=c.now_s), before=kept)  # resumed: its age goes on
     kept = c.take()
     assert kept is not None
-    c.give(Giver(made_s=c.now_s), before=kept)
+    c.give(SessionSource(made_s=c.now_s), before=kept)
     c.now_s += 1
     assert c.take() is None
 
 
 def test_a_live_connection_is_asked_once_and_not_before_its_ticket_may_be_there() -> None:
     c = Clocks()
-    silent, live = Giver(received=0), Giver()
+    silent, live = SessionSource(received=0), SessionSource()
     c.cache.watch((key(), False), live, CHAIN, FOREVER, None)
     c.cache.watch((key(), False), silent, CHAIN, FOREVER, None)
     assert c.take() is not None
@@ -121,17 +123,17 @@ def test_a_live_connection_is_asked_once_and_not_before_its_ticket_may_be_there(
 
 def test_a_peer_without_tickets_is_soon_not_asked_any_more() -> None:
     c = Clocks()
-    givers = [Giver(ticket=False) for _ in range(TICKETLESS_CONNECTIONS_MAX + 5)]
-    for giver in givers:
-        c.give(giver)
-    assert sum(giver.asked for giver in givers) == TICKETLESS_CONNECTIONS_MAX
+    sources = [SessionSource(ticket=False) for _ in range(TICKETLESS_CONNECTIONS_MAX + 5)]
+    for source in sources:
+        c.give(source)
+    assert sum(source.asked for source in sources) == TICKETLESS_CONNECTIONS_MAX
 
 
 def test_what_was_withdrawn_gives_nothing_later() -> None:
     c = Clocks()
-    live = Giver()
+    live = SessionSource()
     for withdraw in (c.cache.clear, lambda: c.cache.drop(key())):
-        c.give(Giver())
+        c.give(SessionSource())
         c.cache.watch((key(), False), live, CHAIN, FOREVER, None)
         withdraw()
         assert c.take() is None

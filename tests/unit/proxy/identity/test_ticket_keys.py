@@ -6,14 +6,14 @@ import ssl
 
 import pytest
 
-from proxy.identity.ingress_tls import PublicCertificates
+from proxy.identity.ingress_tls import IngressCertificates
 from proxy.identity.ticket_keys import new_keys
 from raftstate.model.sidecar import ListenerTls
 from tests.support.gateways import certificate_for
 
 
 def resumed(
-    client: ssl.SSLContext, server: PublicCertificates, session: ssl.SSLSession | None
+    client: ssl.SSLContext, server: IngressCertificates, session: ssl.SSLSession | None
 ) -> tuple[bool, ssl.SSLSession | None]:
     """Shake hands in memory; return whether the session was resumed, and the one that the client has now."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -36,10 +36,10 @@ def test_a_session_is_resumed_where_the_keys_are_the_same(version: str) -> None:
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
     keys = new_keys()
-    workers = [PublicCertificates(tls, ("http/1.1",), keys) for tls in (shown, shown, later)]
+    workers = [IngressCertificates(tls, ("http/1.1",), keys) for tls in (shown, shown, later)]
     again, session = resumed(client, workers[0], None)
     assert not again
     for worker in workers[1:]:
         again, session = resumed(client, worker, session)
         assert again
-    assert not resumed(client, PublicCertificates(shown, ("http/1.1",), new_keys()), session)[0]
+    assert not resumed(client, IngressCertificates(shown, ("http/1.1",), new_keys()), session)[0]

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from proxy.http.counters import HttpCounters
-from proxy.http.passive import PassingHttp
+from proxy.http.passive import PassiveHttpCounter
 
 ASK, TELL = "request", "answer"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"
@@ -20,7 +20,7 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"
 def counted(*passes: tuple[str, bytes], ends: bool = False) -> tuple[dict[str, HttpCounters], bool]:
     """Return the counters after these bytes, and whether there is more to look at."""
     counters: dict[str, HttpCounters] = {}
-    passing = PassingHttp(counters, "web")
+    passing = PassiveHttpCounter(counters, "web")
     goes_on = all(getattr(passing, way)(data) for way, data in passes)
     if ends and goes_on:
         passing.ended()
@@ -108,7 +108,7 @@ TALK = conversation()
 @given(st.lists(st.integers(1, 6000), min_size=1, max_size=20))
 def test_requests_of_http2_and_grpc_in_pieces_of_any_size(sizes: list[int]) -> None:
     counters: dict[str, HttpCounters] = {}
-    passing = PassingHttp(counters, "web")
+    passing = PassiveHttpCounter(counters, "web")
     first, *rest = TALK
     assert passing.request(first[1][:40])
     talk = [(ASK, first[1][40:]), *rest]

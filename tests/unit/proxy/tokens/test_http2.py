@@ -6,7 +6,7 @@ import time
 
 import h2.events
 
-from proxy.authz import Tokens, compile_policy
+from proxy.authz import JwtVerifier, compile_policy
 from raftstate.model.jwt import ClaimHeader, JwtForwarding
 from tests.unit.proxy.http2.support_inbound import WEB, setting
 from tests.unit.proxy.tokens.test_intentions import WHOLE
@@ -14,7 +14,7 @@ from tests.unit.proxy.tokens.test_tokens import ISSUER, SIGNER, provider
 
 
 async def test_each_stream_is_asked_for_its_token() -> None:
-    tokens = Tokens(time.time)
+    tokens = JwtVerifier(time.time)
     tokens.use([provider(forwarding=JwtForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),)))])
     policy = compile_policy([WHOLE], False, tokens)
     login = ("authorization", f"Bearer {SIGNER.token(iss=ISSUER)}")

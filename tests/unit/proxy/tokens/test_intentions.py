@@ -8,7 +8,7 @@ import time
 
 import msgspec
 
-from proxy.authz import Policy, Request, Tokens, compile_policy, refusal_of
+from proxy.authz import JwtVerifier, Policy, Request, compile_policy, refusal_of
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HTTPMatch, Intention, Permission, with_jwt
 from raftstate.model.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderUse, VerifyClaim
@@ -71,7 +71,7 @@ def test_the_first_permission_that_covers_a_request_decides_whatever_its_token()
 
 async def test_a_request_under_way_keeps_its_token() -> None:
     now = [time.time()]
-    tokens = Tokens(lambda: now[0])
+    tokens = JwtVerifier(lambda: now[0])
     tokens.use([provider()])
     any_path = HTTPMatch(path_prefix="/")
 

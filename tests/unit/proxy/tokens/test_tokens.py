@@ -11,8 +11,8 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
-from proxy.authz import Request, Tokens
-from proxy.authz.jwt import TokenRefused
+from proxy.authz import JwtVerifier, Request
+from proxy.authz.jwt import JwtRejected
 from raftstate.model.jwt import (
     ClaimHeader,
     HeaderLocation,
@@ -36,8 +36,8 @@ def provider(*signers: Signer, **fields: Any) -> SidecarJwtProvider:
     return SidecarJwtProvider(**{"name": "okta", "issuer": ISSUER, "key_set": keys} | fields)
 
 
-def tokens(*providers: SidecarJwtProvider, now: float = 0.0) -> Tokens:
-    made = Tokens((lambda: now) if now else time.time)
+def tokens(*providers: SidecarJwtProvider, now: float = 0.0) -> JwtVerifier:
+    made = JwtVerifier((lambda: now) if now else time.time)
     made.use(providers or (provider(),))
     return made
 
@@ -47,9 +47,9 @@ def request(token: str = "", target: str = "/", **headers: str) -> Request:
     return Request.of("GET", target, ({"Authorization": f"Bearer {token}"} if token else {}) | given)
 
 
-def refusal(made: Tokens, asked: Request, needs: tuple[JwtRequirement, ...] = ASKED) -> tuple[int, str]:
-    with pytest.raises(TokenRefused) as caught:
-        made.judge(asked, needs)
+def refusal(made: JwtVerifier, asked: Request, needs: tuple[JwtRequirement, ...] = ASKED) -> tuple[int, str]:
+    with pytest.raises(JwtRejected) as caught:
+        made.verify(asked, needs)
     assert not asked.claims
     return caught.value.status, str(caught.value)
 
@@ -57,7 +57,7 @@ def refusal(made: Tokens, asked: Request, needs: tuple[JwtRequirement, ...] = AS
 def test_each_refusal_says_what_is_wrong() -> None:
     made = tokens(provider(audiences=("api", "shop")))
     token = SIGNER.token(iss=ISSUER, aud="api")
-    made.judge(good := request(token), ASKED)
+    made.verify(good := request(token), ASKED)
     assert good.claims["sub"] == "jo"
     for wrong, said in (
         (request(), "this request needs a token: send Authorization: Bearer TOKEN"),
@@ -106,7 +106,7 @@ def test_a_public_key_makes_no_shared_secret_and_none_is_no_signature() -> None:
 )
 def test_signatures_of_each_kind_of_key_are_taken(algorithm: str, key: Any) -> None:
     signer = Signer(algorithm, key)
-    tokens(provider(signer)).judge(request(signer.token(iss=ISSUER)), ASKED)
+    tokens(provider(signer)).verify(request(signer.token(iss=ISSUER)), ASKED)
     changed = signer.token(iss=ISSUER)[:-8] + "AAAAAAAA"
     assert "signature" in refusal(tokens(provider(signer)), request(changed))[1]
 
@@ -128,7 +128,7 @@ def test_claims_are_compared_by_path_in_lists_and_scopes() -> None:
     ):
         asked = (JwtRequirement((ProviderUse("okta", (VerifyClaim(path, value),)),)),)
         if holds:
-            made.judge(request(token), asked)
+            made.verify(request(token), asked)
         else:
             status, text = refusal(made, request(token), asked)
             assert (status, f"needs {value!r}" in text) == (403, True), text
@@ -138,7 +138,7 @@ def test_any_of_several_providers_will_do_and_the_nearest_miss_is_told() -> None
     other = Signer()
     made = tokens(provider(), provider(other, name="google", issuer="https://google"))
     asked = (JwtRequirement((ProviderUse("okta", (VerifyClaim(("sub",), "al"),)), ProviderUse("google"))),)
-    made.judge(request(other.token(iss="https://google")), asked)
+    made.verify(request(other.token(iss="https://google")), asked)
     assert refusal(made, request(SIGNER.token(iss=ISSUER)), asked)[0] == 403
     both = (*ASKED, JwtRequirement((ProviderUse("google"),)))
     assert refusal(made, request(SIGNER.token(iss=ISSUER)), both)[0] == 401
@@ -146,7 +146,7 @@ def test_any_of_several_providers_will_do_and_the_nearest_miss_is_told() -> None
 
 def test_a_request_without_a_token_may_pass_but_not_one_with_a_wrong_token() -> None:
     made, asked = tokens(), (JwtRequirement((ProviderUse("okta"),), allow_missing=True),)
-    made.judge(request(), asked)
+    made.verify(request(), asked)
     assert refusal(made, request("x"), asked)[0] == 401
 
 
@@ -165,21 +165,21 @@ def test_the_app_gets_claims_and_no_token_unless_it_is_to_be_forwarded() -> None
         (request(target=f"/p?q=1&t={token}", X_User="root", cookie="a=b"), b"/p?q=1"),
         (Request.of("GET", "/p?q=1", {"cookie": f"a=b; session={token}", "X_User": "root"}), b"/p?q=1"),
     ):
-        edit = made.judge(asked, ASKED)
+        edit = made.verify(asked, ASKED)
         told = dict(edit.headers(asked.headers).fields())
         assert told == {b"cookie": b"a=b", b"x-user": b"jo", b"x-claims": token.split(".")[1].encode()}
         assert edit.target(asked.target.encode()) == target
     kept = tokens(provider(locations=(JwtLocation(header=HeaderLocation("Authorization", "Bearer ", True)),)))
-    edit = kept.judge(asked := request(token), ASKED)
+    edit = kept.verify(asked := request(token), ASKED)
     assert edit.headers(asked.headers).fields() == asked.headers.fields()
 
 
 def test_a_verified_token_is_kept_until_it_expires_and_keys_of_a_missing_provider_are_asked_for_once() -> None:
     now = [time.time()]
-    made = Tokens(lambda: now[0])
+    made = JwtVerifier(lambda: now[0])
     made.use([provider()])
     token = SIGNER.token(iss=ISSUER, exp=int(now[0]) + 60)
-    made.judge(request(token), ASKED)
+    made.verify(request(token), ASKED)
     asked: list[int] = []
     made.on_unknown_key = lambda: asked.append(1)
     newer = Signer()
@@ -187,19 +187,19 @@ def test_a_verified_token_is_kept_until_it_expires_and_keys_of_a_missing_provide
         refusal(made, request(newer.token(iss=ISSUER)))
     assert (asked, made.unknown_keys(), made.unknown_keys()) == ([1], ("okta",), ())
     made.use([provider(SIGNER, newer)])
-    made.judge(request(newer.token(iss=ISSUER)), ASKED)
+    made.verify(request(newer.token(iss=ISSUER)), ASKED)
     now[0] += 91
     assert "has expired" in refusal(made, request(token))[1]
     began = request(token)
     began.in_flight = True
-    made.judge(began, ASKED)
+    made.verify(began, ASKED)
 
 
 def test_only_so_many_verified_tokens_are_kept() -> None:
     made = tokens(provider(cache_size=2))
     shown = [SIGNER.token(iss=ISSUER, sub=name) for name in "abc"]
     for token in (*shown, shown[0]):
-        made.judge(request(token), ASKED)
+        made.verify(request(token), ASKED)
     held = made._providers["okta"]
     assert list(held._kept) == [shown[2].encode(), shown[0].encode()]
     assert held._kept_bytes == len(shown[2]) + len(shown[0])
@@ -207,10 +207,10 @@ def test_only_so_many_verified_tokens_are_kept() -> None:
 
 def test_a_cached_token_is_checked_against_each_requirement_and_the_current_keys() -> None:
     now = [time.time()]
-    made = Tokens(lambda: now[0])
+    made = JwtVerifier(lambda: now[0])
     made.use([provider()])
     token = SIGNER.token(iss=ISSUER, exp=int(now[0]) + 60)
-    made.judge(again := request(token), ASKED)
+    made.verify(again := request(token), ASKED)
     assert again.claims["sub"] == "jo"
     assert "has several tokens" in refusal(made, Request("GET", "/?access_token=x", again.headers))[1]
     stricter = (JwtRequirement((ProviderUse("okta", (VerifyClaim(("sub",), "al"),)),)),)
@@ -218,12 +218,12 @@ def test_a_cached_token_is_checked_against_each_requirement_and_the_current_keys
     made.use([provider(Signer())])
     assert refusal(made, request(token))[0] == 401
     made.use([provider()])
-    made.judge(request(token), ASKED)
+    made.verify(request(token), ASKED)
     now[0] += 91
     assert "has expired" in refusal(made, request(token))[1]
 
 
 def test_allow_missing_does_not_admit_a_token_of_a_foreign_issuer() -> None:
     made, optional = tokens(provider()), (JwtRequirement((ProviderUse("okta"),), allow_missing=True),)
-    made.judge(request(), optional)
+    made.verify(request(), optional)
     assert refusal(made, request(SIGNER.token(iss="https://elsewhere")), optional)[0] == 401
