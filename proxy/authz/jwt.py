@@ -133,8 +133,8 @@ class _Provider:
         try:
             issuer = claims_of(token).get("iss")
             if given.issuer and issuer != given.issuer:
-                issuer = f"{str(issuer)[:200]!r}" if issuer else "nobody"
-                raise JwtRejected(f"the token's issuer is {issuer}, but must be {given.issuer!r}", _FOREIGN)
+                found = f"{str(issuer)[:200]!r}" if issuer else "missing"
+                raise JwtRejected(f"the token's issuer is {found}, but must be {given.issuer!r}", _FOREIGN)
             if not self._keys:
                 reason = self.problem or "they have not been fetched yet"
                 text = f"cannot verify the token: its issuer's keys are unavailable: {reason}"

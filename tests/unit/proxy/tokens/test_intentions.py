@@ -133,5 +133,5 @@ async def test_sidecars_check_tokens_of_http1_requests() -> None:
         assert (status, token in body, "root" in body, "x-user: jo" in body) == (200, False, False, True), body
         assert "GET /a%2Fb " in body
         (counts,) = [one for one in server.sidecar.report().traffic if one.source == client.service]
-        assert "asks GET" in counts.refused_by.text
+        assert "requires a token for GET" in counts.refused_by.text
         assert "has expired" in counts.refused_by.text
