@@ -28,7 +28,7 @@ from tests.support.gateways import PARENTS, EntrySource, gateway
 from tests.support.http_filter import App, Seen
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars import Member, Mesh, hang_up
-from tests.unit.proxy.tokens.test_tokens import provider
+from tests.unit.proxy.authz.test_jwt import provider
 
 REQUESTS = 300
 HOST, PRIVATE_HOST = "shop.example", "private.example"

@@ -21,8 +21,8 @@ from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel, Data
 from tests.support.http2_cases import ACK, SETTINGS
 from tests.support.inbound import Caller, InboundHttp2
-from tests.unit.proxy.http2.support_inbound import ALLOWED, WEB
-from tests.unit.proxy.http2.support_outbound import Fleet, OutboundSide
+from tests.unit.proxy.http.h2.support_inbound import ALLOWED, WEB
+from tests.unit.proxy.http.h2.support_outbound import Fleet, OutboundSide
 
 READ_BYTES = 16 * 1024
 """What the floods send at once."""

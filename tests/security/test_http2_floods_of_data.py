@@ -16,7 +16,7 @@ from tests.security.support_http2_floods import (
     attacked,
     both,
 )
-from tests.unit.proxy.http2.support_inbound import DENIED
+from tests.unit.proxy.http.h2.support_inbound import DENIED
 
 
 @both

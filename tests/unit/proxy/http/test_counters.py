@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proxy.http.counters import GRPC_METHODS_MAX, HttpCounters
-from tests.unit.proxy.http2.support_inbound import setting
+from tests.unit.proxy.http.h2.support_inbound import setting
 
 
 def test_methods_that_nobody_registered_are_counted_as_one() -> None:

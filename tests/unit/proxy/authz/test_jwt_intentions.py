@@ -1,0 +1,137 @@
+"""Intentions that ask for tokens, between two sidecars."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+
+import msgspec
+
+from proxy.authz import JwtVerifier, Policy, Request, compile_policy, refusal_of
+from raftstate.model.identity import Identity
+from raftstate.model.intention import HTTPMatch, Intention, Permission, with_jwt
+from raftstate.model.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderUse, VerifyClaim
+from raftstate.model.sidecar import SidecarSelf
+from tests.support.http_filter import App, rig
+from tests.support.promises import PATIENCE_S
+from tests.support.sidecars import Mesh, until
+from tests.unit.proxy.admission.test_permissions_change import SOURCES, silent
+from tests.unit.proxy.authz.test_jwt import ISSUER, SIGNER, provider
+
+JWT = JwtRequirement((ProviderUse("okta"),))
+ADMIN = JwtRequirement((ProviderUse("okta", (VerifyClaim(("role",), "admin"),)),))
+WHOLE = with_jwt(Intention("web", "api", action="allow"), JWT)
+BY_PATH = with_jwt(
+    Intention(
+        "web",
+        "api",
+        permissions=(
+            Permission("allow", HTTPMatch(path_prefix="/admin"), ADMIN),
+            Permission("allow", HTTPMatch(path_prefix="/")),
+        ),
+    ),
+    None,
+)
+WEB = Identity(service="web", instance="web-1")
+
+
+class OlderPermission(msgspec.Struct, rename="pascal"):
+    """A permission as releases without tokens know it."""
+
+    action: str
+
+
+class Older(msgspec.Struct, rename="pascal"):
+    """An intention likewise."""
+
+    action: str
+    permissions: tuple[OlderPermission, ...]
+
+
+def test_who_does_not_know_of_tokens_denies() -> None:
+    """As older agents, sidecars and Envoys, which ignore fields that they don't know."""
+
+    whole, by_path = (msgspec.convert(msgspec.to_builtins(one), Older) for one in (WHOLE, BY_PATH))
+    assert whole.action not in ("allow", "deny")
+    assert [one.action for one in by_path.permissions] == ["allow-jwt", "allow"]
+    blind = compile_policy([msgspec.structs.replace(WHOLE, jwt=None)], default_allow=True)
+    assert not blind.decide(WEB, "api", "").allowed
+
+
+def test_the_first_permission_that_covers_a_request_decides_whatever_its_token() -> None:
+    policy = compile_policy([BY_PATH], default_allow=False)
+    assert policy.decide_request(WEB, "api", "", Request.of("GET", "/x")).allowed
+    denied = policy.decide_request(WEB, "api", "", Request.of("GET", "/admin/x"))
+    assert not denied.allowed
+    assert "requires a token for GET /admin/x, and" in refusal_of(denied, "GET /admin/x", "web", "api").text
+    assert not policy.decide_l4(WEB, "api", "").allowed
+    assert not compile_policy([WHOLE], default_allow=False).decide_l4(WEB, "api", "").allowed
+
+
+async def test_a_request_under_way_keeps_its_token() -> None:
+    now = [time.time()]
+    tokens = JwtVerifier(lambda: now[0])
+    tokens.use([provider()])
+    any_path = HTTPMatch(path_prefix="/")
+
+    def policy(*matches: HTTPMatch) -> Policy:
+        permissions = tuple(Permission("allow", match, JWT) for match in matches)
+        return compile_policy([with_jwt(Intention("web", "db", permissions=permissions), None)], False, tokens)
+
+    async with rig(App(answer=silent), policy(any_path)) as r:
+        reader, writer = await r.connect()
+        login = f"Authorization: Bearer {SIGNER.token(iss=ISSUER)}\r\n"
+        writer.write(f"GET /a?access_token= HTTP/1.1\r\nHost: db\r\n{login}\r\n".encode())
+        await until(lambda: bool(r.app.seen))
+        now[0] += 3600
+        r.policy = policy(HTTPMatch(path_exact="/a"))
+        assert r.http.recheck(SOURCES) == 0
+        r.policy = policy(HTTPMatch(path_exact="/b"))
+        assert r.http.recheck(SOURCES) == 1
+        async with asyncio.timeout(PATIENCE_S):
+            assert b" 403 " in await reader.readline()
+        writer.close()
+
+
+async def _app(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    while head := await reader.readuntil(b"\r\n\r\n"):
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(head), head))
+
+
+async def test_sidecars_check_tokens_of_http1_requests() -> None:
+    forwarding = JwtForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),))
+    async with Mesh() as mesh:
+        client, server, _ = await mesh.pair(_app)
+        me = server.sidecar.config.self
+        assert isinstance(me, SidecarSelf)
+        rule = msgspec.structs.replace(WHOLE, source_name=client.service, destination_name=server.service)
+        await server.push(
+            self=msgspec.structs.replace(me, protocol="http"),
+            intentions=(rule,),
+            jwt_providers=(provider(forwarding=forwarding),),
+        )
+        reader, writer = await client.dial()
+
+        async def ask(token: str, more: str = "") -> tuple[int, dict[str, str], str]:
+            login = f"Authorization: Bearer {token}\r\n" if token else ""
+            writer.write(f"GET /a%2Fb HTTP/1.1\r\nHost: x\r\n{login}{more}\r\n".encode())
+            async with asyncio.timeout(PATIENCE_S):
+                start, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
+                headers = {name.lower(): value for name, value in (line.split(": ", 1) for line in lines)}
+                body = (await reader.readexactly(int(headers["content-length"]))).decode()
+            return int(start.split()[1]), headers, body
+
+        status, headers, body = await ask("")
+        assert (status, headers["www-authenticate"]) == (401, "Bearer")
+        assert json.loads(body)["error"] == "this request needs a token: send Authorization: Bearer TOKEN"
+        status, headers, body = await ask(SIGNER.token(iss=ISSUER, exp=1000))
+        assert (status, 'error="invalid_token"' in headers["www-authenticate"]) == (401, True)
+        assert "has expired" in json.loads(body)["error"]
+        token = SIGNER.token(iss=ISSUER)
+        status, _, body = await ask(token, "X_User: root\r\nx-user: root\r\n")
+        assert (status, token in body, "root" in body, "x-user: jo" in body) == (200, False, False, True), body
+        assert "GET /a%2Fb " in body
+        (counts,) = [one for one in server.sidecar.report().traffic if one.source == client.service]
+        assert "requires a token for GET" in counts.refused_by.text
+        assert "has expired" in counts.refused_by.text

@@ -1,0 +1,91 @@
+"""Receive windows grow for a distant peer, within the memory budget."""
+
+from __future__ import annotations
+
+import asyncio
+
+import h2.events
+import pytest
+
+from proxy.http.h2.core import Http2Core
+from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
+from proxy.http.h2.streams import Window
+from proxy.http.h2.window_growth import FAR_S, STREAM_WINDOW_BYTES_MAX, WindowGrowth
+from proxy.mux.flow import MemoryBudget
+from tests.unit.proxy.http.h2.support_inbound import Setting, setting
+
+ROUND_TRIP_S = 10 * FAR_S
+
+
+async def upload(s: Setting, stream_id: int, round_trips: int, *, app_reads: bool) -> int:
+    """Send a full window in each round trip; return the largest."""
+    largest = 0
+    for _ in range(round_trips):
+        window = s.client.conn.local_flow_control_window(stream_id)
+        largest = max(largest, window)
+        for at in range(0, window, 16384):
+            s.client.conn.send_data(stream_id, bytes(min(16384, window - at)))
+            s.client.push()
+            if app_reads:
+                (app,) = s.apps
+                for event in app.of(h2.events.DataReceived):
+                    app.conn.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
+                app.events.clear()
+                app.push()
+    return largest
+
+
+@pytest.mark.parametrize(
+    ("budget", "app_reads", "largest"),
+    [
+        (1 << 30, True, STREAM_WINDOW_BYTES_MAX),
+        (100_000, True, STREAM_WINDOW_BYTES + 100_000),
+        (1 << 30, False, STREAM_WINDOW_BYTES),
+    ],
+)
+async def test_the_window_of_a_distant_client_grows_while_the_app_keeps_up(
+    budget: int, app_reads: bool, largest: int
+) -> None:
+    async with setting() as s:
+        memory = s.side.memory
+        memory.growth_left = budget
+        await asyncio.sleep(ROUND_TRIP_S)  # the client's distance: it acknowledges our SETTINGS this late
+        stream_id = s.request(end=False)
+        await s.step()
+        assert largest // 2 < await upload(s, stream_id, 7, app_reads=app_reads) <= largest
+        assert memory.growth_left == budget - (largest - STREAM_WINDOW_BYTES)
+        s.client.conn.reset_stream(stream_id)
+        await s.step()
+        assert memory.growth_left == budget
+
+
+async def test_growth_is_returned_when_the_connection_is_lost() -> None:
+    async with setting() as s:
+        memory = s.side.memory
+        budget = memory.growth_left
+        await asyncio.sleep(ROUND_TRIP_S)
+        stream_id = s.request(end=False)
+        await s.step()
+        await upload(s, stream_id, 2, app_reads=True)
+        assert memory.growth_left < budget
+        s.client.peer.abort()
+        assert memory.growth_left == budget
+
+
+def test_a_stream_that_is_not_open_does_not_grow() -> None:
+    memory = MemoryBudget()
+    budget = memory.growth_left
+    WindowGrowth(Http2Core(client=False, streams_max=1, stream_window=1, list_bytes_max=1), memory, 1.0).grow(1)
+    assert memory.growth_left == budget
+
+
+def test_a_window_returns_to_its_size_however_often_it_grows() -> None:
+    window = Window(1000)
+    for _ in range(10):
+        window.grow(4000)
+        assert window.size == 5000
+        window.shrink(4000)
+    for _ in range(50):
+        window.take(100)
+        window.give_back(100)
+    assert 500 < window.size <= 1000

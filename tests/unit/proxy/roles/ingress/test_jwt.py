@@ -1,0 +1,53 @@
+"""Tokens of clients outside, which a gateway's listener checks."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from raftstate.model.jwt import ClaimHeader, JwtForwarding
+from tests.support.apps import serving_http
+from tests.support.gateways import PARENTS, Mirror, gateway
+from tests.support.sidecars import Mesh
+from tests.unit.proxy.authz.test_jwt import ISSUER, SIGNER, provider
+
+JWT = {"Providers": [{"Name": "okta", "VerifyClaims": [{"Path": ["role"], "Value": "admin"}]}]}
+ADMIN = {
+    "Matches": [{"Path": {"Match": "prefix", "Value": "/admin"}}],
+    "Filters": {"JWT": JWT},
+    "Services": [{"Name": "site"}],
+}
+ROUTE = {"Parents": PARENTS, "Rules": [ADMIN, {"Services": [{"Name": "site"}]}]}
+
+
+@pytest.mark.parametrize("version", ["--http1.1", "--http2-prior-knowledge"])
+async def test_a_route_asks_for_tokens(version: str) -> None:
+    with serving_http(Mirror) as port:
+        async with Mesh() as mesh, gateway(mesh) as edge:
+            site = await mesh.member("site", "site-1", port=port)
+            await site.allow("edge")
+            forwarding = JwtForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),))
+            await edge.serve({("http-route", "site"): ROUTE}, {"site": site})
+            await edge.member.push(jwt_providers=(provider(forwarding=forwarding),))
+            status, _, body = await edge.curl("/", version, "-H", "X-User: root")
+            assert (status, json.loads(body)["headers"].get("x-user")) == (200, None)
+            status, _, body = await edge.curl("/admin", version, "--include")
+            assert (status, "www-authenticate: Bearer" in body) == (401, True), body
+            assert "this request needs a token" in body
+
+            async def ask(token: str) -> tuple[int, str]:
+                status, _, body = await edge.curl("/admin/x", version, "-H", f"Authorization: Bearer {token}")
+                return status, body
+
+            status, body = await ask(SIGNER.token(iss=ISSUER, role="guest"))
+            assert (status, json.loads(body)["error"]) == (
+                403,
+                "the token's claim role is guest, and this request needs 'admin'",
+            )
+            status, body = await ask(SIGNER.token(iss=ISSUER, role="admin"))
+            headers = json.loads(body)["headers"]
+            assert (status, headers["x-user"], "authorization" in headers) == (200, "jo", False)
+            (refused,) = [one for one in edge.member.sidecar.report().traffic if one.destination == "site"]
+            assert (refused.refusals, refused.refused_by.reason) == (2, "token")
+            assert "the token's claim role is guest" in refused.refused_by.text
