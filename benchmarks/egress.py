@@ -71,7 +71,7 @@ def lictor(directory: Path, ca: TestCA, _: int, *, protocol: str) -> Target:
     service = ExternalService(
         "backend",
         protocol,
-        places=(ExternalEndpoint("127.0.0.1", port),),
+        endpoints=(ExternalEndpoint("127.0.0.1", port),),
         tls=ExternalTls(ca_file=f"{directory}/outside-ca.pem"),
         intentions=(intention,),
     )

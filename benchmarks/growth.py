@@ -30,7 +30,7 @@ from dnslib import DNSRecord
 from benchmarks import http_api, state_snapshot, wide_service
 from node.dns.server import DnsServer
 from proxy.authz import Policy, Request, compile_policy
-from raftstate.freed_memory import give_back_freed_memory
+from raftstate.freed_memory import release_freed_memory
 from raftstate.model.catalog import ServiceInstance
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HTTPMatch, Intention, Permission
@@ -82,7 +82,7 @@ async def keys(size: int) -> Figures:
         snapshot.close()
         del machine, snapshot
         gc.collect()
-        give_back_freed_memory()
+        release_freed_memory()
         _forget_peak()
         file.seek(0)
         restorer = StateMachine().restorer()

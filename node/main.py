@@ -28,7 +28,7 @@ from node.verbs import AskConfiguration, ask
 from proxy.net.descriptors import raise_limit
 from raftstate.clock import boot_clock
 from raftstate.errors import RaftError
-from raftstate.freed_memory import give_back_freed_memory
+from raftstate.freed_memory import release_freed_memory
 from raftstate.model.address import host_port
 from raftstate.model.input_warnings import WarningsTo
 
@@ -294,7 +294,7 @@ def configure_garbage_collection(*, whole: bool) -> None:
     gc.freeze()
     gc.set_threshold(5_000, 10, 100 if whole else 1_000_000)
     gc.enable()
-    give_back_freed_memory()
+    release_freed_memory()
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ctypes
 
 
-def give_back_freed_memory() -> bool:
+def release_freed_memory() -> bool:
     """Return freed memory to the kernel; return False when the allocator is not glibc's."""
     try:
         trim = ctypes.CDLL(None).malloc_trim

@@ -92,7 +92,7 @@ class TrafficReports:
             tuple(counts for counts in changed if not counts.destination),
             self._sidecar.config.mode,
             tuple(counts for counts in changed if counts.destination),
-            left_out=report.ejected if self.details else (),
+            ejected=report.ejected if self.details else (),
         )
 
     def taken(self, report: SidecarTraffic, now: float) -> None:
@@ -115,9 +115,9 @@ class TrafficReports:
         return msgspec.structs.replace(
             told,
             version=version,
-            trouble=report.error,
+            error=report.error,
             demands=sidecar.take_demands(),
-            copied=report.mirrored,
+            mirrored=report.mirrored,
             outside=report.external,
         )
 

@@ -12,7 +12,7 @@ import msgspec
 from node.agent.request_rules import RequestRules
 from node.agent.traffic import default_protocol, mode_of, own_config
 from node.agent.views import HeldViews, View
-from raftstate.chain.destination import place_of
+from raftstate.chain.destination import stored_destination
 from raftstate.model.catalog import CRITICAL, KIND_TYPICAL, Check, InstanceHealth, Node
 from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls, GatewayLink
 from raftstate.model.intention import Intention, by_precedence
@@ -149,12 +149,12 @@ def service_of(
 ) -> ExternalService:
     """Return the gateway's configuration for one external service."""
     protocol = default_protocol(defaults, everyone) or "tcp"
-    places, named = places_of(instances, defaults), place_of(defaults)
+    places, named = places_of(instances, defaults), stored_destination(defaults)
     tls = tls_of(link, protocol, places)
     return ExternalService(
         name=link.service,
         protocol=protocol,
-        places=places,
+        endpoints=places,
         by_name=named is not None and tls is None and protocol == "tcp" and named.has_choice,
         tls=tls,
         keeps_host=link.disable_auto_host_rewrite,
@@ -169,7 +169,7 @@ def places_of(instances: tuple[InstanceHealth, ...], defaults: Entry | None) -> 
     known = [row for row in instances if row.service.kind == KIND_TYPICAL and row.service.port]
     healthy = [row for row in known if row.status() != CRITICAL]
     places = {ExternalEndpoint(row.dial_address(), row.service.port): None for row in healthy or known}
-    if (named := place_of(defaults)) is not None:
+    if (named := stored_destination(defaults)) is not None:
         places |= {ExternalEndpoint(address, named.port): None for address in named.addresses}
     return tuple(places)
 

@@ -447,7 +447,7 @@ class SidecarFeed:
             found = without_gateways(found)
         if found is None or upstream not in self._mirrors.feeds:
             return found
-        return msgspec.structs.replace(found, copies=True)
+        return msgspec.structs.replace(found, mirror_only=True)
 
 
 def _bundle(roots: CARoots) -> tuple[str, ...]:

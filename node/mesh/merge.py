@@ -51,11 +51,11 @@ def traffic_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str
 def _outside(one: ExternalState) -> dict[str, Any]:
     return {
         "Service": one.service,
-        "Places": list(one.places),
+        "Places": list(one.endpoints),
         "TLS": one.tls,
         "CertificateNames": list(one.names),
         "CertificateExpires": time_text(one.expires),
-        "Trouble": one.trouble,
+        "Trouble": one.error,
     }
 
 

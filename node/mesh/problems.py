@@ -411,8 +411,8 @@ def _ejected(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
 def _notes(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
     """Yield warnings: problems that cause no failed calls, or that are known only from a status report."""
     for status in mesh.certificates:
-        if status.problem or not status.shown:
-            level = NOTED if not status.problem else WEAKENED if status.shown else STOPPED
+        if status.problem or not status.is_served:
+            level = NOTED if not status.problem else WEAKENED if status.is_served else STOPPED
             text = f"the certificate {status.name}: {status.text}"
             yield Problem("certificate", level, text, REMEDY if status.problem else "")
     if mesh.exposed_keys is not None:

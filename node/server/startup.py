@@ -165,13 +165,13 @@ class RaftStartup:
     async def _found(self) -> None:
         members = Members.of(Member(server.name, server.rpc_endpoint) for server in self._founders)
         cluster_id = str(uuid.uuid4())
-        await self._replica.found(members, cluster_id)
+        await self._replica.bootstrap(members, cluster_id)
         self._stand(FOUNDED, members, cluster_id)
         log.info("server: bootstrapped the cluster %s with %s", cluster_id, ", ".join(members.voters))
 
     async def _adopt(self, founder: BootstrapStatus) -> None:
         members = Members.of(founder.members)
-        await self._replica.found(members, founder.cluster_id)
+        await self._replica.bootstrap(members, founder.cluster_id)
         self._stand(FOUNDED, members, founder.cluster_id)
 
     async def _join_cluster(self) -> None:

@@ -58,7 +58,7 @@ def listener_specs(upstreams: Iterable[SidecarUpstream]) -> ListenerSpecs:
     specs = ListenerSpecs()
     for upstream in upstreams:
         name, host, port = upstream.name, _bind_host(upstream.bind_address), upstream.bind_port
-        if upstream.copies:
+        if upstream.mirror_only:
             specs.mirror_targets.setdefault(upstream.service, name)
         elif (gateway := upstream.listener) is not None:
             http = upstream.protocol in HTTP_PROTOCOLS

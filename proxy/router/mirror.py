@@ -75,7 +75,7 @@ class Mirrors:
         """Mirror a request whose original got this status after ``seconds``. ``body`` is None if it was too long."""
         for service in request.services:
             if body is None or len(self.in_flight) >= IN_FLIGHT_MAX:
-                self.count(MirrorCounts(service, left_out=1))
+                self.count(MirrorCounts(service, skipped=1))
             elif (target := self._target_of(service)) is None:
                 self.count(MirrorCounts(service, lost=1))
             else:

@@ -37,7 +37,7 @@ def register_gauges(context: ProxyContext, roles: Roles, mesh: MeshListener, rea
         ((("destination", one.service), ("outcome", outcome)), count)
         for one in mirrored()
         for outcome, count in (
-            ("same-status", one.same), ("other-status", one.other), ("lost", one.lost), ("left-out", one.left_out)
+            ("same-status", one.same), ("other-status", one.other), ("lost", one.lost), ("left-out", one.skipped)
         )
     ]  # fmt: skip
     gauges["lictor_request_copies_seconds_total"] = lambda: [

@@ -20,7 +20,7 @@ class CertificateStatus(msgspec.Struct, frozen=True):
     """Whether a certificate was issued, and if not, why."""
 
     name: str
-    shown: bool
+    is_served: bool
     """Whether a valid certificate is being served."""
     problem: str = ""
     """Why the next certificate has not been issued; empty if there is no error."""
@@ -40,26 +40,28 @@ def certificate_statuses(
 
 
 def _status(row: AcmeCertificate, now: float, *, named: bool) -> CertificateStatus:
-    shown = bool(row.certificate) and datetime.fromisoformat(row.expires_at).timestamp() > now
+    is_served = bool(row.certificate) and datetime.fromisoformat(row.expires_at).timestamp() > now
     if row.problem and named:
         again = (
             f"the next attempt is at {_minute(row.retry_at)}" if row.retry_at else "the order is on hold until then"
         )
-        until = f"; the current certificate expires on {_minute(row.expires_at)}" if shown else ""
-        return CertificateStatus(row.name, shown, row.problem, f"{row.problem}; {again}{until}")
-    if shown:
+        until = f"; the current certificate expires on {_minute(row.expires_at)}" if is_served else ""
+        return CertificateStatus(row.name, is_served, row.problem, f"{row.problem}; {again}{until}")
+    if is_served:
         text = f"it expires on {_minute(row.expires_at)} and will be renewed around {_minute(row.renew_at)}"
-        return CertificateStatus(row.name, shown, text=text)
+        return CertificateStatus(row.name, is_served, text=text)
     return CertificateStatus(
-        row.name, shown, text="it is being ordered" if named else "it will be ordered once a listener refers to it"
+        row.name,
+        is_served,
+        text="it is being ordered" if named else "it will be ordered once a listener refers to it",
     )
 
 
 def status_field(one: CertificateStatus) -> dict[str, Any]:
     """Return the ``Status`` of an entry."""
     resource = {"Kind": ACME_CERTIFICATE.name, "Name": one.name}
-    reason = "OrderFailed" if one.problem else "Issued" if one.shown else "Pending"
-    state = "True" if one.shown else "False"
+    reason = "OrderFailed" if one.problem else "Issued" if one.is_served else "Pending"
+    state = "True" if one.is_served else "False"
     found = {"Type": "Issued", "Status": state, "Reason": reason, "Message": one.text, "Resource": resource}
     return {"Conditions": [found]}
 

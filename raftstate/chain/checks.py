@@ -37,7 +37,7 @@ def check_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any
     """
     record = KINDS[kind]
     spelt = spell(entry, shape_of(record.form), kind, name)
-    _refuse(kind, name, problems_of(read_entry(kind, name, spelt), tenants=record.stored))
+    _reject(kind, name, problems_of(read_entry(kind, name, spelt), tenants=record.stored))
     return spelt
 
 
@@ -46,11 +46,11 @@ def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str,
     if advice := KINDS[kind].refused_names.get(name):
         raise BadEntry(kind, name, "Name", advice)
     given = with_normalized_certificates(kind, given_entry(entry, shape_of(KINDS[kind].form), kind, name))
-    _refuse(kind, name, private_key_problems(kind, given))  # first, because other errors quote the value
+    _reject(kind, name, private_key_problems(kind, given))  # first, because other errors quote the value
     spelt = check_entry(kind, name, given)
-    _refuse(kind, name, _mode(KINDS[kind], spelt))
+    _reject(kind, name, _mode(KINDS[kind], spelt))
     if not too_costly_to_compile(spelt):  # else the limits reject it, unless it is stored already
-        _refuse(kind, name, unserved_in(read_entry(kind, name, spelt)))
+        _reject(kind, name, unserved_in(read_entry(kind, name, spelt)))
     return spelt
 
 
@@ -72,7 +72,7 @@ def check_intentions(name: str, entry: Mapping[str, Any]) -> tuple[dict[str, Any
     return {key: value for key, value in spelt.items() if value is not None}, permissions
 
 
-def _refuse(kind: str, name: str, problems: Problems) -> None:
+def _reject(kind: str, name: str, problems: Problems) -> None:
     for field, text in problems:
         raise BadEntry(kind, name, field, text)
 

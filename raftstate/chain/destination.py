@@ -76,7 +76,7 @@ def destination(entry: Mapping[str, Any] | None) -> Destination | None:
     return Destination(listed, number)
 
 
-def place_of(entry: Mapping[str, Any] | None) -> Destination | None:
+def stored_destination(entry: Mapping[str, Any] | None) -> Destination | None:
     """Like :func:`destination`, for a stored entry: return None if it is invalid."""
     try:
         return destination(entry)

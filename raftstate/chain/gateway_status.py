@@ -18,12 +18,12 @@ Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 KINDS_WITH_STATUS = (API_GATEWAY.name, HTTP_ROUTE.name, TCP_ROUTE.name)
 
 
-def status(kind: str, name: str, entries: Entries, troubles: Iterable[str] = ()) -> dict[str, Any]:
-    """Return the ``Status`` of an entry in Consul's format. ``troubles``: errors that the running gateways report."""
+def status(kind: str, name: str, entries: Entries, errors: Iterable[str] = ()) -> dict[str, Any]:
+    """Return the ``Status`` of an entry in Consul's format. ``errors``: errors that the running gateways report."""
     entry = entries[kind, name]
     if kind == API_GATEWAY.name:
         conditions = [*_of_gateway(name, msgspec.convert(entry, GatewayEntry), entries)]
-        conditions += [_trouble(name, text) for text in troubles]
+        conditions += [_reported_error(name, text) for text in errors]
         return {"Conditions": conditions}
     if kind == TCP_ROUTE.name:
         tcp = msgspec.convert(entry, TcpRouteEntry)
@@ -42,7 +42,7 @@ def _condition(type: str, problem: str, reason: str, message: str, resource: Map
     return {**found, "Message": message, "Resource": {key: value for key, value in resource.items() if value}}
 
 
-def _trouble(name: str, text: str) -> dict[str, Any]:
+def _reported_error(name: str, text: str) -> dict[str, Any]:
     """Return the condition for an error that a gateway reports, such as an unreadable certificate."""
     resource = {"Kind": API_GATEWAY.name, "Name": name}
     return {"Type": "Trouble", "Status": "True", "Reason": "Reported", "Message": text, "Resource": resource}

@@ -39,13 +39,13 @@ def given_entry(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str
     """
     try:
         typed = _typed(spell(entry, form, kind, name), form, "")
-    except _Unclear as error:
+    except _Ambiguous as error:
         raise BadEntry(kind, name, error.field, str(error)) from None
     assert isinstance(typed, dict)
     return typed
 
 
-class _Unclear(ValueError):
+class _Ambiguous(ValueError):
     """A value is ambiguous."""
 
     def __init__(self, field: str, text: str) -> None:
@@ -111,4 +111,4 @@ def _duration(value: Any, at: str) -> Any:
     try:
         return format_duration(given_duration_s(value))
     except ValueError as error:
-        raise _Unclear(at, str(error)) from None
+        raise _Ambiguous(at, str(error)) from None

@@ -16,7 +16,7 @@ from raftstate.model.wire import Wire
 
 MISSING_MAX = 16
 """The maximum number of missing certificates listed for one path."""
-WAYS_MAX = 1000
+PATHS_MAX = 1000
 """The maximum number of combinations listed for one route or rule."""
 
 
@@ -63,8 +63,8 @@ def ingress_paths(
             of = f"{INGRESS} {gateway}"
         attached = AttachedRoutes(gateway, listing_of(own))
         for listener in msgspec.convert(own[API_GATEWAY.name, gateway], GatewayEntry).listeners:
-            for way in _of_listener(gateway, listener, own, attached, to):
-                yield msgspec.structs.replace(way, route=of or way.route)
+            for path in _of_listener(gateway, listener, own, attached, to):
+                yield msgspec.structs.replace(path, route=of or path.route)
 
 
 def _of_listener(
@@ -76,41 +76,43 @@ def _of_listener(
     protocol = plain if not named else "https" if plain == "http" else "tls"
     for name, route in attached.at(listener):
         called = f"{ROUTES[plain].name} {name}"
-        way = IngressPath(gateway, listener.name, listener.port, protocol, "", called, missing=missing)
+        path = IngressPath(gateway, listener.name, listener.port, protocol, "", called, missing=missing)
         if isinstance(route, TcpRouteEntry):
             yield from (
-                msgspec.structs.replace(way, service=one.name)
+                msgspec.structs.replace(path, service=one.name)
                 for one in route.services
                 if to is None or one.name in to
             )
         else:
-            yield from _of_http(way, route, hosts_of(listener.hostname, route.hostnames), to)
+            yield from _of_http(path, route, hosts_of(listener.hostname, route.hostnames), to)
 
 
 def _of_http(
-    way: IngressPath, route: HttpRouteEntry, hosts: Sequence[str], to: Container[str] | None
+    path: IngressPath, route: HttpRouteEntry, hosts: Sequence[str], to: Container[str] | None
 ) -> Iterator[IngressPath]:
     """Yield a path for each host, match and service. If there are too many, the first host or match represents the
     rest.
     """
-    ways = [one for rule in route.rules for one in _of_rule(way, rule, to)]
-    listed = hosts if len(ways) <= 1 or len(hosts) * len(ways) <= WAYS_MAX else hosts[:1]
+    paths = [one for rule in route.rules for one in _of_rule(path, rule, to)]
+    listed = hosts if len(paths) <= 1 or len(hosts) * len(paths) <= PATHS_MAX else hosts[:1]
     others = _others(len(hosts) - len(listed), "hosts")
     for host in listed:
-        for one in ways:
+        for one in paths:
             yield msgspec.structs.replace(one, host="" if host == "*" else host, only=_joined(one.only, others))
 
 
-def _of_rule(way: IngressPath, rule: Rule, to: Container[str] | None) -> Iterator[IngressPath]:
+def _of_rule(path: IngressPath, rule: Rule, to: Container[str] | None) -> Iterator[IngressPath]:
     weighted = any(one.weight for one in rule.services)
     named = dict.fromkeys(one.name for one in rule.services if one.weight or not weighted)
     services = [name for name in named if to is None or name in to]
     matches = rule.matches or (RouteMatch(),)
-    listed = matches if len(services) <= 1 or len(matches) * len(services) <= WAYS_MAX else matches[:1]
+    listed = matches if len(services) <= 1 or len(matches) * len(services) <= PATHS_MAX else matches[:1]
     others = _others(len(matches) - len(listed), "matches")
     for match in listed:
         for service in services:
-            yield msgspec.structs.replace(way, service=service, path=_path(match), only=_joined(_only(match), others))
+            yield msgspec.structs.replace(
+                path, service=service, path=_path(match), only=_joined(_only(match), others)
+            )
 
 
 def _others(count: int, what: str) -> str:

@@ -35,7 +35,7 @@ class ExternalService(Wire, frozen=True):
 
     name: str
     protocol: str = "tcp"
-    places: tuple[ExternalEndpoint, ...] = ()
+    endpoints: tuple[ExternalEndpoint, ...] = msgspec.field(default=(), name="Places")
     by_name: bool = False
     """Whether TLS callers choose the host by SNI. If so, an endpoint may be a wildcard, ``*.DOMAIN``."""
     tls: ExternalTls | None = None
@@ -58,14 +58,14 @@ class ExternalState(Wire, frozen=True, omit_defaults=True):
     """The status of an external service, as a gateway reports it."""
 
     service: str
-    places: tuple[str, ...] = ()
+    endpoints: tuple[str, ...] = msgspec.field(default=(), name="Places")
     """Each endpoint as ``HOST:PORT``."""
     tls: bool = False
     names: tuple[str, ...] = ()
     """The names in the certificate that the service last presented."""
     expires: float = 0.0
     """When that certificate expires, in seconds since the epoch; 0 if none was presented."""
-    trouble: str = ""
+    error: str = msgspec.field(default="", name="Trouble")
     """Why TLS connections to the service fail."""
 
 

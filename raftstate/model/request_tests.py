@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+import msgspec
+
 from raftstate.model.durations import format_duration
 from raftstate.model.plan import Match
 from raftstate.model.times import time_of
@@ -61,7 +63,7 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
     """The most recent difference, with both statuses."""
     lost: int = 0
     """Mirrored requests that got no response."""
-    left_out: int = 0
+    skipped: int = msgspec.field(default=0, name="LeftOut")
     """Requests that were not mirrored, because the body was too large or too many were in flight."""
     request_s: float = 0.0
     """Total duration of the original requests whose mirrored request got a response."""
@@ -70,7 +72,7 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
 
     def __add__(self, more: MirrorCounts) -> MirrorCounts:
         """Return the sum of both; ``more`` is the newer one."""
-        summed = ("same", "other", "lost", "left_out", "request_s", "copy_s")
+        summed = ("same", "other", "lost", "skipped", "request_s", "copy_s")
         changes: dict[str, Any] = {name: getattr(self, name) + getattr(more, name) for name in summed}
         return MirrorCounts(self.service, differed=more.differed or self.differed, **changes)
 

@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterable, Mapping
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+import msgspec
+
 from raftstate.model.acme import AcmeChallenge
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.expose import ExposedPath
@@ -218,7 +220,7 @@ class SidecarUpstream(Wire, frozen=True):
     """The service on the upstream's port that intentions deny to the application; ``error`` reports it too."""
     listener: GatewayListener | None = None
     """Set for the listener of an ingress gateway."""
-    copies: bool = False
+    mirror_only: bool = msgspec.field(default=False, name="Copies")
     """The upstream receives only mirrored requests, and has no listener."""
 
 
@@ -307,13 +309,13 @@ class SidecarAck(Wire, frozen=True, omit_defaults=True):
     tried: tuple[ProbeReport, ...] = ()
     version: int = 0
     """The version of the last applied line; 0 if the agent has not requested ``details``."""
-    trouble: str = ""
+    error: str = msgspec.field(default="", name="Trouble")
     """Which part of the configuration was not applied, and why. Sent with ``version``."""
     demands: tuple[Demand, ...] = ()
     """The demand on rate limits that several sidecars share. Sent with ``version``."""
     unknown_keys: tuple[str, ...] = ()
     """JWT providers for which a JWT was signed with an unknown key, which may have been added recently."""
-    copied: tuple[MirrorCounts, ...] = ()
+    mirrored: tuple[MirrorCounts, ...] = msgspec.field(default=(), name="Copied")
     """The results of mirrored requests. Sent with ``version``."""
     outside: tuple[ExternalState, ...] = ()
     """From a terminating gateway: the status of its external services. Sent with ``version``."""

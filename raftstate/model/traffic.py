@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+import msgspec
+
 from raftstate.model.intention import ENFORCE
 from raftstate.model.wire import Wire
 
@@ -117,7 +119,7 @@ class SidecarTraffic(Wire, frozen=True, omit_defaults=True):
     """Outbound calls that the sidecar rejected itself, by destination. Only changed counts are included."""
     whole: bool = True
     """Whether admitted calls are counted too. Envoy reports only the calls that intentions deny."""
-    left_out: tuple[EjectedInstance, ...] = ()
+    ejected: tuple[EjectedInstance, ...] = msgspec.field(default=(), name="LeftOut")
     """All currently ejected instances."""
 
 

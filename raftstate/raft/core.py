@@ -20,7 +20,7 @@ from raftstate.errors import MembershipRefused, TooBusy, TransferFailed
 from raftstate.raft.config import RaftConfig
 from raftstate.raft.election import Outbox
 from raftstate.raft.install_snapshot import Installing, base_of
-from raftstate.raft.interfaces import Apply, Base, Log, Outside, Snapshots
+from raftstate.raft.interfaces import Apply, Base, Dependencies, Log, Snapshots
 from raftstate.raft.membership import Member, Members, Recovery
 from raftstate.raft.messages import (
     AppendEntries,
@@ -78,7 +78,7 @@ class RaftCore(Installing):
         base = base_of(snapshot) if snapshot else Base()
         timings = config or RaftConfig()
         super().__init__(
-            Outside(
+            Dependencies(
                 server=server,
                 log=log,
                 snapshots=snapshots,
@@ -219,11 +219,11 @@ class RaftCore(Installing):
         Raises NotLeader, or MembershipRefused if another change is in progress or this one is not allowed.
         """
         self.enter()
-        self.refuse_unless_leading()
+        self.require_leader()
         if not self.membership_settled:
             raise MembershipRefused("another membership change is still in progress: wait for it and try again")
         after = change(self.members)
-        why = self.members.refuse_step(after)
+        why = self.members.step_error(after)
         if why is not None:
             raise MembershipRefused(why)
         self._append_members(after, done)
@@ -263,7 +263,7 @@ class RaftCore(Installing):
         `done(None)` is called once this server is no longer the leader. Raises NotLeader or TransferFailed.
         """
         now = self.enter()
-        self.refuse_unless_leading()
+        self.require_leader()
         others = [server for server in self.members.voters if server != self.id]
         if self._transfer is not None:
             raise TransferFailed("leadership is already being transferred: wait for that to finish")
@@ -315,7 +315,7 @@ class RaftCore(Installing):
         With `lease`, a valid lease avoids the quorum round. Raises NotLeader.
         """
         self.enter()
-        self.refuse_unless_leading()
+        self.require_leader()
 
         def confirmed(index: int | None) -> None:
             if index is None or index <= self.applied:

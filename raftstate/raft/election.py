@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from raftstate.raft.interfaces import Outside
+from raftstate.raft.interfaces import Dependencies
 from raftstate.raft.log_setting import LogSetting
 from raftstate.raft.membership import Members, decode_members
 from raftstate.raft.messages import Message, PreVote, PreVoteReply, RequestVote, TimeoutNow, VoteReply
@@ -34,15 +34,15 @@ class Outbox:
 class Election(Driven):
     """Leader election: campaigning, voting, following, stepping down."""
 
-    def __init__(self, outside: Outside) -> None:
-        self.config = outside.config
+    def __init__(self, deps: Dependencies) -> None:
+        self.config = deps.config
         self._free: list[tuple[str, Message]] = []
         self._held: list[tuple[str, Message]] = []
         self._pre_votes: set[str] | None = None
         """Servers that granted the current pre-vote."""
         self._votes: set[str] = set()
         """Servers that voted for this one in this term; a set, because a message may be delivered twice."""
-        base, recovery = outside.base, outside.recovery
+        base, recovery = deps.base, deps.recovery
         self.memberships = LogSetting(base.index, base.members)
         self.cluster_ids = LogSetting(base.index, base.cluster_id)
         if recovery is not None and base.term <= recovery.term:
@@ -50,14 +50,14 @@ class Election(Driven):
             self.cluster_ids.force(recovery.term, recovery.cluster_id)
         self._slack_given = False
         self._heard_at = NEVER
-        super().__init__(outside.server, outside.log, outside.clock, outside.rng, base.index)
+        super().__init__(deps.server, deps.log, deps.clock, deps.rng, base.index)
         self._min_timeout_s = self.config.election_timeout_min_s
         self._max_timeout_s = self.config.election_timeout_max_s
-        for command, index, term in self.entries(base.index + 1, len(outside.log)):
+        for command, index, term in self.entries(base.index + 1, len(deps.log)):
             self._adopt_setting(index, term, command)
         now = self.enter()
         # A promise not to vote may have been given just before a crash; only a new server has given none.
-        since = now if outside.silent_since is None else min(now, outside.silent_since)
+        since = now if deps.silent_since is None else min(now, deps.silent_since)
         self._heard_at = since if self.term or self.first_index else NEVER
         # Campaigning is a vote for this server, so it waits until that promise expires: the old leader may still be
         # serving reads under its lease. Waiting longer is unnecessary, since pre-vote protects a live leader.

@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 
 from raftstate.errors import RaftError, UnknownOutcome
 from raftstate.raft.election import Election
-from raftstate.raft.interfaces import Outside
+from raftstate.raft.interfaces import Dependencies
 from raftstate.raft.messages import AppendEntries, AppendReply, Heartbeat, HeartbeatReply
 from raftstate.raft.pysyncobj_adapter import REGULAR, RESTORE
 from raftstate.raft.restore import RestoreInLog
@@ -24,15 +24,15 @@ def _no_restore(*_: object) -> NoReturn:
 class Following(Election):
     """One server's log, as a leader extends it. The leader applies its own entries the same way."""
 
-    def __init__(self, outside: Outside) -> None:
-        self._apply = outside.apply
+    def __init__(self, deps: Dependencies) -> None:
+        self._apply = deps.apply
         self.backup = RestoreInLog(_no_restore, _no_restore)
         """Replaced by the driver if its state machine can be replaced."""
         self._leader_commit_at_start = UNKNOWN_INDEX
         """The leader's commit index, once it covers all that an earlier process may have applied here."""
         self._installing = False
         """Whether a snapshot is being restored: nothing may be applied meanwhile."""
-        super().__init__(outside)
+        super().__init__(deps)
 
     def _on_heartbeat(self, peer: str, message: Heartbeat, now: float) -> None:
         if not self._follow(peer, message.term, now):

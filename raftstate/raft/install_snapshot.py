@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Any
 
 from raftstate.errors import SnapshotDamaged
-from raftstate.raft.interfaces import Base, Outside
+from raftstate.raft.interfaces import Base, Dependencies
 from raftstate.raft.membership import Member, Members, decode_members, encode_members
 from raftstate.raft.messages import InstallSnapshot, SnapshotReply
 from raftstate.raft.progress import Progress, SnapshotSend
@@ -51,13 +51,13 @@ class _Receiving:
 class Installing(Replication):
     """Snapshot transfer to a follower whose next entry has been compacted away."""
 
-    def __init__(self, outside: Outside) -> None:
-        self._snapshots = outside.snapshots
+    def __init__(self, deps: Dependencies) -> None:
+        self._snapshots = deps.snapshots
         self._receiving: _Receiving | None = None
         self._install: Install | None = None
         self.snapshot_wanted = False
         """A follower needs a snapshot and none is intact and recent enough, so the driver should take one."""
-        super().__init__(outside)
+        super().__init__(deps)
 
     # -- leader ----------------------------------------------------------------------------------------------------
 

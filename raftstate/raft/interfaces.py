@@ -91,7 +91,7 @@ class Base:
 
 
 @dataclass(frozen=True)
-class Outside:
+class Dependencies:
     """Dependencies of a core."""
 
     server: str

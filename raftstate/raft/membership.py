@@ -47,7 +47,7 @@ class Members(msgspec.Struct, frozen=True):
         """Return the membership without that server."""
         return Members(tuple(member for member in self.all if member.id != server))
 
-    def refuse_step(self, after: Members) -> str | None:
+    def step_error(self, after: Members) -> str | None:
         """Return why `after` may not follow this membership, or None if it may.
 
         Only a change of at most one voter guarantees that every old majority overlaps every new one.

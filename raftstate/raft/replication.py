@@ -10,7 +10,7 @@ from typing import Any
 
 from raftstate.errors import CommandTooLarge, NotLeader, TooBusy, UnknownOutcome
 from raftstate.raft.following import Following
-from raftstate.raft.interfaces import Outside
+from raftstate.raft.interfaces import Dependencies
 from raftstate.raft.membership import Members, encode_members
 from raftstate.raft.messages import AppendEntries, AppendReply, Heartbeat, HeartbeatReply
 from raftstate.raft.progress import Progress
@@ -24,7 +24,7 @@ ProposeDone = Callable[[Any, Any], None]
 class Replication(Following):
     """Replication of the log from the leader to its followers."""
 
-    def __init__(self, outside: Outside) -> None:
+    def __init__(self, deps: Dependencies) -> None:
         self._progress: dict[str, Progress] = {}
         """The progress of every other member, while this server is the leader."""
         self._reads: Reads | None = None
@@ -38,7 +38,7 @@ class Replication(Following):
         self._waiting_bytes = 0
         self._waiting_count = 0
         self._lease_given_up = False
-        super().__init__(outside)
+        super().__init__(deps)
 
     # -- leader: taking proposals ----------------------------------------------------------------------------------
 
@@ -48,7 +48,7 @@ class Replication(Following):
         Raises NotLeader, TooBusy or CommandTooLarge, in which case nothing was proposed.
         """
         self.enter()
-        self.refuse_unless_leading()
+        self.require_leader()
         size = len(command)
         if size > self.config.command_bytes_max:
             raise CommandTooLarge(
@@ -66,10 +66,10 @@ class Replication(Following):
     def propose_restore(self, payload: bytes, done: ProposeDone) -> int:
         """Put a step of a restore in the log (`restore.py`). Raises NotLeader."""
         self.enter()
-        self.refuse_unless_leading()
+        self.require_leader()
         return self._propose(RESTORE + payload, done)
 
-    def refuse_unless_leading(self) -> None:
+    def require_leader(self) -> None:
         """Raise NotLeader unless this server is the leader."""
         if not self.is_leader:
             raise NotLeader(self.leader)
@@ -273,7 +273,7 @@ class Replication(Following):
         All reads requested before the next round begins share it. Raises NotLeader.
         """
         self.enter()
-        self.refuse_unless_leading()
+        self.require_leader()
         if self.commit < self.noop_index:
             self._early_reads.append(done)
         elif self.members.voters == (self.id,):
@@ -314,7 +314,7 @@ class Replication(Following):
     def propose_cluster_id(self, cluster_id: str, done: ProposeDone) -> None:
         """Give a cluster that has none its id. Raises NotLeader."""
         self.enter()
-        self.refuse_unless_leading()
+        self.require_leader()
         index = self._propose(CLUSTER_ID + cluster_id.encode(), done)
         self.cluster_ids.set(index, self.term, cluster_id)
 

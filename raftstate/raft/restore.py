@@ -39,7 +39,7 @@ class RestoreInLog:
         self._fresh: Restoring | None = None
         self._chunk = bytearray()
 
-    def under_way(self, term: int) -> bool:
+    def in_progress(self, term: int) -> bool:
         """Whether a restore is in progress, which a snapshot would lose. `term` is that of the last applied entry."""
         if term != self._term:
             self.forget()

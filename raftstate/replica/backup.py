@@ -40,38 +40,38 @@ class OneRestore:
     def __init__(self, abandon: Callable[[bytes], None]) -> None:
         """`abandon` appends a step to the log without waiting, if this server is still the leader."""
         self._abandon = abandon
-        self._under_way = False
+        self._in_progress = False
 
     @contextmanager
     def turn(self) -> Iterator[None]:
         """Raises TooBusy while another restore is in the log."""
-        if self._under_way:
+        if self._in_progress:
             raise TooBusy(
                 "another backup is being restored, so this restore was not started: wait for that one to finish, "
                 "then retry if you still need to"
             )
-        self._under_way = True
+        self._in_progress = True
         try:
             yield
         except BaseException:
             self._abandon(VOID)  # otherwise the servers would keep waiting for its end, and take no snapshots
             raise
         finally:
-            self._under_way = False
+            self._in_progress = False
 
 
 async def restore(
     pieces: AsyncIterator[bytes],
     propose: Callable[[bytes], Awaitable[object]],
-    trial: Callable[[], Restoring],
+    scratch: Callable[[], Restoring],
     admit: Callable[[Any], None],
     turn: Callable[[], AbstractContextManager[None]],
 ) -> None:
     """Verify a whole backup, then propose it to the log.
 
-    `trial` creates a scratch state for the verification. `admit` receives that state once it is complete, and raises
-    if the backup must not be restored. `turn` is `OneRestore.turn`. Raises SnapshotDamaged or TooBusy before anything
-    has changed, or UnknownOutcome if leadership is lost midway.
+    `scratch` creates a scratch state for the verification. `admit` receives that state once it is complete, and
+    raises if the backup must not be restored. `turn` is `OneRestore.turn`. Raises SnapshotDamaged or TooBusy before
+    anything has changed, or UnknownOutcome if leadership is lost midway.
     """
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
         # Reject input that is not a backup on its first bytes, before it fills the disk.
@@ -81,7 +81,7 @@ async def restore(
                 pass
             _keep(spool, piece)
         decoder.finish()
-        checked = await asyncio.to_thread(_check, spool, trial)
+        checked = await asyncio.to_thread(_check, spool, scratch)
         try:
             admit(checked)
         finally:
@@ -122,9 +122,9 @@ async def _all(propose: Callable[[bytes], Awaitable[object]], batch: list[bytes]
             raise outcome
 
 
-def _check(spool: IO[bytes], trial: Callable[[], Restoring]) -> Restoring:
+def _check(spool: IO[bytes], scratch: Callable[[], Restoring]) -> Restoring:
     """Read the whole backup as the servers will, because one that they cannot read would stop them all."""
-    fresh = trial()
+    fresh = scratch()
     for chunk in _chunks(spool):
         fresh.feed(chunk)
     fresh.check()

@@ -29,7 +29,7 @@ from raftstate.replica.driver import Driver
 from raftstate.replica.membership import Membership
 from raftstate.replica.pending_writes import PendingWrites
 from raftstate.replica.read_barriers import ReadBarriers, contact_ms
-from raftstate.replica.snapshots import SnapshotWork, let_go
+from raftstate.replica.snapshots import SnapshotWork, free_state
 from raftstate.replica.submissions import OnOutcome, Submission
 from raftstate.replica.types import Peers, RaftStatus
 from raftstate.state.machine import StateMachine
@@ -108,7 +108,7 @@ class Replica:
 
     # -- lifecycle -------------------------------------------------------------------------------------------------
 
-    async def found(self, members: Members, cluster_id: str) -> None:
+    async def bootstrap(self, members: Members, cluster_id: str) -> None:
         """Write the first entries of a new cluster to an empty disk, durably; call it before `start`."""
         prepare_log(self._journal, None, members, cluster_id)
         group = self._journal.take_pending()
@@ -386,7 +386,7 @@ class Replica:
         The whole backup is verified before anything changes; `admit` receives it and may raise. Raises
         SnapshotDamaged, NotLeader, TooBusy, UnknownOutcome.
         """
-        self._running_core().refuse_unless_leading()
+        self._running_core().require_leader()
 
         async def propose(step: bytes) -> Any:
             return await self._propose(lambda core, done: core.propose_restore(step, done), RESTORE_TIMEOUT_S)
@@ -407,5 +407,5 @@ class Replica:
     def _state_replaced(self, replaced: Any) -> None:
         if self.watches is not None:
             self.watches.notify_all()
-        self._spawn(let_go(replaced))
+        self._spawn(free_state(replaced))
         self._poke()

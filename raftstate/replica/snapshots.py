@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
 from raftstate.errors import JournalDamaged
-from raftstate.freed_memory import give_back_freed_memory
+from raftstate.freed_memory import release_freed_memory
 from raftstate.metrics import timing
 from raftstate.raft.core import RaftCore
 from raftstate.raft.install_snapshot import Install, members_dict
@@ -141,7 +141,7 @@ class SnapshotWork:
             return False
         term = core.term_at(core.applied)
         # A follower may need a new snapshot even without new entries, if the last one is damaged.
-        return (new > 0 or core.snapshot_wanted) and term is not None and not core.backup.under_way(term)
+        return (new > 0 or core.snapshot_wanted) and term is not None and not core.backup.in_progress(term)
 
     async def _make(self, core: RaftCore) -> None:
         with _SNAPSHOTS.labels("write").measure():
@@ -167,7 +167,7 @@ class SnapshotWork:
         self._on_made()
         if self._restored:
             self._restored = False
-            await asyncio.to_thread(give_back_freed_memory)
+            await asyncio.to_thread(release_freed_memory)
 
     async def _install(self, core: RaftCore, install: Install) -> None:
         try:
@@ -200,10 +200,10 @@ def _feed(fresh: Restoring, chunks: Iterable[bytes]) -> None:
             gc.enable()
 
 
-async def let_go(replaced: Any) -> None:
+async def free_state(replaced: Any) -> None:
     """Free a replaced state off the loop, because a large one takes time."""
     if isinstance(replaced, Store):
         held = [replaced]
         del replaced
         await asyncio.to_thread(lambda: retire(held.pop()))
-        await asyncio.to_thread(give_back_freed_memory)
+        await asyncio.to_thread(release_freed_memory)

@@ -7,7 +7,7 @@ from operator import attrgetter
 import msgspec
 from msgspec.structs import replace
 
-from raftstate.chain.destination import place_of
+from raftstate.chain.destination import stored_destination
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.chain.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY, TerminatingEntry
 from raftstate.model.catalog import KIND_TYPICAL
@@ -30,11 +30,11 @@ def gateways_to(store: Store, service: str) -> tuple[list[str], list[WatchKey]]:
     found = {gateway for _, gateway in entries.get(wanted, ())}
     if of_all := [gateway for _, gateway in entries.get(ALL, ()) if gateway.lower() != wanted]:
         watch += [("service", service), ("config", SERVICE_DEFAULTS.name, service)]
-        found.update(of_all if _is_outside(store, service) else ())
+        found.update(of_all if _is_external(store, service) else ())
     return sorted(gateway for gateway in found if gateway.lower() != wanted), watch  # a gateway never links itself
 
 
-def _is_outside(store: Store, service: str) -> bool:
+def _is_external(store: Store, service: str) -> bool:
     """Whether a service is known and has no mesh endpoint."""
     services = store.services
     if any(name in services.by_destination for name in services.destination_spellings.of(service)):
@@ -47,7 +47,7 @@ def _is_outside(store: Store, service: str) -> bool:
 
 def _has_destination(store: Store, service: str) -> bool:
     row = store.config_entries.rows.get((SERVICE_DEFAULTS.name, service))
-    return row is not None and place_of(row.entry) is not None
+    return row is not None and stored_destination(row.entry) is not None
 
 
 def services_of(store: Store, gateway: str) -> Answer:
@@ -61,16 +61,18 @@ def services_of(store: Store, gateway: str) -> Answer:
         watch += [("services",), ("service-places",), ("config-kind", SERVICE_DEFAULTS.name)]
         link = made_from(GatewayLink, others, service=ALL, from_wildcard=True)
         taken = {*named, gateway.lower()}
-        links += [replace(link, service=name) for name in _all_outside(store) if name.lower() not in taken]
+        links += [replace(link, service=name) for name in _all_external(store) if name.lower() not in taken]
     return store.answer(sorted(links, key=attrgetter("service")), *watch)
 
 
-def _all_outside(store: Store) -> set[str]:
-    """Return the services for which `_is_outside` holds."""
+def _all_external(store: Store) -> set[str]:
+    """Return the services for which `_is_external` holds."""
     services = store.services
     in_mesh = set(map(str.lower, services.by_destination))
     with_port = {row.service.lower() for rows in services.by_port.values() for row in rows.values()}
     entries = store.config_entries.by_kind.get(SERVICE_DEFAULTS.name, {}).values()
     found = {name for name in (*services.by_name, *[row.name for row in entries]) if name.lower() in with_port}
-    found.update([row.name for row in entries if row.entry.get("Destination") and place_of(row.entry) is not None])
+    found.update(
+        [row.name for row in entries if row.entry.get("Destination") and stored_destination(row.entry) is not None]
+    )
     return {name for name in found if name.lower() not in in_mesh} - {"consul"}

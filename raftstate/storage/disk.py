@@ -81,7 +81,7 @@ def write_durably(disk: Disk, path: str, data: bytes) -> None:
     disk.sync_dir(os.path.dirname(path))
 
 
-SYNC_BESIDE = True
+ASYNC_SYNC = True
 """Whether files may be synced with the kernel's asynchronous I/O. Tests that simulate the disk turn it off."""
 
 
@@ -122,7 +122,7 @@ class _RealFile:
         sync_data(self._fd)
 
     def descriptor(self, size: int) -> int:
-        return self._fd if SYNC_BESIDE and self._end + size <= self._allocated else -1
+        return self._fd if ASYNC_SYNC and self._end + size <= self._allocated else -1
 
     def close(self) -> None:
         if self._fd >= 0:

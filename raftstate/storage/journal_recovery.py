@@ -142,7 +142,7 @@ def _newest_run(disk: Disk, directory: str, numbers: list[int], found: Recovered
     newest = os.path.join(directory, segment_name(numbers[-1]))
     data = disk.read(newest)
     if decode_header(data) is None:
-        _refuse_unknown_version(newest, data)
+        _reject_unknown_version(newest, data)
         if any(find_certificates(data, 0, numbers[-1], None)):
             raise JournalDamaged(newest, 0, "the header fails its checksum")
         found.leftovers.append(segment_name(numbers[-1]))
@@ -154,7 +154,7 @@ def _newest_run(disk: Disk, directory: str, numbers: list[int], found: Recovered
     return numbers[max(0, start) :]
 
 
-def _refuse_unknown_version(path: str, data: bytes) -> None:
+def _reject_unknown_version(path: str, data: bytes) -> None:
     if (version := unknown_version(data)) is not None:
         raise JournalDamaged(path, 0, f"format version {version} is not one this Lictor can read")
 
@@ -163,7 +163,7 @@ def _replay(disk: Disk, directory: str, run: list[int], found: Recovered) -> Non
     def load(number: int) -> tuple[bytes, Header, int]:
         path = os.path.join(directory, segment_name(number))
         data = disk.read(path)
-        _refuse_unknown_version(path, data)
+        _reject_unknown_version(path, data)
         decoded = decode_header(data)
         if decoded is None or decoded[0].segment != number:
             raise JournalDamaged(path, 0, "the header fails its checksum")

@@ -111,7 +111,7 @@ class GroupSync:
             self._wait(group, fd)
             return True
         else:
-            self._beside(group, fd, done)
+            self._sync_async(group, fd, done)
         return False
 
     def _wait(self, group: Group, fd: int) -> None:
@@ -129,7 +129,7 @@ class GroupSync:
             self._usual_s = max(_USUAL_S_MIN, self._usual_s * (1 - _STEP))
         group.synced(failed)
 
-    def _beside(self, group: Group, fd: int, done: SyncDone) -> None:
+    def _sync_async(self, group: Group, fd: int, done: SyncDone) -> None:
         aio = self._aio
         assert aio is not None, "without it a thread syncs"
         self._ended.clear()

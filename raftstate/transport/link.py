@@ -204,7 +204,7 @@ class Receiver(asyncio.Protocol):
         while self._transport is not None and len(buffer) - start >= _LENGTH_BYTES:
             length = int.from_bytes(buffer[start : start + _LENGTH_BYTES], "big")
             if length > self._frame_bytes_max:
-                self._refuse(f"it announced a message of {length} bytes")
+                self._reject(f"it announced a message of {length} bytes")
                 return
             end = start + _LENGTH_BYTES + length
             if len(buffer) < end:
@@ -222,7 +222,7 @@ class Receiver(asyncio.Protocol):
         try:
             self._on_frame(self.peer, frame)
         except RaftError as error:
-            self._refuse(str(error))
+            self._reject(str(error))
             return False
         return True
 
@@ -240,7 +240,7 @@ class Receiver(asyncio.Protocol):
             transport, self._transport = self._transport, None
             transport.abort()
 
-    def _refuse(self, why: str) -> None:
+    def _reject(self, why: str) -> None:
         log.warning("raft: closed the link from server %s: %s", self.peer, why)
         self.abort()
 

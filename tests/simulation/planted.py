@@ -157,7 +157,7 @@ class ReadsWithoutRound(RaftCore):
     """A consistent read is answered without asking a quorum."""
 
     def read_index(self, done: Callable[[int | None], None]) -> None:
-        self.refuse_unless_leading()
+        self.require_leader()
         done(self.commit)
 
 
@@ -170,7 +170,7 @@ class KeepsMembershipAfterTruncation(RaftCore):
 class SnapshotsAmidRestore(RestoreInLog):
     """Writes the state down while a restore is on its way: its parts so far are in no log that is kept."""
 
-    def under_way(self, term: int) -> bool:
+    def in_progress(self, term: int) -> bool:
         return False
 
 

@@ -305,7 +305,7 @@ class SimServer:
 
     def _may_snapshot(self) -> bool:
         term = self.core.term_at(self.core.applied)
-        return term is not None and not self.core.backup.under_way(term)
+        return term is not None and not self.core.backup.in_progress(term)
 
     # -- snapshots -------------------------------------------------------------------------------------------------
 

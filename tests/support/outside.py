@@ -85,5 +85,5 @@ async def egress(mesh: Mesh) -> AsyncIterator[Egress]:
 def outside(name: str, port: int, *, host: str = "127.0.0.1", **fields: Any) -> ExternalService:
     """Return a service outside that ``web`` may call."""
     return ExternalService(
-        name, places=(ExternalEndpoint(host, port),), **{"intentions": (allow("web", name),), **fields}
+        name, endpoints=(ExternalEndpoint(host, port),), **{"intentions": (allow("web", name),), **fields}
     )

@@ -72,7 +72,7 @@ class StreamHealth:
             sidecar.mode = ack.traffic.mode
             self._set(sidecar.id, PASSING, _healthy_output(sidecar))
             self._publish(sidecar.id)
-        trouble = ack.trouble
+        trouble = ack.error
         if sidecar.feed.is_older and (text := sidecar.feed.unsupported_configuration):
             trouble = f"{text}, because this sidecar runs an older release; restart it"
         if trouble != sidecar.trouble:

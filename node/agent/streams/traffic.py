@@ -51,10 +51,10 @@ class TrafficReports:
         """Record the report in an acknowledgement."""
         if ack.calls:
             self.on_calls(ack.calls)
-        sidecar.copied, sidecar.outside = ack.copied, ack.outside
+        sidecar.copied, sidecar.outside = ack.mirrored, ack.outside
         if ack.traffic is None:
             return
-        sidecar.left_out = ack.traffic.left_out
+        sidecar.left_out = ack.traffic.ejected
         if self.ledger.take(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at):
             self.on_failure()
         if ack.traffic.whole:

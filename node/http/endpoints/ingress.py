@@ -36,7 +36,7 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     pairs = list(dict.fromkeys((way.gateway, way.service) for way in ways))
     found = await asyncio.gather(*(explained(ctx, (gateway, ""), (to, ""), None) for gateway, to in pairs))
     reasons = dict(zip(pairs, (reason for _, reason in found), strict=True))
-    lacking = {one.name: one for one in await certificate_statuses_of(ctx.whole, entries) if not one.shown}
+    lacking = {one.name: one for one in await certificate_statuses_of(ctx.whole, entries) if not one.is_served}
     by_listener = {(way.gateway, way.listener): way for way in ways}
     certificates = {key: _certificate(way, entries, lacking) for key, way in by_listener.items()}
     rows = [_row(way, certificates[way.gateway, way.listener] or reasons[way.gateway, way.service]) for way in ways]

@@ -32,7 +32,7 @@ from proxy.authz import JwtVerifier, Policy, Request, compile_policy
 from proxy.message.head import RequestView
 from proxy.message.headers import NO_HEADERS
 from raftstate.acl import READ
-from raftstate.chain.destination import place_of
+from raftstate.chain.destination import stored_destination
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS
 from raftstate.model.catalog import (
     GATEWAYS,
@@ -248,7 +248,7 @@ class _FactCollector:
     async def _has_destination(self, service: str) -> bool:
         """Whether the service's defaults declare an external destination."""
         found = (await self._ctx.backend.query("config.get", {"kind": "service-defaults", "name": service})).value
-        return place_of(found) is not None
+        return stored_destination(found) is not None
 
     async def _instances_of(self, service: str) -> list[InstanceHealth]:
         rows: list[InstanceHealth] = await self._rows("health.service", list[InstanceHealth], service=service)

@@ -57,9 +57,9 @@ class ExternalCluster:
             if spec.tls is not None:
                 self.tls = TlsOrigination(spec.name, spec.tls, spec.protocol, self._tasks, self._tls_loaded)
             self.status.reset(tls=spec.tls is not None)
-        if spec.places != before.places:
-            self.endpoints.update(spec.places, self.poller.now())
-            self.status.set_endpoints(spec.places)
+        if spec.endpoints != before.endpoints:
+            self.endpoints.update(spec.endpoints, self.poller.now())
+            self.status.set_endpoints(spec.endpoints)
 
     def _tls_loaded(self) -> None:
         self.status.set_config_error(self.tls.error if self.tls is not None else "")
@@ -188,7 +188,7 @@ class ExternalCluster:
         tls = self.tls
         if tls is not None:
             await tls.context()
-        if not self.spec.places:
+        if not self.spec.endpoints:
             raise OSError(NO_ENDPOINTS)
         probes = (probe_host(host, tls, self.poller) for host in list(self.endpoints.hosts.values()))
         if self.endpoints.hosts:

@@ -86,7 +86,7 @@ def authority(spec: ExternalService, host: str, port: int) -> bytes:
         host = host.rstrip(".").encode("idna").decode()
     elif spec.tls is not None and spec.tls.sni:
         host = spec.tls.sni
-    elif all(is_ip(place.host) for place in spec.places):
+    elif all(is_ip(place.host) for place in spec.endpoints):
         return b""  # no name is known, and the caller's may be the right one
     return host_port(host, port).removesuffix(":80" if spec.tls is None else ":443").encode()
 

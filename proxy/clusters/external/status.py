@@ -27,13 +27,13 @@ class ExternalStatus:
 
     def reset(self, *, tls: bool) -> None:
         """Forget what was learned under the previous TLS settings."""
-        self.state = ExternalState(self.state.service, self.state.places, tls)
+        self.state = ExternalState(self.state.service, self.state.endpoints, tls)
         self.config_error = self._connect_error = ""
         self._probe_at = 0.0
 
     def set_endpoints(self, places: Sequence[ExternalEndpoint]) -> None:
         """Record the configured endpoints."""
-        self.state = replace(self.state, places=tuple(host_port(place.host, place.port) for place in places))
+        self.state = replace(self.state, endpoints=tuple(host_port(place.host, place.port) for place in places))
 
     def set_certificate(self, names: tuple[str, ...], expires: float) -> None:
         """Record the server's certificate; ``expires`` is Unix time."""
@@ -56,7 +56,7 @@ class ExternalStatus:
 
     def _set_connect_error(self, error: str) -> None:
         self._connect_error = error
-        self.state = replace(self.state, trouble=self.config_error or error)
+        self.state = replace(self.state, error=self.config_error or error)
 
     def start_probe(self, now: float) -> bool:
         """Return whether a probe is due, and if so, schedule the next."""

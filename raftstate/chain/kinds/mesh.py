@@ -21,7 +21,7 @@ class Transparency(Part, frozen=True):
     fields_unserved = {"MeshDestinationsOnly": (_NO_TRANSPARENCY, ())}
 
 
-class OneWay(Part, frozen=True):
+class DirectionalTls(Part, frozen=True):
     """``TLS.Incoming`` and ``TLS.Outgoing``"""
 
     tls_min_version: str = ""
@@ -38,8 +38,8 @@ class OneWay(Part, frozen=True):
 class Tls(Wire, frozen=True):
     """``TLS``"""
 
-    incoming: OneWay | None = None
-    outgoing: OneWay | None = None
+    incoming: DirectionalTls | None = None
+    outgoing: DirectionalTls | None = None
 
 
 class Normalization(Part, frozen=True):

@@ -100,7 +100,9 @@ upstreams = st.builds(
     error=st.sampled_from(["", "wrong"]),
 )
 external = tables([1, 2]).map(
-    lambda ports: tuple(ExternalService(name, places=(ExternalEndpoint("h", ports[name]),)) for name in sorted(ports))
+    lambda ports: tuple(
+        ExternalService(name, endpoints=(ExternalEndpoint("h", ports[name]),)) for name in sorted(ports)
+    )
 )
 updates = st.builds(
     SidecarUpdate, st.just(1), upstreams=st.none() | st.tuples(upstreams), outside=st.none() | external

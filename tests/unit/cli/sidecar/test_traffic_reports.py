@@ -50,11 +50,11 @@ def test_what_older_agents_refuse_is_told_only_where_it_is_asked_for() -> None:
     reports = TrafficReports(Failing(), 5.0)
     reports.watch(Watch(10.0))
     (counts,) = (plain := reports.due(10.0) or SidecarTraffic(0.0)).callers
-    assert (counts.errors, counts.failed_by, plain.left_out) == (1, "", ())
+    assert (counts.errors, counts.failed_by, plain.ejected) == (1, "", ())
     assert not [name for name in (b"LastError", b"FailedBy", b"LeftOut") if name in to_json(plain)]
     reports.watch(Watch(10.0, details=True))
     told = reports.due(20.0) or SidecarTraffic(0.0)
-    assert (told.callers[0].failed_by, told.left_out) == ("api-1 answered 500", (EjectedInstance("db", "db-2"),))
+    assert (told.callers[0].failed_by, told.ejected) == ("api-1 answered 500", (EjectedInstance("db", "db-2"),))
 
 
 def test_a_report_is_due_at_once_when_calls_begin_to_fail() -> None:

@@ -19,7 +19,7 @@ def test_callers_choose_among_the_hosts_of_a_destination_if_they_speak_tls_thems
     def made(port: int, *addresses: str, protocol: str = "tcp", sni: str = "") -> tuple[bool, ExternalTls | None]:
         entry = {"Protocol": protocol, "Destination": {"Addresses": list(addresses), "Port": port}}
         found = service_of(GatewayLink("sites", sni=sni), (), entry, (), None)
-        assert found.places == tuple(ExternalEndpoint(address, port) for address in addresses)
+        assert found.endpoints == tuple(ExternalEndpoint(address, port) for address in addresses)
         return found.by_name, found.tls
 
     assert made(443, "a.example", "b.example") == made(443, "*.example") == (True, None)

@@ -209,7 +209,7 @@ class Stage:
         member = await _sidecar(self.mesh, "next", server)
         await member.allow(self.subject.service)
         endpoints: tuple[Endpoint, ...] = (member.endpoint,)
-        spec = SidecarUpstream("copies for next", "next", "127.0.0.1", 0, self.protocol, endpoints, copies=True)
+        spec = SidecarUpstream("copies for next", "next", "127.0.0.1", 0, self.protocol, endpoints, mirror_only=True)
         await self.subject.push(upstreams=(*(self._upstreams if self.role == INGRESS else ()), spec))
         return server
 

@@ -48,7 +48,7 @@ async def test_nothing_that_a_caller_sent_is_lost_when_another_address_answers(t
         egress(mesh) as way,
     ):
         places = (ExternalEndpoint("127.0.0.1", wrong), ExternalEndpoint("127.0.0.1", port))
-        await way.lead(msgspec.structs.replace(outside("db", port, tls=tls), places=places))
+        await way.lead(msgspec.structs.replace(outside("db", port, tls=tls), endpoints=places))
         assert await way.caller.ask() == b"hi\n"
 
 
@@ -102,7 +102,7 @@ async def test_callers_that_speak_tls_get_the_host_that_they_ask_for(
         egress(mesh) as way,
     ):
         places = ExternalEndpoint("localhost", port), ExternalEndpoint("*.localhost", other)
-        await way.lead(msgspec.structs.replace(outside("sites", 1), places=places, by_name=True))
+        await way.lead(msgspec.structs.replace(outside("sites", 1), endpoints=places, by_name=True))
         for name in ("localhost", "db.localhost", "localhost", "db.localhost"):
             at = way.caller.ports.upstreams["backend"]
             reader, writer = await asyncio.open_connection("127.0.0.1", at, ssl=tls, server_hostname=name)
@@ -187,10 +187,10 @@ async def test_a_gateway_reports_the_certificates_outside(tmp_path: Path) -> Non
         await way.lead(outside("db", port, tls=tls))
         await until(lambda: sidecar.report().external[0].names != ())  # nobody has called yet
         (state,) = sidecar.report().external
-        assert (state.places, state.tls, state.trouble) == ((f"127.0.0.1:{port}",), True, "")
+        assert (state.endpoints, state.tls, state.error) == ((f"127.0.0.1:{port}",), True, "")
         assert state.names == ("127.0.0.1", "db.example")
         await way.lead(outside("db", port, tls=msgspec.structs.replace(tls, sni="x.example")))
-        await until(lambda: "is not for x.example" in sidecar.report().external[0].trouble)
+        await until(lambda: "is not for x.example" in sidecar.report().external[0].error)
 
 
 async def test_requests_have_the_name_of_the_outside_and_no_identity_of_the_mesh() -> None:
@@ -222,7 +222,7 @@ async def test_a_request_is_told_why_a_service_outside_is_not_reached() -> None:
         await way.caller.route("backend", way.endpoint("site"), protocol="http")
         for _ in range(2):  # the second finds a connection in the mesh
             reader, writer = await way.caller.dial()
-            await way.lead(msgspec.structs.replace(site, places=(ExternalEndpoint("127.0.0.1", 1),)), route=False)
+            await way.lead(msgspec.structs.replace(site, endpoints=(ExternalEndpoint("127.0.0.1", 1),)), route=False)
             writer.write(b"GET / HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n")
             assert b"127.0.0.1:1: Connection refused" in await reader.read()
             writer.close()
@@ -285,7 +285,7 @@ async def test_a_changed_ca_file_is_read_again(tmp_path: Path) -> None:
         await way.lead(outside("db", port, tls=tls))
         assert await way.caller.ask() == b""
         (tmp_path / "ca.pem").write_text(certificate.certificate)
-        await until(lambda: not way.gateway.sidecar.report().external[0].trouble)
+        await until(lambda: not way.gateway.sidecar.report().external[0].error)
         assert await way.caller.ask() == b"hi\n"
 
 

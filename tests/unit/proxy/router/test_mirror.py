@@ -44,7 +44,7 @@ async def test_a_copy_goes_to_the_other_service_and_its_answer_is_compared() -> 
         await following.allow("api")
         await web.route("backend", api.endpoint, protocol="http")
         copies = SidecarUpstream(
-            "copies for next", "next", "127.0.0.1", 0, "http", (following.endpoint,), copies=True
+            "copies for next", "next", "127.0.0.1", 0, "http", (following.endpoint,), mirror_only=True
         )
         tests = RequestTests("request-tests 'api'", time.time() + 60, mirrors=(Mirror("next", 100),))
         await api.push(upstreams=(copies,), tests=(tests,))
@@ -67,7 +67,7 @@ async def test_a_copy_goes_to_the_other_service_and_its_answer_is_compared() -> 
         assert (counts.same, counts.differed, counts.lost) == (0, "404 in place of 200", 0)
         assert counts.copy_s > counts.request_s > 0
         await ask(b"x" * (request_copies.BODY_BYTES_MAX + 1))
-        assert api.sidecar.report().mirrored[0].left_out == 1
+        assert api.sidecar.report().mirrored[0].skipped == 1
         new.answer = simple()
         await ask(b"")
         await until(lambda: api.sidecar.report().mirrored[0].same == 1)

@@ -94,12 +94,12 @@ def test_a_failed_renewal_tells_until_when_the_old_one_is_shown() -> None:
     (found,) = certificate_statuses(
         {("acme-certificate", "shop"): ENTRY, ("api-gateway", "edge"): NAMED}, [failed], NOW
     )
-    assert found.shown
+    assert found.is_served
     assert found.text.endswith("; the current certificate expires on 2026-03-01 00:00 UTC")
     (found,) = certificate_statuses(
         {("acme-certificate", "shop"): ENTRY, ("api-gateway", "edge"): NAMED}, [failed], NOW * 2
     )
-    assert not found.shown
+    assert not found.is_served
 
 
 def test_no_query_shows_a_key() -> None:

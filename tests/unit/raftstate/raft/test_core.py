@@ -280,7 +280,7 @@ def test_membership_changes_one_at_a_time() -> None:
 
 
 def test_the_last_voter_cannot_be_removed() -> None:
-    assert "needs a voter" in str(Members.of([Member("a")]).refuse_step(Members()))
+    assert "needs a voter" in str(Members.of([Member("a")]).step_error(Members()))
 
 
 def test_a_membership_that_is_taken_back_counts_no_more() -> None:

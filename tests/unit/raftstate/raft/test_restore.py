@@ -291,9 +291,9 @@ def test_what_was_made_void_ends_in_nothing() -> None:
     inside.apply(1, 1, BEGIN)
     for number, chunk in enumerate(chunks):
         inside.apply(2 + number, 1, PART + b"\x01" + chunk)
-    assert inside.under_way(1)
+    assert inside.in_progress(1)
     inside.apply(50, 1, VOID)
-    assert not inside.under_way(1)
+    assert not inside.in_progress(1)
     assert inside.apply(51, 1, END) is False
     assert not replaced
     assert not target.store.kv.rows

@@ -98,7 +98,7 @@ class Servers:
     def __init__(self) -> None:
         self.now = 100.0
         self.told: list[str] = []
-        self.under_way: deque[tuple[str, str, m.Message]] = deque()
+        self.in_progress: deque[tuple[str, str, m.Message]] = deque()
         self.cut: set[str] = set()
         self.led: set[tuple[str, int]] = set()
         self.logs = {name: MemoryLog() for name in "abc"}
@@ -147,8 +147,8 @@ class Servers:
         """Deliver messages until nobody has anything to say; heartbeats tell what is committed."""
         for _round in range(4):
             self._flush()
-            while self.under_way:
-                sender, to, message = self.under_way.popleft()
+            while self.in_progress:
+                sender, to, message = self.in_progress.popleft()
                 lost = bool({sender, to} & self.cut)
                 if said := _said(to, message):
                     self.told.append(f"{sender} {said}{' (lost)' if lost else ''}")
@@ -174,7 +174,7 @@ class Servers:
                 self.told.append(f"{name} leads in term {core.term}")
             while core.apply_some():
                 pass
-            self.under_way.extend((name, to, message) for to, message in box.free + box.held)
+            self.in_progress.extend((name, to, message) for to, message in box.free + box.held)
 
 
 def _said(to: str, message: m.Message) -> str:

@@ -345,7 +345,7 @@ async def test_a_failed_sync_stops_the_server(
             asyncio.get_running_loop().call_soon(done, OSError(28, "No space left on device"))
 
         with monkeypatch.context() as patch:
-            patch.setattr("raftstate.storage.disk.SYNC_BESIDE", not by_thread)
+            patch.setattr("raftstate.storage.disk.ASYNC_SYNC", not by_thread)
             patch.setattr("os.fdatasync", full)
             patch.setattr(DiskAio, "sync", full_later)
             with pytest.raises(RaftError):

@@ -183,7 +183,7 @@ async def test_server_with_another_name_is_refused_with_one_log_line(
     a.transport.set_peers({"b": c.address})
     await refused_thrice(a)
     assert complaints(caplog) == [
-        f"raft: no link to server b at {c.address}: its certificate is that of server 'c'; will keep trying"
+        f"raft: no link to server b at {c.address}: its certificate belongs to server 'c'; will keep trying"
     ]
 
 

@@ -137,4 +137,6 @@ def test_a_wildcard_matches_whole_labels_and_yields_to_an_exact_host(sni: str, p
 def test_the_host_header_has_the_port_unless_it_is_the_default(
     host: str, port: int, tls: ExternalTls | None, expected: bytes
 ) -> None:
-    assert authority(ExternalService("api", places=(ExternalEndpoint(host, port),), tls=tls), host, port) == expected
+    assert (
+        authority(ExternalService("api", endpoints=(ExternalEndpoint(host, port),), tls=tls), host, port) == expected
+    )

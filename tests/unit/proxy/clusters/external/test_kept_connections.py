@@ -142,7 +142,7 @@ async def test_requests_to_an_external_service_are_mirrored(stage: Stage) -> Non
     gateway = stage.gateway.gateway
     target = await gateway.mesh.member("next", "next-1", port=stage.two.port)
     await target.allow("egress")
-    upstream = SidecarUpstream("copies for next", "next", "", 0, stage.protocol, (target.endpoint,), copies=True)
+    upstream = SidecarUpstream("copies for next", "next", "", 0, stage.protocol, (target.endpoint,), mirror_only=True)
     await gateway.push(upstreams=(upstream,))
     tests = (RequestTests("request-tests 'api'", time.time() + 60, mirrors=(Mirror("next", 100),)),)
     await stage.endpoints(ExternalEndpoint("one.example", stage.one.port), tests=tests)
