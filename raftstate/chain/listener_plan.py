@@ -91,7 +91,7 @@ class ServicePlans:
                     self.plans.pop(service, None)
 
     def compile(self, service: str) -> Plan:
-        """Return a service's plan, and keep it; one with ``error`` if there can be none."""
+        """Return a service's plan, and cache it; it has ``error`` set if compilation fails."""
 
         def lookup(kind: str, name: str) -> Entry | None:
             self._readers.setdefault((kind, name), set()).add(service)
@@ -121,7 +121,7 @@ class ListenerCompiler:
         """The number of cached services at which those that no route names are dropped."""
 
     def plan(self, service: str, source: Source, datacenter: str) -> Plan:
-        """Return the plan of the listener that ``service`` stands for; one with ``error`` if there can be none."""
+        """Return the plan of the listener with this synthetic name; it has ``error`` set if compilation fails."""
         gateway, _, name = service[1:].partition("/")
         try:
             if (entry := source.lookup(API_GATEWAY.name, gateway)) is not None:

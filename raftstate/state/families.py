@@ -42,7 +42,7 @@ from raftstate.state.store import Store
 from raftstate.state.table import Table
 
 Apply = Callable[[Step, Any], Any]
-"""Applies a command. Returns its value, in builtins; raises Refused."""
+"""Applies a command. Returns its value as built-in types; raises Refused."""
 Query = Callable[..., Answer]
 """Runs a query, given the store and the query's parameters."""
 

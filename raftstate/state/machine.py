@@ -106,7 +106,7 @@ class StateMachine:
             refusal = refused.refusal
         except (MemoryError, RecursionError):
             raise  # specific to this replica, which must stop rather than diverge
-        except Exception as error:  # noqa: BLE001 a bug met by one command must not stop every server for good
+        except Exception as error:  # noqa: BLE001 a bug in one command must not stop every server permanently
             refusal = Refusal(INTERNAL, f"the state machine failed at {command.tag()}: {error!r}; report this")
         undo(step.store.journal)
         step.forget()
