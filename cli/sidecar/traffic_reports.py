@@ -85,7 +85,7 @@ class TrafficReports:
         if self._watch is None or now < self._due_at:
             return None
         report = self._sidecar.report()
-        known = report.traffic if self.details else map(_plain, report.traffic)
+        known = [_accepted(counts, self._watch) for counts in report.traffic]
         changed = [counts for counts in known if self._taken.get(_key(counts)) != counts]
         return SidecarTraffic(
             self._since,
@@ -132,9 +132,13 @@ def _failed(known: Iterable[CallerCounts]) -> int:
     return sum(one.errors + one.refusals + one.audited for one in known)
 
 
-def _plain(counts: CallerCounts) -> CallerCounts:
-    """Return the counts without the fields that agents of older releases reject."""
-    return msgspec.structs.replace(counts, last_error=_NOTHING.last_error, failed_by=_NOTHING.failed_by)
+def _accepted(counts: CallerCounts, watch: Watch) -> CallerCounts:
+    """Return the counts without the fields that the agent would reject because it is of an older release."""
+    if not watch.reason_codes:
+        counts = msgspec.structs.replace(counts, failure_reason=_NOTHING.failure_reason)
+    if not watch.details:
+        counts = msgspec.structs.replace(counts, last_error=_NOTHING.last_error, failed_by=_NOTHING.failed_by)
+    return counts
 
 
 _NOTHING = CallerCounts("")

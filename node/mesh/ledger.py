@@ -127,6 +127,7 @@ class _Pair(msgspec.Struct):
     minutes: _Minutes = msgspec.field(default_factory=_Minutes)
     last_error: float = 0.0
     failed_by: str = ""
+    failure_reason: str = ""
 
     @property
     def last(self) -> float:
@@ -185,6 +186,7 @@ class Ledger:
         pair.minutes.add(calls, errors, self._now)
         if counts.last_error > pair.last_error:
             pair.last_error, pair.failed_by = counts.last_error, counts.failed_by
+            pair.failure_reason = counts.failure_reason
         pair.refusals += max(0, counts.refusals - before.refusals)
         pair.last_call = max(pair.last_call, counts.last_call)
         if counts.last_refusal > pair.last_refusal:

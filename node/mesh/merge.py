@@ -117,6 +117,7 @@ def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
         "RecentErrors": sum(row.recent_errors for row in rows),
         "LastError": time_text(failed.last_error),
         "FailedBy": failed.failed_by,
+        "FailureReason": failed.failure_reason,
     }
     return whole | {"ErrorsPerSecond": errors_per_s(whole), "RefusalsPerSecond": refusals_per_s(whole)}
 

@@ -14,7 +14,7 @@ import msgspec
 
 from node.mesh import credentials
 from node.mesh.older import Entries, unapplied_settings
-from node.mesh.pairs import errors_per_s, failing_per_s, refusals_per_s
+from node.mesh.pairs import errors_per_s, failing_per_s, failure_reason, refusals_per_s
 from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id, token_error, token_reason
 from node.mesh.why import CLOCK_REMEDY, limit_remedy, tests_remedy
 from raftstate.chain.certificate_status import REMEDY, CertificateStatus
@@ -30,6 +30,7 @@ from raftstate.model.catalog import (
 )
 from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
+from raftstate.model.traffic import CONNECT_FAILED, INJECTED_FAULT, NO_RESPONSE, SERVER_ERROR
 from raftstate.model.wire import Wire
 
 STOPPED, REFUSED, WEAKENED, NOTED = range(4)
@@ -335,18 +336,19 @@ class _Attribution:
         share = errors / calls if calls else 1.0
         text = f"{_percent(share)} of the calls to {service} are failing"
         last = max(into, key=lambda pair: str(pair["LastError"]))
-        if "took no connection" in last["FailedBy"] and service in self._external:
+        reason = failure_reason(last)
+        if reason == CONNECT_FAILED and service in self._external:
             remedy = f"lictor why {last['Source']} {service}"
-        elif "on purpose" in last["FailedBy"]:
+        elif reason == INJECTED_FAULT:
             remedy = tests_remedy(service)
-        elif "took no connection" in last["FailedBy"]:
+        elif reason == CONNECT_FAILED:
             remedy = (
                 "start the application, and check that it listens on the registered port: lictor catalog instances "
                 f"{service}"
             )
-        elif " answered 5" in last["FailedBy"]:
+        elif reason == SERVER_ERROR:
             remedy = f"check the application's log, and watch the failing requests: lictor tap {service} -status 5xx"
-        elif "gave no whole answer" in last["FailedBy"] or "did not answer" in last["FailedBy"]:
+        elif reason == NO_RESPONSE:
             remedy = (
                 f"the application may be hung: check its log or restart it; to watch its calls: lictor tap {service}"
             )

@@ -72,6 +72,8 @@ class PairTraffic(_Row, frozen=True):
     last_error: float = 0.0
     failed_by: str = ""
     """A description of the most recent failure."""
+    failure_reason: str = ""
+    """Its reason code; empty if the proxy is of a release before 0.4.0."""
 
 
 class SidecarState(_Row, frozen=True):

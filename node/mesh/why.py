@@ -13,6 +13,7 @@ import msgspec
 from node.mesh.parties import Party, Reason, blockers, health_problem
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.similar import most_similar
+from raftstate.model.traffic import INJECTED_FAULT
 from raftstate.model.wire import Wire
 
 NOTHING = "nothing"
@@ -82,6 +83,8 @@ class RecentCalls(Wire, frozen=True):
     """A description of the rate limit that is currently rejecting requests."""
     token: str = ""
     """Why the last request was rejected, if its JWT was the reason."""
+    failure_reason: str = ""
+    """The reason code for ``how``."""
 
 
 class Facts(Wire, frozen=True):
@@ -234,7 +237,7 @@ def _errors(facts: Facts) -> Iterator[Reason]:
                 "errors",
                 f"{share} of the calls from {facts.source} to {met.service} "
                 f"{'failed in the last few minutes' if met.past else 'are failing'}; last error: {met.how}",
-                tests_remedy(met.service) if "on purpose" in met.how else remedy,
+                tests_remedy(met.service) if met.failure_reason == INJECTED_FAULT else remedy,
             )
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import msgspec
 
@@ -17,15 +18,36 @@ from proxy.authz import Decision, Request, refusal_of
 from proxy.http.counters import HttpCounters
 from proxy.message.local_reply import FAULT, RATE_LIMITED
 from proxy.telemetry.metrics import PairStats
-from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal, joined_requests
+from raftstate.model.traffic import (
+    CALLERS_MAX,
+    CONNECT_FAILED,
+    GRPC_ERROR,
+    INJECTED_FAULT,
+    INVALID_RESPONSE,
+    NO_RESPONSE,
+    SERVER_ERROR,
+    CallerCounts,
+    Refusal,
+    joined_requests,
+)
 
 FAILED_GRPC = frozenset({"2", "4", "13", "14", "15"})
 """gRPC statuses that indicate a server error: unknown, deadline exceeded, internal, unavailable, data loss."""
 REQUEST_TEXT_MAX = 200
 REFUSED = frozenset(("denied", RATE_LIMITED))
 """The origins of responses to rejected requests."""
-NO_ANSWER = "gave no whole answer"
 NONE: Mapping[str, int] = {}
+
+
+class _Failure(NamedTuple):
+    """One kind of failure."""
+
+    reason: str
+    text: str
+    """Agents before 0.4.0 choose their advice by these phrases, so they must stay as they are."""
+
+
+_INCOMPLETE = _Failure(NO_RESPONSE, "gave no whole answer")
 
 
 @dataclass(slots=True)
@@ -59,7 +81,7 @@ class Callers:
         """Unix time since which all requests are recorded in ``seen``; None if they are not recorded."""
         self._errors: dict[str, _CallerErrors] = {}
         self._reported: dict[str, CallerCounts] = {}
-        self._failed: dict[str, Counter[str]] = {}
+        self._failed: dict[str, Counter[_Failure]] = {}
         """By calling service: the failure counts at the last report, by kind of failure."""
         self._reported_at = 0.0
 
@@ -128,9 +150,9 @@ class Callers:
             seen, waiting = http.get(source), unanswered.get(source, 0)
             counts = self._count(destination, protocol, source, connections.get(source), seen, waiting, now)
             if counts.calls or counts.refusals:
-                failed = _failed(seen) if seen is not None else Counter[str]()
-                failed[NO_ANSWER] += waiting  # when they end, they move to the regular counters
-                failed[f"took no connection: {errors.failure}".removesuffix(": ")] = errors.failures
+                failed = _failed(seen) if seen is not None else Counter[_Failure]()
+                failed[_INCOMPLETE] += waiting  # when they end, they move to the regular counters
+                failed[_connect_failed(errors.failure)] = errors.failures
                 self._reported[source] = self._with_failures(counts, failed, instance or destination, now)
         self._reported_at = now
         return tuple(self._reported.values())
@@ -175,39 +197,45 @@ class Callers:
     def _before(self, source: str) -> CallerCounts:
         return self._reported.get(source) or CallerCounts(source)
 
-    def _with_failures(self, counts: CallerCounts, failed: Counter[str], instance: str, now: float) -> CallerCounts:
+    def _with_failures(
+        self, counts: CallerCounts, failed: Counter[_Failure], instance: str, now: float
+    ) -> CallerCounts:
         """Add the failed calls to ``counts``, with the most common failure since the last report."""
         before, known = self._before(counts.source), self._failed.get(counts.source, Counter())
         self._failed[counts.source] = failed
-        new = (failed - known).most_common(1)
-        return msgspec.structs.replace(
-            counts,
-            errors=failed.total(),
-            last_error=now if new else before.last_error,
-            failed_by=f"{instance} {new[0][0]}" if new else before.failed_by,
-        )
+        counts = msgspec.structs.replace(counts, errors=failed.total())
+        if new := (failed - known).most_common(1):
+            failure = new[0][0]
+            at, text, reason = now, f"{instance} {failure.text}", failure.reason
+        else:
+            at, text, reason = before.last_error, before.failed_by, before.failure_reason
+        return msgspec.structs.replace(counts, last_error=at, failed_by=text, failure_reason=reason)
 
 
-def _how(code: int, origin: str) -> str:
+def _connect_failed(error: str = "") -> _Failure:
+    return _Failure(CONNECT_FAILED, f"took no connection: {error}".removesuffix(": "))
+
+
+def _classify(code: int, origin: str) -> _Failure:
     """Classify a failed request by the status and origin of its response."""
     if origin == "app-down":
-        return "took no connection" if code == 503 else "gave no usable answer"
+        return _connect_failed() if code == 503 else _Failure(INVALID_RESPONSE, "gave no usable answer")
     if origin == "timeout":
-        return "did not answer in time"
+        return _Failure(NO_RESPONSE, "did not answer in time")
     if origin == FAULT:
-        return f"answered {code} on purpose, by request-tests"
-    return f"answered {code}" if code else NO_ANSWER
+        return _Failure(INJECTED_FAULT, f"answered {code} on purpose, by request-tests")
+    return _Failure(SERVER_ERROR, f"answered {code}") if code else _INCOMPLETE
 
 
-def _failed(http: HttpCounters) -> Counter[str]:
+def _failed(http: HttpCounters) -> Counter[_Failure]:
     """Count the failed requests by kind of failure. Rejected requests are not failures."""
-    found: Counter[str] = Counter()
+    found: Counter[_Failure] = Counter()
     for (_, code, origin), count in http.requests.items():
         if origin not in REFUSED and (code >= 500 or code == 0):
-            found[_how(code, origin)] += count
+            found[_classify(code, origin)] += count
     for (_, status, origin), count in http.grpc_calls.items():
         if origin == "app" and status in FAILED_GRPC:
-            found[f"answered with the gRPC status {status}"] += count
+            found[_Failure(GRPC_ERROR, f"answered with the gRPC status {status}")] += count
     return found
 
 
@@ -245,6 +273,7 @@ def _sum(one: CallerCounts, other: CallerCounts) -> CallerCounts:
         requests=joined_requests((one.requests, other.requests)),
         last_error=failed.last_error,
         failed_by=failed.failed_by,
+        failure_reason=failed.failure_reason,
     )
 
 

@@ -77,6 +77,7 @@ class _Limit:
         self.conditions = Conditions(limit.match)
         self.by_values = limit.match.by_values
         self.text = f"{_words(limit, entry.shared)}, by {entry.named}"
+        """The message of a rejection. It must end with the entry, which `lictor why` reads from it."""
         self.buckets: dict[str, _Bucket] = {}
         self.shares: dict[str, float] = {}
         """By bucket key: this proxy's share of the limit, if less than all of it."""

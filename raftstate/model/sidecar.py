@@ -332,6 +332,8 @@ class Watch(Wire, frozen=True, omit_defaults=True):
     """Whether the agent accepts fields that older releases lack: how calls failed, which instances are ejected, and
     which line was applied.
     """
+    reason_codes: bool = False
+    """Whether the agent accepts ``CallerCounts.failure_reason``, which agents before 0.4.0 reject."""
 
 
 class TrustedGateway(Wire, frozen=True, omit_defaults=True):

@@ -19,6 +19,14 @@ REQUESTS_MAX = 128
 CALLERS_MAX = 1000
 """The maximum number of calling services that one sidecar reports."""
 
+# The values of `CallerCounts.failure_reason`.
+CONNECT_FAILED = "connect-failed"
+NO_RESPONSE = "no-response"
+INVALID_RESPONSE = "invalid-response"
+SERVER_ERROR = "server-error"
+GRPC_ERROR = "grpc-error"
+INJECTED_FAULT = "injected-fault"
+
 
 class Refusal(Wire, frozen=True):
     """Why a service's calls were last rejected."""
@@ -94,6 +102,8 @@ class CallerCounts(Wire, frozen=True, omit_defaults=True):
     """
     failed_by: str = ""
     """The most common cause among the failures at that time, such as a 500 from ``api-1``."""
+    failure_reason: str = ""
+    """The reason code for ``failed_by``. Sent only if the agent sets ``Watch.reason_codes``."""
 
 
 class EjectedInstance(Wire, frozen=True):

@@ -28,6 +28,7 @@ def pair(source: str, destination: str, calls: float, p99_ms: float = 0.0, error
         "Audited": 0, "LastAudited": "", "AuditedBy": NOBODY,
         "RecentCalls": round(calls * 150), "RecentErrors": round(errors * 150),
         "LastError": time_text(0.3) if errors else "", "FailedBy": f"{destination}-1 answered 500" if errors else "",
+        "FailureReason": "server-error" if errors else "",
     }  # fmt: skip
 
 

@@ -36,7 +36,7 @@ class TrafficReports:
     def subscribe(self, sidecar: ConnectedSidecar) -> None:
         """Ask a sidecar for reports."""
         taps = tuple(tap for tap in self._watch.taps if tap.service == sidecar.service)
-        sidecar.feed.watch = msgspec.structs.replace(self._watch, taps=taps, details=True)
+        sidecar.feed.watch = msgspec.structs.replace(self._watch, taps=taps, details=True, reason_codes=True)
 
     def watch(self, watch: Watch) -> None:
         """Change what all sidecars report, and how often."""

@@ -22,7 +22,7 @@ from node.http.respond import json_response
 from node.http.responses.mesh import InstanceProbe, Why
 from node.mesh.merge import time_text
 from node.mesh.older import older_sidecars
-from node.mesh.pairs import errors_per_s, refusals_per_s
+from node.mesh.pairs import errors_per_s, failure_reason, refusals_per_s
 from node.mesh.parties import Party, Reason, gateways_among, party_of, proxied_id
 from node.mesh.problems import RECENT_S
 from node.mesh.reports import TRY, TrialReply, TrialRequest
@@ -389,4 +389,6 @@ def _recent_calls(pair: Mapping[str, Any]) -> RecentCalls:
     of_token = refusal["Reason"] == "token" and (refusals_per_s(pair) or lately)
     token = refusal["Text"] if of_token else ""
     past = not pair["CallsPerSecond"]
-    return RecentCalls(pair["Destination"], float(calls), float(errors), past, pair["FailedBy"], limited, token)
+    return RecentCalls(
+        pair["Destination"], float(calls), float(errors), past, pair["FailedBy"], limited, token, failure_reason(pair)
+    )

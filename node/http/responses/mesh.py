@@ -37,6 +37,7 @@ class PairTraffic(TypedDict):
     RecentErrors: int
     LastError: str
     FailedBy: str
+    FailureReason: str
 
 
 class LeftOut(TypedDict):

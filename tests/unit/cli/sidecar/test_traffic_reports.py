@@ -45,7 +45,8 @@ def test_nothing_is_reported_to_an_agent_that_has_not_asked() -> None:
 def test_what_older_agents_refuse_is_told_only_where_it_is_asked_for() -> None:
     class Failing(Counted):
         def traffic(self) -> list[CallerCounts]:
-            return [CallerCounts("web", calls=1, errors=1, last_error=7.0, failed_by="api-1 answered 500")]
+            text, code = "api-1 answered 500", "server-error"
+            return [CallerCounts("web", calls=1, errors=1, last_error=7.0, failed_by=text, failure_reason=code)]
 
     reports = TrafficReports(Failing(), 5.0)
     reports.watch(Watch(10.0))
@@ -55,6 +56,9 @@ def test_what_older_agents_refuse_is_told_only_where_it_is_asked_for() -> None:
     reports.watch(Watch(10.0, details=True))
     told = reports.due(20.0) or SidecarTraffic(0.0)
     assert (told.callers[0].failed_by, told.ejected) == ("api-1 answered 500", (EjectedInstance("db", "db-2"),))
+    assert b"FailureReason" not in to_json(plain) + to_json(told)
+    reports.watch(Watch(10.0, details=True, reason_codes=True))
+    assert (reports.due(30.0) or plain).callers[0].failure_reason == "server-error"
 
 
 def test_a_report_is_due_at_once_when_calls_begin_to_fail() -> None:

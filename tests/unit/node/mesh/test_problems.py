@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 import msgspec
+import pytest
 
 from node.mesh.problems import NOTED, REFUSED, STOPPED, WEAKENED, Mesh, Problem, find_problems
 from raftstate.model.catalog import (
@@ -106,6 +107,22 @@ def test_errors_of_its_own_are_not_blamed_on_a_trickle_of_refusals() -> None:
     assert (denied.cause, denied.source, denied.service, denied.level) == ("denied", "api", "stats", REFUSED)
 
 
+@pytest.mark.parametrize(
+    ("reason", "advice"),
+    [
+        ("connect-failed", "start the application"),
+        ("no-response", "may be hung"),
+        ("server-error", "-status 5xx"),
+        ("injected-fault", "stop the test"),
+        ("invalid-response", "watch its calls"),
+    ],
+)
+def test_the_remedy_follows_the_reason_code_and_not_the_text(reason: str, advice: str) -> None:
+    failure = {"FailedBy": "api-1 failed on purpose", "FailureReason": reason}
+    (one,) = found([meshes.pair("web", "api", 10.0, 5.0, errors=5.0) | failure])
+    assert advice in one.remedy
+
+
 def test_the_remedy_of_errors_shows_calls_that_there_are() -> None:
     for how, remedy in (
         ("answered 503", "check the application's log, and watch the failing requests: lictor tap api -status 5xx"),
@@ -123,7 +140,7 @@ def test_the_remedy_of_errors_shows_calls_that_there_are() -> None:
             "start the application, and check that it listens on the registered port: lictor catalog instances api",
         ),
     ):
-        pair = meshes.pair("web", "api", 10.0, 5.0, errors=5.0) | {"FailedBy": f"api-1 {how}"}
+        pair = meshes.pair("web", "api", 10.0, 5.0, errors=5.0) | {"FailedBy": f"api-1 {how}", "FailureReason": ""}
         (one,) = found([pair])
         assert one.remedy == remedy
     outside = {"Service": "api", "Trouble": "", "CertificateExpires": ""}
