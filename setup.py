@@ -127,7 +127,7 @@ COMPILED = [
     "proxy/mux/frames.py",
     "proxy/channels/peer_channel.py",
     "proxy/mux/session.py",
-    "proxy/mux/trials.py",
+    "proxy/mux/probes.py",
     "proxy/net/channel.py",
     "proxy/net/poller.py",
     "proxy/net/protocol.py",

@@ -20,8 +20,8 @@ from proxy.config.configuration import LAST_CALLS_S, Configuration
 from proxy.logs.limited_log import LimitedLog
 from proxy.mux import frames
 from proxy.mux.core import MuxStream
+from proxy.mux.probes import ANSWER_S, probed_service
 from proxy.mux.session import MuxSession
-from proxy.mux.trials import ANSWER_S, tried_service
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.identity import Identity
 
@@ -77,7 +77,7 @@ class InboundCalls:
         """Admit or reject a stream that a peer opened."""
         self.was_called = True
         identity, service = session.identity, self.service
-        tried = tried_service(stream.service)
+        tried = probed_service(stream.service)
         if (
             self.external_services
             and (found := self.external_services.get((tried or stream.service).lower())) is not None

@@ -52,7 +52,7 @@ class StreamedRequest(ExchangeOwner):
     # Channel: called by the upstream connection
 
     def write(self, data: Data) -> None:
-        """Take the bytes of the request, as they were written for a server of HTTP/1.1."""
+        """Parse the request's bytes, which were serialized for an HTTP/1.1 server."""
         parser = self._parser
         if parser is None:
             return
@@ -67,7 +67,7 @@ class StreamedRequest(ExchangeOwner):
         """Do nothing: the stream ends with its request."""
 
     def abort(self, error: Exception | None = None) -> None:
-        """Give the request up."""
+        """Cancel the request."""
         self._end(ErrorCodes.CANCEL)
 
     def pause_reading(self) -> None:
@@ -117,7 +117,7 @@ class StreamedRequest(ExchangeOwner):
             add_data(self._exchange.to_server, b"", 0, end=True)
 
     def _pump(self) -> None:
-        """Send on what the instance takes of the request."""
+        """Forward as much of the request as flow control allows."""
         exchange, server = self._exchange, self._server
         if exchange.server is not None and exchange.to_server:
             pump(exchange, exchange.to_server, None, 0, self._link, exchange.server_stream_id)
@@ -172,7 +172,7 @@ class StreamedRequest(ExchangeOwner):
         self._lose(error)
 
     def flush(self) -> None:
-        """Do nothing: all is passed on at once."""
+        """Do nothing: everything is forwarded immediately."""
 
     def _respond(self, data: bytes, *, end: bool) -> None:
         server = self._server
@@ -188,7 +188,7 @@ class StreamedRequest(ExchangeOwner):
             server.abort(error)
 
     def _end(self, code: ErrorCodes) -> None:
-        """Release everything; what refers to this object is referred to no more."""
+        """Release everything, and break the reference cycles."""
         self._server = self._parser = None
         exchange = self._exchange
         if not exchange.over:

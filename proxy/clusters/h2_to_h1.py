@@ -157,7 +157,7 @@ class TranslatedRequest(Upstream):
         return True
 
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
-        """Take a part of the response: the heads that the connection holds, and pieces of the body."""
+        """Handle part of the response: the heads that the connection holds, and pieces of the body."""
         if server is not self.server:
             return
         if server.informational:
@@ -169,7 +169,7 @@ class TranslatedRequest(Upstream):
             self._last_piece = body  # response_complete follows at once
 
     def response_complete(self, server: UpstreamConnection) -> None:
-        """Take the end of the response. The connection is returned first, so that the next request can use it."""
+        """Handle the end of the response. The connection is returned first, so that the next request can use it."""
         if server is not self.server:
             return
         head, trailers = server.head, server.trailers
@@ -226,7 +226,7 @@ class TranslatedRequest(Upstream):
         """Never called: no request asks for another protocol."""
 
     def server_lost(self, server: UpstreamConnection, error: Exception | None) -> None:
-        """Take the loss of the connection."""
+        """Handle the loss of the connection."""
         exchange = self._exchange
         if server is not self.server or exchange is None:
             return
@@ -236,7 +236,7 @@ class TranslatedRequest(Upstream):
         exchange.owner.flush()
 
     def server_full(self, server: UpstreamConnection, full: bool) -> None:
-        """Note whether the server accepts more of the request."""
+        """Record whether the server accepts more of the request."""
         exchange = self._exchange
         self._server_full = full
         if not full and exchange is not None and server is self.server:

@@ -1,6 +1,6 @@
 """Probes whether an instance's sidecar would accept a call from this proxy. No data reaches the app.
 
-A probe uses the same path and certificate as a call, but its own connection (`proxy.mux.trials`).
+A probe uses the same path and certificate as a call, but its own connection (`proxy.mux.probes`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from proxy.errors import BadCertificate, BadConfiguration, MuxError
 from proxy.identity.contexts import explain_handshake_failure, make_material, proof_of
 from proxy.identity.peer import check_expected, check_trusted
 from proxy.mux import ALPN, frames
-from proxy.mux.trials import trial_name
+from proxy.mux.probes import probe_name
 from raftstate.model.address import host_port
 from raftstate.model.caller_name import caller_name
 from raftstate.model.certificates import Leaf
@@ -73,13 +73,13 @@ async def _call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float
         check_expected(proof.identity, callee.gateway or callee.service, callee.service_id)
         if proof.alpn != ALPN:
             return "", "it is not a Lictor sidecar, so only a real call shows whether it accepts one"
-        writer.write(frames.frame(frames.OPEN, 1, trial_name(callee.service).encode()))
+        writer.write(frames.frame(frames.OPEN, 1, probe_name(callee.service).encode()))
         code, text = await _answer(reader)
     finally:
         writer.transport.abort()
     if code == frames.NORMAL and text:
         return "unusable-answer", text
-    if code == frames.NORMAL or (code == frames.WRONG_SERVICE and trial_name(callee.service) in text):
+    if code == frames.NORMAL or (code == frames.WRONG_SERVICE and probe_name(callee.service) in text):
         return "", ""  # or a sidecar of an older release, which does not support probes
     return frames.CODE_NAMES.get(code, "lost"), text
 

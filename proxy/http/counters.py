@@ -22,9 +22,10 @@ GRPC_METHOD_BYTES_MAX = 256
 
 
 class HttpCounters:
-    """Counts of requests as plain integers, which the admin endpoint exports.
+    """Request counts as plain integers, which the admin endpoint exports.
 
-    Most requests are counted as the one before was. Such a run is one number until somebody reads.
+    Most requests have the same labels as the previous one. Such a run is kept as one number until the counts are
+    read.
     """
 
     def __init__(self) -> None:
@@ -32,7 +33,7 @@ class HttpCounters:
         self._method = self._origin = ""
         self._code = 0
         self._run = 0
-        """Requests in a row with this method, code and origin that ``_requests`` has not yet."""
+        """Consecutive requests with this method, code and origin that are not yet in ``_requests``."""
         self._grpc_calls: dict[tuple[str, str, str], int] = {}
         self._grpc_methods: set[bytes] = set()
         self._grpc_target = self._grpc_status = b""

@@ -6,11 +6,11 @@ import time
 from email.utils import formatdate
 
 _latest = (0, b"")
-"""The second of the latest line, and the line."""
+"""The cached header line, and the second for which it is valid."""
 
 
 def date_line() -> bytes:
-    """Return the field line with the present date (RFC 9110, section 5.6.7), with its line end."""
+    """Return the ``Date`` header line for the current time (RFC 9110, section 5.6.7), including CRLF."""
     global _latest
     now = int(time.time())
     second, line = _latest

@@ -99,7 +99,7 @@ class Exchange(RequestView):
         return self.verified or Request(self.method_name, self.target.decode("latin-1"), self.headers)
 
     def attempt_at(self, key: Key) -> None:
-        """Note that the request is sent to this instance."""
+        """Record that the request is sent to this instance."""
         self.instance = key.instance
         if self.trace is not None:
             self.trace.sent_to(key)

@@ -38,8 +38,7 @@ class DownstreamConnection(Protocol):
         """Let the filters decide again on the requests in flight; return how many were ended."""
 
     def waiting_for_client(self, since: float) -> bool:
-        """Whether a request from before ``since`` is waiting for its client: for more of a body of known length, or
-        for room for the response."""
+        """Whether a request from before ``since`` is waiting for its client to send a fixed-length body or to read."""
 
     def bytes_moved(self) -> int:
         """Return how many bytes the client has sent and read."""
@@ -83,7 +82,7 @@ class ConnectionManager:
             self._sweep_by(self.loop.time() + self.options.sweep_s)
 
     def note_deadline(self, deadline: float) -> None:
-        """Note a connection's new deadline, which may be before the next check."""
+        """Record a connection's new deadline, which may be before the next check."""
         if deadline < self._sweep_at:
             self._sweep_by(max(deadline, self.loop.time() + self._pause_s()))
 
@@ -109,8 +108,10 @@ class ConnectionManager:
             connection.drain()
 
     def retire(self) -> None:
-        """Close each connection with its next response, which announces that, so no request meets a closed
-        connection. Those that stay idle are left to :meth:`drain`."""
+        """Close each connection after its next response, which announces the close so that no request is lost.
+
+        Connections that stay idle are left to :meth:`drain`.
+        """
         self.draining = True
         for connection in list(self.connections):
             connection.retire()

@@ -8,16 +8,18 @@ from typing import Final
 HEAD_BYTES_MAX: Final = 64 * 1024
 REQUEST_FIELDS_MAX: Final = 128
 RESPONSE_FIELDS_MAX: Final = 1024
-"""Apps answer with hundreds of Set-Cookie."""
+"""Some apps respond with hundreds of Set-Cookie headers."""
 FIELDS_ADDED: Final = 16
-"""Fields that the sidecar before us may have added to a message, such as ``Via`` and those of a route. What it took
-has to be taken here, too."""
+"""Allowance for headers that the previous proxy added, such as ``Via`` and a route's.
+
+A message that it accepted must be accepted here too.
+"""
 BYTES_ADDED: Final = 4096
 
 
 @dataclass(frozen=True, slots=True)
 class HttpOptions:
-    """Options of the HTTP proxy in one direction. A timeout of 0 is none."""
+    """Options of the HTTP proxy in one direction. A timeout of 0 is disabled."""
 
     service: str = ""
     """The service named in local replies (inbound: the app's own)."""
@@ -25,7 +27,7 @@ class HttpOptions:
     """Size limit of a request's start line and fields, and of its trailers; beyond it the reply is a 431."""
     header_count_max: int = REQUEST_FIELDS_MAX
     response_head_bytes_max: int = HEAD_BYTES_MAX
-    """The same of a response; beyond it the reply is a 502."""
+    """The same limit for a response; beyond it the reply is a 502."""
     response_header_count_max: int = RESPONSE_FIELDS_MAX
     head_timeout_s: float = 30.0
     """Time from the first byte of a request to the end of its head; then 408."""
@@ -36,28 +38,32 @@ class HttpOptions:
     response_timeout_s: float = 0.0
     """Time from the end of a request to the end of its response; then 504, or a cut if the response has begun."""
     stream_idle_timeout_s: float = 0.0
-    """How long both sides of a request may be silent, unless its route sets a limit; then as above."""
+    """Idle timeout of a request in flight, unless its route sets one. It has the same effect as the timeout above."""
     dial_timeout_s: float = 5.0
     linger_s: float = 2.0
     """Time that a peer has to end a connection which we are closing."""
     silence_s: float = 10.0
-    """How long a response that has begun may pause after the client has ended its side; then the client counts as
-    gone, even if the app does not care about that."""
+    """How long a started response may stall after the client has half-closed.
+
+    The client is then considered gone, even if the app ignores the half-close.
+    """
     streams_max: int = 128
     """HTTP/2: concurrent streams of a connection."""
     resets_max: int = 200
     """HTTP/2: streams that a client may reset while they are more than half of those it opened; beyond that it is
     disconnected (CVE-2023-44487)."""
     idle_frames_max: int = 0
-    """HTTP/2: frames without headers or data (settings, pings, priorities, windows, empty data) that a client may
-    send within ten seconds, however little else it sends; 0: any number."""
+    """HTTP/2: frames without headers or data that a client may always send within ten seconds; 0: unlimited.
+
+    These are settings, pings, priorities, window updates and empty DATA frames.
+    """
     sweep_s: float = 1.0
-    """Longest interval between checks of deadlines: the precision of the timeouts above, the response's excepted."""
+    """Longest interval between deadline checks, and so the precision of all timeouts except the response timeout."""
 
 
 @dataclass(frozen=True, slots=True)
 class OutboundOptions:
-    """How requests to one upstream are sent. A timeout of 0 is none."""
+    """How requests to one upstream are sent. A timeout of 0 is disabled."""
 
     http: HttpOptions
     try_timeout_s: float = 0.0

@@ -1,8 +1,8 @@
-"""HTTP on connections whose protocol is not declared: its requests are counted as they pass.
+"""Passively counts the HTTP requests on connections that have no declared protocol.
 
-No byte is changed or held back. The caller's first bytes tell HTTP/1, HTTP/2 and gRPC from everything else, at which
-nothing looks any further. Unlike that of a declared protocol, the time of a request ends when its answer begins; that
-of a gRPC call ends with its status.
+No byte is changed or delayed. The caller's first bytes identify HTTP/1, HTTP/2 and gRPC; anything else is not
+inspected further. Unlike with a declared protocol, a request's duration ends when its response starts. That of a gRPC
+call ends with its status.
 """
 
 from __future__ import annotations
@@ -32,14 +32,16 @@ _CODES: Final = {str(code).encode(): code for code in range(100, 600)}
 _OK: Final = b"HTTP/1.1 200"
 _FRAME_HEAD: Final = 9
 HEAD_BYTES_MAX: Final = 256 * 1024
-"""Longest frame or header block of which the fields are read."""
+"""Largest frame or header block that is decoded."""
 STREAMS_MAX: Final = 10_000
-"""Requests of a connection that wait for their answer."""
+"""Maximum number of tracked requests per connection."""
 
 
 class PassiveHttpCounter:
-    """The requests on one connection. :meth:`request` and :meth:`answer` get what passes, before it is sent on, and
-    return whether there is more to look at."""
+    """Counts the requests on one connection.
+
+    :meth:`request` and :meth:`answer` see the data before it is forwarded, and return whether to keep inspecting.
+    """
 
     def __init__(self, counters: dict[str, HttpCounters], source: str) -> None:
         """``counters``: by calling service; ``source``: the caller."""
@@ -47,29 +49,29 @@ class PassiveHttpCounter:
         self.source = source
         self._counters: HttpCounters | None = None
         """Set once it is known that the connection carries HTTP."""
-        self._frames: PassingHttp2 | None = None
+        self._frames: PassiveHttp2Counter | None = None
         self._method = ""
-        """Of the last request; empty before the first one."""
+        """The method of the last request; empty before the first one."""
         self._begin = b"\0"
-        """How a request with this method begins. No text begins so before the first one."""
+        """The prefix of a request with this method. The initial value matches nothing."""
         self._waiting = False
-        """Whether the answer to it is still to begin."""
+        """Whether its response has not started yet."""
         self._began = 0.0
 
     def request(self, data: Data) -> bool:
-        """Look at bytes from the caller."""
+        """Inspect bytes from the caller."""
         if self._frames is not None:
             return self._frames.request(data)
         if self._waiting:
             return True  # the rest of the request
         head = data if isinstance(data, bytes) else bytes(data[:METHOD_BYTES])
-        if head.startswith(self._begin):  # most requests are made as the one before was
+        if head.startswith(self._begin):  # most requests have the same method as the previous one
             self._waiting, self._began = True, monotonic()
             return True
         method = _METHODS.get(head[:METHOD_BYTES].partition(b" ")[0])
         if method is None:
             if self._method:
-                return True  # the rest of a request that was answered early
+                return True  # the rest of a request that got an early response
             return self._begin_http2(data)
         if not self._method and not _is_http1(bytes(data[:FIRST_LINE_BYTES])):
             return False
@@ -80,15 +82,15 @@ class PassiveHttpCounter:
     def _begin_http2(self, data: Data) -> bool:
         if bytes(data[: len(PREFACE)]) != PREFACE:
             return False
-        self._frames = PassingHttp2(self._count())
+        self._frames = PassiveHttp2Counter(self._count())
         return self._frames.request(data[len(PREFACE) :])
 
     def answer(self, data: Data) -> bool:
-        """Look at bytes from the app."""
+        """Inspect bytes from the app."""
         if self._frames is not None:
             return self._frames.answer(data)
         if not self._waiting:
-            return bool(self._method)  # the rest of an answer; an app that speaks first speaks no HTTP
+            return bool(self._method)  # the rest of a response; an app that speaks first is not HTTP
         if isinstance(data, bytes) and data.startswith(_OK):
             self._waiting = False
             self._count().request(self._method, 200, monotonic() - self._began, "app")
@@ -102,18 +104,18 @@ class PassiveHttpCounter:
                 self._waiting = False
                 self._count().request(self._method, code, monotonic() - self._began, "app")
                 return code != 101  # what follows is another protocol
-            data = bytes(data).partition(b"\r\n\r\n")[2]  # the answer follows one that only tells the caller to go on
+            data = bytes(data).partition(b"\r\n\r\n")[2]  # the final response follows an informational one
             if not data:
                 return True
 
     def waiting(self, since: float) -> int:
-        """Return how many requests that were made before ``since`` (monotonic time) have no answer yet."""
+        """Return the number of requests from before ``since`` (monotonic time) that have no response yet."""
         if self._frames is not None:
             return self._frames.waiting(since)
         return 1 if self._waiting and self._began <= since else 0
 
     def ended(self) -> None:
-        """Note the end of the connection."""
+        """Record the end of the connection."""
         if self._frames is not None:
             self._frames.ended()
         elif self._waiting:
@@ -129,25 +131,25 @@ class PassiveHttpCounter:
 
 
 def _is_http1(data: bytes) -> bool:
-    """Whether a text that begins with a method may be the head of a request; its first line may not be whole."""
+    """Whether data that starts with a method may be a request head. Its first line may be incomplete."""
     line, end, _ = data.partition(b"\n")
     return not end or line.rstrip()[-8:-1] == b"HTTP/1."
 
 
-class PassingHttp2:
-    """The requests on a connection of HTTP/2, after its preface."""
+class PassiveHttp2Counter:
+    """Counts the requests on an HTTP/2 connection, after its preface."""
 
     def __init__(self, counters: HttpCounters) -> None:
         self._counters = counters
         self._requests, self._answers = _Frames(), _Frames()
         self._decoder = Decoder(HEAD_BYTES_MAX)
         self._started: dict[int, float] = {}
-        """By stream: when a request began that has no answer yet, or of gRPC no status."""
+        """By stream: the start time of each request that has no response or, for gRPC, no status yet."""
         self._grpc: set[int] = set()
-        """Streams of gRPC whose answer has begun."""
+        """gRPC streams whose response has started."""
         self._last = 0
         self._block = b""
-        """The header block that is not whole yet, and its stream; the sign of the stream's end is kept with it."""
+        """The incomplete header block. Its stream ID and END_STREAM flag are kept with it."""
         self._block_of = (0, False)
 
     def request(self, data: Data) -> bool:
@@ -188,7 +190,7 @@ class PassingHttp2:
         return True
 
     def _head(self) -> None:
-        """Take a whole header block: of an answer, or of its trailers."""
+        """Handle a complete header block: a response's head or trailers."""
         fields = self._decoder.read(self._block)
         stream, ends = self._block_of
         status = fields.value(b":status")
@@ -214,7 +216,7 @@ class PassingHttp2:
             self._given_up(stream)
 
     def _given_up(self, stream: int) -> None:
-        """Take that a request gets no more of its answer: a failure only if that has not begun."""
+        """Handle an abandoned request. It is a failure only if its response has not started."""
         if stream in self._grpc:
             self._grpc.discard(stream)
             self._started.pop(stream, None)
@@ -229,7 +231,7 @@ class PassingHttp2:
 
 
 def _block_in(flags: int, payload: bytes) -> bytes:
-    """Return the part of a header block that a HEADERS frame has."""
+    """Return the header block fragment of a HEADERS frame."""
     end = len(payload)
     begin = 0
     if flags & PADDED and payload:
@@ -242,13 +244,12 @@ class _Frames:
 
     def __init__(self) -> None:
         self._rest = b""
-        """The beginning of a frame that is not whole."""
+        """The start of an incomplete frame."""
         self._skip = 0
-        """Bytes of a payload that are still to come, and that nobody reads."""
+        """Remaining bytes of a payload that is skipped."""
 
     def split(self, data: Data) -> list[tuple[int, int, int, bytes]] | None:
-        """Return kind, flags, stream and payload of the frames that tell of heads and ends; None if one is too
-        long."""
+        """Return type, flags, stream and payload of the frames that carry heads or end streams; None if too long."""
         found: list[tuple[int, int, int, bytes]] = []
         if self._rest:
             data = self._rest + bytes(data)

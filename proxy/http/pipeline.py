@@ -48,11 +48,11 @@ class Filter:
         return None
 
     def on_local_reply(self, exchange: Exchange, reply: LocalReply) -> LocalReply:
-        """Return the local reply as the client is to get it."""
+        """Return the local reply in the form that the client receives."""
         return reply
 
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
-        """Edit the head of the final response, be it the server's or a local reply."""
+        """Edit the head of the final response, whether from the server or a local reply."""
 
     def on_end(self, exchange: Exchange) -> None:
         """Observe the outcome: the response is complete, was cut, or has switched protocols."""
@@ -133,7 +133,7 @@ class Pipeline:
         return None
 
     def on_local_reply(self, exchange: Exchange, reply: LocalReply) -> LocalReply:
-        """Record a local reply as the exchange's outcome, and return it as the client is to get it."""
+        """Record a local reply as the exchange's outcome, and return it in the form that the client receives."""
         exchange.local_reply = reply
         exchange.origin = reply.reason.origin
         for each in self._local_reply:

@@ -1,4 +1,4 @@
-"""Connections that our app makes to the listener of an HTTP upstream."""
+"""Connections from the local app to the listener of an HTTP upstream."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def _ignore_abort(error: Exception | None) -> None:
 
 
 class HttpAppConnection(SocketChannel):
-    """A connection of our app. Its requests choose their instances one by one."""
+    """A connection from the local app. Each of its requests is load balanced separately."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class HttpAppConnection(SocketChannel):
             text = f"more than {CONNECTIONS_MAX} connections"
             self._telemetry.connection_refused("unavailable", text)
             self._telemetry.not_forwarded(text)
-            # A turn later: the app, whose connect() is hardly over, sees its connection made, and then reset.
+            # Deferred by one iteration, so that the app's connect() succeeds before it sees the reset.
             asyncio.get_running_loop().call_soon(self.cut, text)
 
     def _serve(self, http2: bool) -> None:
@@ -66,7 +66,7 @@ class HttpAppConnection(SocketChannel):
         self._stats.bytes_in += self.received
         self._stats.bytes_out += self.sent
         self._connections.discard(self)
-        self._served = None  # the two refer to each other
+        self._served = None  # break the reference cycle
         if self.on_close is not None:
             self.on_close(self)
 
@@ -81,7 +81,7 @@ class HttpAppConnection(SocketChannel):
         return self._served
 
     def cut(self, reason: str) -> None:
-        """End the connection now, whatever is under way."""
+        """Abort the connection, with everything in flight."""
         if self._served is not None:
             self._served.cut(StreamClosed(reason))
         else:

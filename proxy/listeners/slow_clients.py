@@ -1,5 +1,8 @@
-"""Clients outside of the mesh for which a gateway waits. Those that are too slow lose their connection; while memory
-is short, the client with the most waiting connections loses them."""
+"""Protects a gateway from slow ingress clients.
+
+A connection that is too slow is closed. Under memory pressure, so are the stalled connections of the client that has
+the most of them.
+"""
 
 from __future__ import annotations
 
@@ -15,16 +18,16 @@ from proxy.listeners.upstream import Upstream
 
 PACE_S = 60.0
 PACE_BYTES = 30_000
-"""What a client must send of a body, or read of a response, in each :data:`PACE_S` that a request waits for it."""
+"""Minimum bytes that a client must send or read in each :data:`PACE_S` while a request waits for it."""
 PATIENCE_S = 5.0
-"""How long a request may wait for its client while memory is short."""
+"""How long a request may wait for its client under memory pressure."""
 
 
 class SlowClients:
-    """The connections to one listener, each looked at once in a while."""
+    """Periodically checks the connections to one listener."""
 
     def __init__(self, upstream: Upstream, refused: Callable[[str], None]) -> None:
-        """``refused`` is called with the reason for each connection that ends."""
+        """``refused`` is called with the reason for each connection that is closed."""
         self._upstream, self._refused = upstream, refused
         self._silent: dict[HttpAppConnection, float] = {}
         """New connections, with the time by which their first request must have begun; the earliest first."""
@@ -48,7 +51,7 @@ class SlowClients:
             if connection not in self._upstream.connections:
                 continue  # its handshake failed
             if connection.served is None:
-                connection.cut("it asked nothing")
+                connection.cut("it sent no request")
             else:
                 self._watch_on(connection, now)
         for connection, (_, before) in list(takewhile(lambda each: each[1][0] <= now, self._watched.items())):
@@ -73,7 +76,7 @@ class SlowClients:
                 waiting[client_of(source_address(connection))].append(connection)
         for connection in max(waiting.values(), key=len, default=[]):
             self._refused("client-holds-memory")
-            connection.cut("its client takes no answers while memory is short")
+            connection.cut("its client is stalled while the proxy is low on memory")
 
 
 def _waits_since(connection: HttpAppConnection, then: float) -> bool:

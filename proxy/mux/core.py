@@ -1,11 +1,10 @@
-"""The state of a mux session without I/O or clock: frames come in, calls on streams go out, frames to send collect in
-``out``.
+"""The state of a mux session, without I/O or clock.
 
 :mod:`proxy.mux.session` passes received bytes to :meth:`MuxCore.receive`, sends what :meth:`MuxCore.take_output`
 returns, sets ``blocked`` while the transport is full, and calls :meth:`MuxCore.pump` when it has room again.
 
 A stream is a :class:`~proxy.net.channel.Channel`. It pauses its peer as soon as it cannot send everything, so at most
-one read of the peer waits here. Waiting streams take turns.
+one read is buffered here. Waiting streams are served round robin.
 """
 
 from __future__ import annotations
@@ -43,13 +42,13 @@ class StreamOwner(Protocol):
     """Observer of a stream. It is called for each stream: accepted, then closed; or refused; or closed."""
 
     def stream_accepted(self, stream: MuxStream) -> None:
-        """Take the stream's acceptance: the app is connected (dialing side only)."""
+        """Called when the stream is accepted and the app is connected (dialing side only)."""
 
     def stream_refused(self, stream: MuxStream, code: int, text: str) -> None:
-        """Take the stream's refusal: no byte has reached the app (dialing side only)."""
+        """Called when the stream is refused; no data has reached the app (dialing side only)."""
 
     def stream_closed(self, stream: MuxStream) -> None:
-        """Take the stream's end: both directions ended, it was reset, or its session was lost."""
+        """Called when both directions have ended, the stream was reset, or its session was lost."""
 
 
 class MuxStream:
@@ -133,7 +132,7 @@ class MuxStream:
 
     @property
     def retiring(self) -> bool:
-        """Whether the session takes no more streams, so that an idle one should be closed and not kept."""
+        """Whether the session accepts no more streams, so that an idle one should be closed rather than kept."""
         return self._core.draining or self._core.going_away
 
     # Acceptance or refusal, on the accepting side
@@ -145,7 +144,7 @@ class MuxStream:
             self._core.send_control(frames.frame(frames.ACCEPT, self.id))
 
     def refuse(self, code: int, text: str) -> None:
-        """Refuse the stream, of which no byte has reached the app."""
+        """Refuse the stream. None of its data may have reached the app."""
         if not self.closed:
             self._core.send_control(frames.coded(frames.REFUSE, self.id, code, text))
             self._core.forget(self)
@@ -199,8 +198,8 @@ class MuxStream:
             # As ReceiveWindow.received without a grant: nearly all data comes this way.
             window.left -= size
             window.held += size
-            # isinstance makes this a direct call of compiled code instead of a look-up by name. With the type
-            # Channel, which ChannelProtocol is not, it would remain a look-up.
+            # isinstance makes this a direct call of compiled code instead of a lookup by name. With the type
+            # Channel, which ChannelProtocol is not, it would remain a lookup.
             peer: Any = self.peer
             if isinstance(peer, ChannelProtocol):
                 peer.write(payload)
@@ -231,7 +230,7 @@ class MuxStream:
     def _drop_for_memory(self) -> None:
         """Drop the stream that made this process exceed its memory budget."""
         self._core.memory.overruns += 1
-        peer, text = self.peer, "sidecar holds too much for peers that read slowly"
+        peer, text = self.peer, "sidecar is buffering too much for slow readers"
         self.reset(frames.TOO_MANY, text)
         peer.abort(StreamClosed(text))
 
@@ -267,16 +266,16 @@ class MuxCore:
         self.blocked = False
         """Whether the transport is full; set by the session."""
         self.going_away = False
-        """Whether the peer takes no more streams."""
+        """Whether the peer accepts no more streams."""
         self.draining = False
-        """Whether we take no more streams."""
+        """Whether we accept no more streams."""
         self._takes_crossing = False
-        """Whether we still take those that the peer has opened before it knew."""
+        """Whether we still accept streams that the peer opened before it saw our GOAWAY."""
         self.growth = GrowthBudget(GROWTH_BYTES)
         self.pings = 0
         """Number of pings sent."""
         self.pongs = 0
-        """Number of answers to our pings."""
+        """Number of PONGs received."""
         self._goaway_ping = 0
         """Number of the ping that followed our GOAWAY."""
         self.on_pong: Callable[[], None] = _nothing
@@ -288,12 +287,12 @@ class MuxCore:
         """Streams with data to send and credit for it, in turn order."""
 
     def wake(self) -> None:
-        """Note that there is something to send, or that the session is over. The session overrides this."""
+        """Record that there is something to send, or that the session is over. The session overrides this."""
 
     # Called by the session
 
     def receive(self, data: bytes) -> None:
-        """Take bytes from the peer. Raises :class:`MuxError`, after which the session must end."""
+        """Process bytes from the peer. Raises :class:`MuxError`, after which the session must end."""
         streams, parser = self.streams, self._parser
         at, size = 0, len(data)
         whole = parser.between_frames
@@ -371,8 +370,11 @@ class MuxCore:
         self.send_control(frames.frame(frames.PING, 0))
 
     def go_away(self, code: int, text: str, take_crossing: bool = False) -> None:
-        """Take no more streams; live ones go on. Idempotent. ``take_crossing``: take those that the peer opens before
-        it knows, because there may be no other instance."""
+        """Stop accepting streams; open ones continue. Idempotent.
+
+        ``take_crossing``: accept those that the peer opens before it sees the GOAWAY, because there may be no other
+        instance.
+        """
         if not self.draining:
             self.draining, self._takes_crossing = True, take_crossing
             self.send_control(frames.coded(frames.GOAWAY, 0, code, text))
@@ -381,8 +383,10 @@ class MuxCore:
 
     @property
     def goaway_acknowledged(self) -> bool:
-        """Whether the peer has seen our GOAWAY: it has answered the ping behind it, so what it sent before has come,
-        and it begins nothing more on this session."""
+        """Whether the peer has acknowledged the PING that followed our GOAWAY.
+
+        Everything that it sent earlier has then arrived, and it opens no more streams on this session.
+        """
         return self.draining and self.pongs >= self._goaway_ping
 
     def lose(self, error: Exception) -> None:
@@ -511,7 +515,6 @@ class MuxCore:
             self.wake()
 
     def _check_known(self, kind: int, stream_id: int) -> None:
-        """Accept a frame for a stream that has ended, which may cross our reset; refuse one for a stream that was
-        never opened."""
+        """Ignore a frame for a closed stream, since it may have crossed our reset; reject one for an unopened stream."""
         if stream_id == 0 or stream_id > self._last_id or stream_id % 2 == 0:
             raise MuxError(f"frame {kind} on stream {stream_id}, which was never opened")

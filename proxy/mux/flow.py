@@ -23,7 +23,7 @@ WINDOW_BYTES_PER_S: Final = 512 * 1024 * 1024
 BUFFER_BYTES: Final = 512 * 1024 * 1024
 """Bytes that one process holds at most for streams whose receiver is slow."""
 MAX_CREDIT_BYTES: Final = 1 << 31
-"""A peer that grants more than this in all breaks the protocol."""
+"""Granting more than this in total is a protocol error."""
 
 
 class MemoryBudget:
@@ -51,9 +51,9 @@ class MemoryBudget:
         return self.held > self.limit
 
     def recount(self, before: int, now: int) -> bool:
-        """Replace ``before`` by ``now`` in the count; return False when the holder must be dropped.
+        """Replace ``before`` by ``now`` in the total; return False if the holder must be dropped.
 
-        That is when it grows beyond the limit, or is new while memory is scarce. It stays counted until it is
+        That is the case if it grows beyond the limit, or is new while memory is scarce. It stays counted until it is
         dropped; the overrun is counted here.
         """
         scarce = self.scarce
@@ -104,11 +104,11 @@ class ReceiveWindow:
         self.size = INITIAL_WINDOW_BYTES
         self.left = INITIAL_WINDOW_BYTES
         self.taking = True
-        """False while the app takes no data; nothing is granted then."""
+        """False while the app is applying backpressure; no credit is granted then."""
         self.held = 0
         """Bytes received and not granted again yet."""
         self._parked = 0
-        """Bytes received while the app takes no data, which we hold."""
+        """Bytes buffered while the app is applying backpressure."""
         self._budget = budget
         self._memory = memory
 
@@ -125,13 +125,13 @@ class ReceiveWindow:
         return self._grant() if self.held * 2 >= self.size else 0
 
     def resume(self) -> int:
-        """Note that the app takes data again; return the credit to grant now."""
+        """Handle the end of backpressure from the app; return the credit to grant now."""
         self.taking = True
         self._unpark()
         return self._grant(grow=False) if self.held * 2 >= self.size else 0
 
     def pause(self) -> None:
-        """Note that the app takes no data for now."""
+        """Handle backpressure from the app."""
         self.taking = False
 
     def close(self) -> None:

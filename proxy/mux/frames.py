@@ -34,7 +34,7 @@ PING: Final = 8
 """Payload: up to 8 bytes, which PONG returns."""
 PONG: Final = 9
 GOAWAY: Final = 10
-"""The sender takes no more streams; live ones go on. Payload: code u8, reason UTF-8."""
+"""The sender accepts no more streams; open ones continue. Payload: code u8, reason UTF-8."""
 
 HEADER_BYTES: Final = 8
 MAX_CONTROL_BYTES: Final = 1024
@@ -179,7 +179,7 @@ class FrameParser:
 
 
 def piece(data: bytes, start: int, stop: int) -> bytes | memoryview:
-    """Return a part of ``data``, of which a long one is not copied."""
+    """Return a slice of ``data``, without copying it if it is long."""
     if stop - start < COPY_BYTES:
         return data[start:stop]
     return memoryview(data)[start:stop]

@@ -24,12 +24,11 @@ from raftstate.model.identity import Identity
 log = logging.getLogger("lictor.proxy.mux")
 
 KEEPALIVE_S: Final = 15.0
-"""A session is pinged after this time of silence, and lost after twice as much."""
+"""A session is pinged after being idle this long, and considered lost after twice as long."""
 JOIN_BYTES: Final = 64 * 1024
 """Output up to this size is joined into one write; longer output is not copied."""
 FEW_STREAMS: Final = 2
-"""With at most this many live streams frames are sent at once: there is nothing to gather, and waiting would add
-latency."""
+"""With at most this many open streams, frames are sent immediately: there is nothing to batch."""
 FIRST_PINGS: Final = 4
 """Pings in a row at the session's start, to measure the round-trip time; later there is one with each keepalive."""
 PARTING_S: Final = 1.0
@@ -96,7 +95,7 @@ class MuxSession(TransportProtocol):
         self.round_trip_s = float("inf")
         """The shortest round-trip time measured."""
         self._asked: float | None = None
-        """When the ping was sent that is not answered yet."""
+        """When the unacknowledged ping was sent."""
         self._on_lost = on_lost
         self._keepalive_s = keepalive_s
         self._loop = asyncio.get_running_loop()
@@ -154,7 +153,7 @@ class MuxSession(TransportProtocol):
         on_lost, self._on_lost = self._on_lost, _nothing_lost
         on_lost(self, self._error or exc)
         # Breaks reference cycles, so that the session's buffers are freed now and not by the garbage collector, which
-        # runs seldom.
+        # runs rarely.
         self._transport = None
         self.core.release()
 
@@ -166,7 +165,7 @@ class MuxSession(TransportProtocol):
         return self._loop.time() - self._idle_since if self._idle_since is not None else 0.0
 
     def close(self, code: int, text: str, take_crossing: bool = False) -> None:
-        """Take no more streams; end the connection after the live ones. ``take_crossing`` as for the core."""
+        """Stop accepting streams, and close after the open ones. ``take_crossing`` is as for the core."""
         self.core.go_away(code, text, take_crossing)
 
     def kill(self, error: Exception, code: int = frames.CANCELLED) -> None:
@@ -214,7 +213,7 @@ class MuxSession(TransportProtocol):
                         first = out[0]
                         # Most often a single DATA frame: its header and its payload.
                         joined = first + out[1] if len(out) == 2 and isinstance(first, bytes) else b"".join(out)
-                        # isinstance makes this a direct call of compiled code instead of a look-up by name.
+                        # isinstance makes this a direct call of compiled code instead of a lookup by name.
                         if isinstance(transport, TlsTransport):
                             transport.write(joined)
                         else:
@@ -232,8 +231,11 @@ class MuxSession(TransportProtocol):
             self._flush_due = False
 
     def _end(self, transport: Transport) -> None:
-        """Close a session that is complete. The accepting side leaves the dialing side a moment to close it: an OPEN
-        that crosses our GOAWAY must be refused and not lost, or its call could not be made elsewhere."""
+        """Close a finished session.
+
+        The accepting side briefly waits for the dialing side to close it. An OPEN that crosses our GOAWAY must be
+        refused rather than lost, or its call could not be retried elsewhere.
+        """
         if self.core.going_away or not self.core.accepts:
             transport.close()
         elif not self._ending:
@@ -260,7 +262,7 @@ class MuxSession(TransportProtocol):
 
     def _keepalive(self) -> None:
         if not self._heard and self._pinged:
-            self.kill(StreamClosed(f"session with {self.name} answers no ping"), frames.TIMED_OUT)
+            self.kill(StreamClosed(f"session with {self.name} does not respond to pings"), frames.TIMED_OUT)
             return
         self._pinged = not self._heard
         if not self.closed:

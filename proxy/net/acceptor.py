@@ -18,7 +18,7 @@ PAUSE_S = 0.1
 """Pause after a connection could not be accepted; others stay in the kernel's backlog."""
 
 Take = Callable[[int, tuple[Any, ...]], None]
-"""Takes a connection: its descriptor, which the callee now owns, and the peer's address."""
+"""Receives a connection: its descriptor, which the callee now owns, and the peer's address."""
 
 
 class Acceptor(Handler):
@@ -95,4 +95,4 @@ class Acceptor(Handler):
                 self._log.warning(f"a connection from {address[0]} was lost at once: {error.strerror}")
 
     def on_failure(self, error: Exception) -> None:
-        """Ignore the failure of one connection; others go on."""
+        """Ignore the failure of one connection; the others continue."""

@@ -1,9 +1,9 @@
-"""Channels: byte pipes with callbacks, and the same with coroutines.
+"""Channels: byte pipes with a callback interface or a coroutine interface.
 
-:class:`Channel` is for the hot path: two are joined (:func:`join`), and what arrives at one is written to the other,
-with back-pressure, half-close and abort carried across. Sockets and mux streams implement it.
+:class:`Channel` is for the hot path. Two are joined (:func:`join`), and what arrives at one is written to the other,
+with backpressure, half-close and abort propagated. Sockets and mux streams implement it.
 
-:class:`ChannelStream` is for code that reads and writes in order.
+:class:`ChannelStream` is for code that reads and writes sequentially.
 """
 
 from __future__ import annotations
@@ -20,31 +20,31 @@ READ_LIMIT_BYTES: Final = 128 * 1024
 
 
 class Channel(Protocol):
-    """One end of a byte pipe. It calls the same methods of its ``peer`` for what arrives from outside.
+    """One end of a byte pipe. It calls the same methods on its ``peer`` for what arrives from its connection.
 
-    After :meth:`abort`, called on either, all calls are ignored.
+    After :meth:`abort` is called on either, all calls are ignored.
     """
 
     peer: Channel
 
     def write(self, data: Data) -> None:
-        """Send ``data`` outwards. The buffer must not change afterwards."""
+        """Send ``data``. The buffer must not change afterwards."""
         ...
 
     def write_eof(self) -> None:
-        """End the outward direction."""
+        """Half-close the connection."""
         ...
 
     def abort(self, error: Exception | None = None) -> None:
-        """Drop the outside connection at once; does not call back into ``peer``."""
+        """Abort the connection, without calling back into ``peer``."""
         ...
 
     def pause_reading(self) -> None:
-        """Stop taking data from outside: the peer has enough. Idempotent."""
+        """Stop reading from the connection, because the peer is full. Idempotent."""
         ...
 
     def resume_reading(self) -> None:
-        """Take data from outside again. Idempotent."""
+        """Resume reading from the connection. Idempotent."""
         ...
 
 
@@ -110,8 +110,7 @@ class Early:
         """Never called, as above."""
 
     def release(self, to: Channel) -> None:
-        """Pass everything on to the channel's real peer. All of it is passed on even if that asks for a pause: the
-        amount is bounded."""
+        """Forward the buffered data to the channel's real peer, even if that asks to pause: the amount is bounded."""
         paused = self._held > READ_LIMIT_BYTES
         if paused:
             self.peer.resume_reading()
@@ -199,7 +198,7 @@ class ChannelStream:
                 raise StreamClosed(str(self._error) or "stream was reset") from self._error
 
     def write_eof(self) -> None:
-        """End our direction; reading goes on. The stream closes when both directions have ended."""
+        """Half-close the stream. It closes when both directions have ended."""
         if not self._eof_out and self._error is None:
             self._eof_out = True
             self.peer.write_eof()

@@ -9,8 +9,7 @@ import resource
 log = logging.getLogger("lictor.proxy")
 
 RESOURCE_ERRORS = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL))
-"""Errors of a connection that are due to this process or host, not to the other side: nothing is left to make one
-of."""
+"""Connection errors that mean that this process or host is out of resources, and are not the peer's fault."""
 
 
 def raise_limit() -> int:

@@ -4,7 +4,7 @@ asyncio keeps its timers, callbacks, signals and transports. The sockets of the 
 :class:`~proxy.net.poller.Poller` are handled within the loop's wait, so relaying a piece of data costs one
 ``epoll_wait`` and no callback; a poller nested in another loop needs two and one.
 
-Only public names of asyncio are overridden. What asyncio schedules by other ways is scheduled outside of the wait, or
+Only public names of asyncio are overridden. What asyncio schedules by other ways is scheduled outside the wait, or
 wakes it through asyncio's self-pipe (signals, other threads).
 """
 
@@ -69,7 +69,7 @@ class Selector(selectors.BaseSelector):
     def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
         fd = _descriptor(fileobj)
         if fd in self.keys:
-            raise KeyError(f"{fileobj!r} (descriptor {fd}) is registered already")
+            raise KeyError(f"{fileobj!r} (descriptor {fd}) is already registered")
         self._host.epoll.register(fd, _bits(events))
         key = self.keys[fd] = selectors.SelectorKey(fileobj, fd, events, data)
         return key
@@ -101,7 +101,7 @@ class Selector(selectors.BaseSelector):
 
     def get_key(self, fileobj: Any) -> selectors.SelectorKey:
         fd = _descriptor(fileobj)
-        if fd < 0:  # closed: it is known by itself
+        if fd < 0:  # already closed: look it up by identity
             fd = next((key.fd for key in self.keys.values() if key.fileobj is fileobj), fd)
         key = self.keys.get(fd)
         if key is None:

@@ -1,6 +1,6 @@
 """Reads the application protocols (ALPN) that a TLS ClientHello offers, before the handshake. Pure.
 
-They decide only in which queue a connection waits for its handshake; its rights follow from its certificate.
+They only select the queue in which a connection waits for its handshake; authorization depends on its certificate.
 Source: RFC 8446, sections 4.1.2 and 5.1; RFC 7301, section 3.1.
 """
 
@@ -9,13 +9,16 @@ from __future__ import annotations
 HELLO_BYTES_MAX = 4096
 """Bytes of a connection's first data that are read."""
 ALERT_BUSY = bytes((21, 3, 3, 0, 2, 2, 80))
-"""An unencrypted fatal alert `internal_error` (RFC 8446, section 6). To Lictor's clients it says: busy, try later."""
+"""An unencrypted fatal alert `internal_error` (RFC 8446, section 6). Lictor's clients treat it as "busy, retry"."""
 ALERT_OTHER_CLUSTER = bytes((21, 3, 3, 0, 2, 2, 112))
-"""An unencrypted fatal alert `unrecognized_name`. To Lictor's nodes it says: this server is of another cluster."""
+"""An unencrypted fatal alert `unrecognized_name`.
+
+To Lictor's nodes, it means that the server is in another cluster.
+"""
 
 _HANDSHAKE, _CLIENT_HELLO, _ALPN = 22, 1, 16
 _HEAD_BYTES = 5
-"""Of a record: its type, version and length."""
+"""The size of a record header: type, version and length."""
 
 
 class _Cut(Exception):
@@ -47,9 +50,9 @@ class _Bytes:
 
 
 def bytes_wanted(data: bytes) -> int:
-    """Return how many bytes to have before a connection's first data are read: the whole ClientHello.
+    """Return how many bytes are needed to read the whole ClientHello.
 
-    It may come in several TCP segments: one with a post-quantum key, as OpenSSL 3.5 sends it, has 1.5 KB.
+    It may span several TCP segments: with a post-quantum key, as OpenSSL 3.5 sends it, it is 1.5 KB long.
     """
     if not data.startswith(bytes((_HANDSHAKE,))):
         return 1
@@ -59,7 +62,7 @@ def bytes_wanted(data: bytes) -> int:
 
 
 def alpn_offered(data: bytes) -> tuple[str, ...]:
-    """Return the protocols that a ClientHello offers; none if the data is no ClientHello or an incomplete one."""
+    """Return the protocols that a ClientHello offers; none if the data is not a complete ClientHello."""
     try:
         record = _Bytes(data)
         if record.number(1) != _HANDSHAKE:

@@ -1,7 +1,7 @@
-"""aiohttp, imported without the system's certificate authorities.
+"""Imports aiohttp without loading the system's CAs.
 
-It reads them twice when it is imported, for TLS contexts that nothing here uses: each client gets its own. That
-took a tenth of the start of an agent or a sidecar, so both import aiohttp by way of this module first.
+aiohttp loads them twice on import, for TLS contexts that Lictor never uses, since each client gets its own. That is a
+tenth of the startup time of an agent or a sidecar, so both import this module first.
 """
 
 from __future__ import annotations

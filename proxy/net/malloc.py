@@ -28,8 +28,7 @@ def keep_freed_memory() -> bool:
 
 
 def tune_collector() -> None:
-    """Make the garbage collector run seldom: live connections are many small objects, few of them in reference
-    cycles."""
+    """Make the garbage collector run rarely. Open connections consist of many small objects with few cycles."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(20_000, 20, 20)

@@ -1,4 +1,4 @@
-"""Keys as files for the ssl module, which reads nothing else."""
+"""Exposes in-memory keys as files, because the ssl module can only load files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hints for mypyc beside the types. Code that runs needs no mypyc."""
+"""Decorators for mypyc that do not require it at run time."""
 
 from __future__ import annotations
 

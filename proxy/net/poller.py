@@ -36,7 +36,7 @@ BATCHES: Final = 256
 timers only then."""
 WAIT_MAX_S: Final = 3600.0
 PEER_CHECKS: Final = 30
-"""Each connection's peer is checked once in so many calls of :meth:`Poller.check_peers`, which comes every second."""
+"""Each peer is checked once per this many calls of :meth:`Poller.check_peers`, which runs every second."""
 _IN: Final = select.EPOLLIN
 _monotonic: Final = monotonic
 
@@ -54,13 +54,13 @@ class Handler:
         """Handle ``events``, a mask of EPOLL bits."""
 
     def check_peer(self, silence_ms: int = PEER_CHECKS * 1000) -> None:
-        """End the connection when its peer has acknowledged nothing in several checks, which are this far apart."""
+        """Close the connection if its peer has acknowledged nothing for several consecutive checks."""
 
     def on_failure(self, error: Exception) -> None:
-        """End the connection after a bug: :meth:`on_ready` raised. Others go on."""
+        """Close the connection after :meth:`on_ready` raised an exception. Other connections continue."""
 
     def finish(self) -> None:
-        """Do at once what was put off: the poller is about to close."""
+        """Finish deferred work, because the poller is about to close."""
 
 
 class WaitState:
@@ -116,7 +116,7 @@ class Poller:
         self.inside = False
         """Whether a batch is being handled, at whose end flushes and closes are done."""
         self._due = False
-        """Whether the loop will call us for what was registered outside of a batch."""
+        """Whether the loop will call us for what was registered outside a batch."""
         self._checked = 0
         """Which part of the connections was checked last."""
 
@@ -188,7 +188,7 @@ class Poller:
                             epoll.unregister(fd)
         elif epoll is not None and self._loop is not None:
             if not self._loop.is_closed():
-                # uvloop's returns no bool, which compiled code would refuse
+                # uvloop's method does not return a bool, which compiled code would reject
                 remove_reader: Any = self._loop.remove_reader
                 remove_reader(epoll.fileno())
             epoll.close()
@@ -196,7 +196,7 @@ class Poller:
         self._again.clear()
 
     def check_peers(self) -> None:
-        """Check the peers of one connection in :data:`PEER_CHECKS`, so that all of them take no long time at once."""
+        """Check the peers of one in :data:`PEER_CHECKS` connections, to spread the work over time."""
         self._checked = (self._checked + 1) % PEER_CHECKS
         for handler in self._handlers[self._checked :: PEER_CHECKS]:
             if handler is not None:
@@ -242,7 +242,7 @@ class Poller:
                 wait_s = 0.0
             ready = poll(wait_s, BATCH)
             if gathers and wait_s > 0.0 and ready:
-                # As a rule more has come since; what is handled together is sent together.
+                # Usually more events have arrived meanwhile, and handling them now batches their output.
                 ready += poll(0.0, BATCH)
             self.inside = True
             try:
@@ -257,7 +257,7 @@ class Poller:
                         handler.on_ready(events)
                     except Exception as error:  # noqa: BLE001 - a bug in one must not end the others
                         self._failed(handler, error)
-                # Without flushes nothing is sent together, and a second look would be wasted.
+                # Without flushes there is nothing to batch, so polling again would be wasted.
                 gathers = len(ready) > 1 and len(self.flushes) > 0
                 if self.flushes or self._ends:
                     self._settle()

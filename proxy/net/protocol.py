@@ -12,7 +12,7 @@ from proxy.net.mypyc_hints import mypyc_attr
 
 
 class Transport(Protocol):
-    """What a transport can do, be it one of ours or asyncio's."""
+    """The interface shared by our transports and asyncio's."""
 
     def write(self, data: bytes | bytearray | memoryview) -> None: ...
     def can_write_eof(self) -> bool: ...
@@ -29,7 +29,7 @@ class Transport(Protocol):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class TransportProtocol:
-    """The callbacks of a transport; here they do nothing."""
+    """The callbacks of a transport. They do nothing by default."""
 
     __slots__ = ()
 
@@ -37,29 +37,28 @@ class TransportProtocol:
         """Begin to use the connection; ``transport`` is a :class:`Transport`."""
 
     def connect_failed(self, error: OSError) -> None:
-        """Take a failure to connect to any address; called in place of ``connection_made`` and
-        ``connection_lost``."""
+        """Called instead of ``connection_made`` and ``connection_lost`` if no address could be connected to."""
         self.connection_lost(error)
 
     def data_received(self, data: bytes) -> None:
-        """Take received data."""
+        """Handle received data."""
 
     def eof_received(self) -> bool | None:
-        """Take the end of the other side's data. Return True to keep the connection open for writing."""
+        """Handle EOF from the other side. Return True to keep the connection open for writing."""
         return None
 
     def pause_writing(self) -> None:
-        """Write no more: the buffer is full."""
+        """Stop writing, because the buffer is full."""
 
     def resume_writing(self) -> None:
-        """Write again: most of the buffer was sent."""
+        """Resume writing, because most of the buffer was sent."""
 
     def flush(self) -> None:
         """Send what a batch of events has produced, after registration by
         :meth:`~proxy.net.poller.Poller.flush_later`."""
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Take the end of the connection; ``exc`` is None after a graceful close."""
+        """Handle the end of the connection; ``exc`` is None after a graceful close."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

@@ -1,8 +1,8 @@
-"""Whether a port takes TCP connections, without a connection that its program would see.
+"""Checks whether a port accepts TCP connections, without the listening program seeing a connection.
 
-The handshake is given up before its last step. Programs that speak first count a connection that is closed without a
-word as a failure of the other host: MariaDB and MySQL turn the host away after 100 of them (``max_connect_errors``),
-others write a line to their log each time.
+The TCP handshake is abandoned before its last step. Programs that speak first treat a connection that closes without
+any data as a client error: MariaDB and MySQL block the host after 100 of them (``max_connect_errors``), and others
+log each one.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _LINGER_RESET = struct.pack("ii", 1, 0)
 
 
 async def try_port(host: str, port: int) -> None:
-    """Return if the port takes connections. Raises OSError with the reason if it does not; has no time limit."""
+    """Return if the port accepts connections; otherwise raise OSError with the reason. Has no timeout."""
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except ValueError as error:  # user input: empty or overlong labels, for example

@@ -28,8 +28,11 @@ READ_FIRST_BYTES: Final = 16 * 1024
 READ_MAX_BYTES: Final = 256 * 1024
 """Largest read. The size grows fourfold whenever a read was filled, up to this."""
 READ_SMALL_BYTES: Final = 479
-"""Read size where little data comes at a time: CPython's own allocator serves it at once, while a larger buffer would
-be cut from the heap and its rest returned, for every read."""
+"""The read size for connections that carry little data at a time.
+
+CPython's small-object allocator serves it directly, while a larger buffer would be allocated from the heap and shrunk
+on every read.
+"""
 SMALL_READS: Final = 16
 """After this many small reads in a row, the read size becomes the small one."""
 HIGH_BYTES: Final = 64 * 1024
@@ -53,20 +56,20 @@ _write: Final = os.write
 _CONNECTING: Final = 0
 _OPEN: Final = 1
 _BROKEN: Final = 2
-"""A write has failed. What the peer sent before it was gone lies in the kernel and is still read."""
+"""A write has failed. Data that the peer sent earlier is still in the socket buffer, and is read."""
 _CLOSING: Final = 3
 _GONE: Final = 4
 
 RESET_WITHIN_S: Final = 0.5
-"""How long a reset waits for the peer to take what was written before it."""
+"""How long a reset waits for the peer to receive the data written before it."""
 _RESET_CHECK_S: Final = 0.01
 _SIOCOUTQNSD: Final = 0x894B
 """Linux's request for the number of bytes that a socket has not sent yet."""
 
 SILENT_CHECKS_MAX: Final = 4
-"""So many checks in a row without an acknowledgement of data that was sent, and the peer has vanished: two minutes.
+"""After this many consecutive checks (two minutes) with unacknowledged data, the peer is considered gone.
 
-``TCP_USER_TIMEOUT`` would also end the connection of a peer that is alive and reads nothing for so long.
+``TCP_USER_TIMEOUT`` would also close the connection of a live peer that merely does not read for that long.
 """
 PEER_CHECK_MS: Final = PEER_CHECKS * 1000
 """Time between two checks of a connection."""
@@ -105,7 +108,7 @@ class TcpTransport(Handler):
         self._read_max = read_max
         self._read_bytes = READ_FIRST_BYTES
         self._read_asks: Any = self._read_bytes
-        """The read size as an object: compiled code would otherwise make one for each read."""
+        """The read size as a boxed integer, which compiled code would otherwise allocate for each read."""
         self._small_reads = 0
         """Small reads in a row, up to SMALL_READS."""
         self._paused = False
@@ -318,8 +321,10 @@ class TcpTransport(Handler):
         return data
 
     def _break(self, error: Exception) -> None:
-        """Write no more after a write has failed, and end the connection once what had come was read: an app that
-        refuses an upload answers and closes, and only the next write tells of it."""
+        """After a failed write, stop writing and close once the received data has been read.
+
+        An app that rejects an upload responds and closes, which only the next write reveals.
+        """
         if self._state != _OPEN:
             self.end(error)
             return
@@ -330,7 +335,7 @@ class TcpTransport(Handler):
 
     def _read_rest(self) -> None:
         if self._write_paused:
-            # What is written is dropped from now on. A client may read the answer only when it has sent everything.
+            # Further writes are discarded. A client may read the response only after sending everything.
             self._write_paused = False
             self._protocol.resume_writing()
         if self._paused:
@@ -341,13 +346,13 @@ class TcpTransport(Handler):
             try:
                 data = _read(self._fd, self._read_asks)
             except OSError:
-                pass  # nothing is left, and the connection takes no more data even if it lives
+                pass  # nothing is left to read, and nothing more can be written
         if data:
             self._poller.again(self)
             self._protocol.data_received(data)
             return
         if isinstance(error, BrokenPipeError) and not self._eof_in:
-            # Linux tells a reset that came after the end of the peer's data from one that came instead of it.
+            # Linux distinguishes a reset after the peer's EOF from one instead of it.
             self._eof_in = True
             self._protocol.eof_received()
         if self._state == _BROKEN:
@@ -512,8 +517,10 @@ class TcpTransport(Handler):
         self.end(None)
 
     def reset(self) -> None:
-        """End the connection with a reset, so that the other side does not take truncated data for complete. What was
-        written goes out before, if the other side takes it within :data:`RESET_WITHIN_S`."""
+        """Reset the connection, so that the other side does not mistake truncated data for complete.
+
+        Pending data is sent first, if the other side receives it within :data:`RESET_WITHIN_S`.
+        """
         if self._state == _OPEN:
             self._state = _CLOSING
             self._reset_by = monotonic() + RESET_WITHIN_S

@@ -1,9 +1,9 @@
-"""TLS transports on a :class:`~proxy.net.tcp.TcpTransport`, with the interface of asyncio's.
+"""TLS transports on a :class:`~proxy.net.tcp.TcpTransport`, with the same interface as asyncio's.
 
-They differ from asyncio's in cost and in how they end: a small record costs one read and one decryption, without a
-second attempt that ends in an exception; written data is encrypted and sent at once; closing does not reset data that
-is on its way to the peer; and each direction ends by itself, since in TLS 1.3 a close_notify concerns one direction
-only (RFC 8446, section 6.1).
+They differ from asyncio's in cost and in how they close. A small record costs one read and one decryption, without a
+second attempt that ends in an exception. Written data is encrypted and sent immediately. Closing does not discard
+data in transit to the peer. Each direction closes independently, since in TLS 1.3 a close_notify applies to one
+direction only (RFC 8446, section 6.1).
 """
 
 from __future__ import annotations
@@ -68,9 +68,11 @@ class TlsTransport(TransportProtocol):
         on_shaken: Callable[[TlsTransport, Exception | None], None] | None = None,
         on_hello: Callable[[bytes], None] | None = None,
     ) -> None:
-        """``session``: a session of this context to resume, if the peer still knows it. ``on_shaken`` is called at
-        the end of the handshake, with why it failed; nobody awaits :meth:`handshake` then. ``on_hello`` gets what
-        the peer sends during the handshake, before it is looked at."""
+        """``session`` is a session of this context to resume.
+
+        ``on_shaken`` is called when the handshake ends, with the error if it failed; :meth:`handshake` is then not
+        awaited. ``on_hello`` receives the peer's handshake bytes before they are processed.
+        """
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._object = context.wrap_bio(
             self._incoming,
@@ -89,7 +91,7 @@ class TlsTransport(TransportProtocol):
         self._plain = TcpTransport(poller, self, READ_BYTES)
         self._server = server
         self._shaking = True
-        """Whether the handshake is under way."""
+        """Whether the handshake is in progress."""
         self._on_shaken, self._on_hello = on_shaken, on_hello
         self._done: asyncio.Future[None] | None = (
             asyncio.get_running_loop().create_future() if on_shaken is None else None
@@ -146,7 +148,7 @@ class TlsTransport(TransportProtocol):
         on_shaken, self._on_shaken = self._on_shaken, None
         if on_shaken is not None:
             if self._object.version() != "TLSv1.3":
-                self._send()  # else there are tickets alone, which go with what is written first
+                self._send()  # otherwise there are only tickets, which are sent with the first write
             on_shaken(self, None)
         else:
             self._send()
@@ -221,7 +223,7 @@ class TlsTransport(TransportProtocol):
                 if size - at >= _HEADER_BYTES:
                     missing = _HEADER_BYTES + (data[at + 3] << 8 | data[at + 4])
                 if not missing or missing > _RECORD_MAX_BYTES:
-                    # An incomplete or invalid header is for OpenSSL to judge.
+                    # Leave an incomplete or invalid header to OpenSSL.
                     clear, ended = self._decrypt_any(view[at:])
                     pieces.append(clear)
                     return b"".join(pieces), ended
@@ -286,7 +288,7 @@ class TlsTransport(TransportProtocol):
                 self.close()
 
     def connect_failed(self, error: OSError) -> None:
-        """Take a failure to connect."""
+        """Handle a failure to connect."""
         self.connection_lost(error)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -378,8 +380,10 @@ class TlsTransport(TransportProtocol):
             self._part(PARTING_S)
 
     def reset(self) -> None:
-        """End the connection without a close_notify, by which the peer knows that data is missing. What was written
-        goes out before, if the peer takes it within :data:`~proxy.net.tcp.RESET_WITHIN_S`."""
+        """Close without a close_notify, which tells the peer that the data is truncated.
+
+        Pending data is sent first, if the peer receives it within :data:`~proxy.net.tcp.RESET_WITHIN_S`.
+        """
         if not self._closing:
             self._wrote_eof = True
             self._part(RESET_WITHIN_S)
@@ -394,8 +398,7 @@ class TlsTransport(TransportProtocol):
         if self._peer_ended:
             self._plain.close()
         else:
-            # Closing at once would make further data of the peer reset the connection, and lose what is on its way to
-            # it.
+            # If we closed now, further data from the peer would trigger a reset and discard our data in transit.
             self._plain.resume_reading()
             self._plain.write_eof()
             self._parting = asyncio.get_running_loop().call_later(wait_s, self._plain.abort)

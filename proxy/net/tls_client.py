@@ -1,4 +1,4 @@
-"""TLS to servers outside of the mesh, whose names and certificates are checked as Go's programs check them."""
+"""TLS client contexts for servers outside the mesh, which verify names and certificates as Go does."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from raftstate.model import pem
 
 
 def tls_client_context() -> ssl.SSLContext:
-    """Return a context that trusts the system's authorities. Reading them takes tenths of a second."""
+    """Return a context that trusts the system's CAs. Loading them takes tenths of a second."""
     context = untrusting_context()
     context.load_default_certs()
     return context
 
 
 def untrusting_context() -> ssl.SSLContext:
-    """Return a context that trusts nobody yet.
+    """Return a context that trusts no CA yet.
 
-    ``ssl.create_default_context`` differs by Python's version: from 3.13 on it refuses certificates without an
-    authority key identifier, and before it takes no intermediate certificate for an authority.
+    ``ssl.create_default_context`` differs between Python versions. From 3.13 on it rejects certificates without an
+    authority key identifier, and before that it does not accept an intermediate certificate as a trust anchor.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -1,7 +1,7 @@
-"""Load balancers in front of a gateway, which say for whom a request is (``X-Forwarded-For``, RFC 7239 section 5.2).
+"""Trusted load balancers in front of a gateway, which report the client (``X-Forwarded-For``, RFC 7239 section 5.2).
 
-Each proxy appends whom its request came from. So only what a trusted one has appended can be believed: the list is
-read from its end, up to the first address that is none of theirs.
+Each proxy appends the address from which it received the request, so only entries appended by a trusted proxy are
+reliable. The list is read from the end, up to the first address that is not a trusted proxy.
 """
 
 from __future__ import annotations
@@ -13,8 +13,7 @@ _KNOWN_MAX = 4096
 
 
 def plain_address(text: str) -> str:
-    """Return an address as proxies write it (perhaps with a port, or an IPv4 address in IPv6) in its normal form;
-    empty where it is none."""
+    """Normalize an address as proxies write it (optionally with a port, or IPv4-mapped); empty if invalid."""
     text = text.strip().strip('"')
     if text.startswith("["):
         text = text[1:].partition("]")[0]
@@ -28,10 +27,10 @@ def plain_address(text: str) -> str:
 
 
 class TrustedProxies:
-    """Which addresses may speak for others."""
+    """The addresses that are trusted to report client addresses."""
 
     def __init__(self, networks: Sequence[str] = ()) -> None:
-        """``networks``: addresses and networks, checked already."""
+        """``networks``: addresses and networks that are already validated."""
         self._networks = [ipaddress.ip_network(each, strict=False) for each in networks]
         self._known: dict[str, bool] = {}
 
@@ -53,8 +52,11 @@ class TrustedProxies:
         return any(found in network for network in self._networks if network.version == found.version)
 
     def client(self, said: Sequence[bytes], peer: str) -> str:
-        """Return the address of the client for whom ``peer``, a trusted proxy, made a request. ``said``: the values
-        of ``X-Forwarded-For`` in their order. Where they name no one else it is the peer's own."""
+        """Return the address of the client on whose behalf ``peer``, a trusted proxy, sent a request.
+
+        ``said`` has the values of ``X-Forwarded-For`` in order. If they name no other client, the result is the
+        peer's address.
+        """
         client = peer
         for text in reversed(b",".join(said).decode("latin-1").split(",")):
             address = plain_address(text)

@@ -22,7 +22,7 @@ class Role(ABC):
 
     @abstractmethod
     def tick(self, now: float, *, sweep: bool) -> None:
-        """Run timers, once a second. ``sweep`` is set every half minute, for cleanup and retries."""
+        """Run timers, once a second. ``sweep`` is set every 30 seconds, for cleanup and retries."""
 
     @abstractmethod
     def report(self) -> ProxyReport:

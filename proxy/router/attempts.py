@@ -81,7 +81,7 @@ class Attempts:
         return None
 
     def slot_granted(self) -> None:
-        """Note that the queued request has been given a slot."""
+        """Record that the queued request has been given a slot."""
         self.queued, self._has_slot = None, True
 
     def pick(self) -> Instance | None:

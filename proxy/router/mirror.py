@@ -119,12 +119,12 @@ class _MirrorClient:
         raise NotImplementedError
 
     def write_eof(self) -> None:
-        """Take the end of the connection."""
+        """Handle the end of the connection."""
         self._end(complete=True)
         self.peer.write_eof()
 
     def abort(self, error: Exception | None = None) -> None:
-        """Take the loss of the connection."""
+        """Handle the loss of the connection."""
         self._end(complete=False)
 
     def pause_reading(self) -> None:

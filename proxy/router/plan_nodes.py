@@ -94,7 +94,7 @@ class PlanNodes:
         self._rules: dict[str, Rules] = {name: one for name, one in kept.items() if one.node == plan.nodes.get(name)}
 
     def rules(self, name: str) -> Rules | None:
-        """Return a router; None if the node is no router."""
+        """Return a router; None if the node is not one."""
         found = self._rules.get(name)
         if found is None and name not in self._shares:
             node = self._plan.nodes.get(name)

@@ -53,11 +53,11 @@ class Destination:
     ) -> None:
         self.balancers = balancers
         self.named = named
-        """The targets in words."""
+        """A description of the targets, for messages."""
         self.service = service
         """The first target's service."""
         self.protocol = protocol
-        """What that speaks, if the plan says so."""
+        """That service's protocol, if the plan specifies it."""
         self.request_timeout_s = node.request_timeout_s
         self.hash_policies = node.balancing.hash_policies
 
@@ -105,8 +105,11 @@ class PlanRoute(RouteSettings):
         self._rule_timeout_s = 0.0
 
     def add_rule(self, rule: Route) -> None:
-        """Apply a rule. Call in the order in which a request meets rules and splits: the timeouts and the number of
-        retries are those of the first rule that sets them."""
+        """Apply a rule.
+
+        Call it in the order in which a request passes rules and splits: the first rule that sets the timeouts or the
+        number of retries wins.
+        """
         if rule.jwt is not None:
             self.jwt = (*self.jwt, rule.jwt)
         if rule.prefix_rewrite:

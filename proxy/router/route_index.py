@@ -161,7 +161,7 @@ class RouteIndex:
         return bool(self._with_jwt)
 
     def update(self, routes: Mapping[str, GatewayRoute]) -> None:
-        """Take the listener's routes, by name."""
+        """Apply the listener's routes, by name."""
         before, self._routes = self._routes, routes
         changes = changed_items(before, routes)
         for name, route in changes.items():

@@ -50,7 +50,7 @@ class Routing:
         self._start()
 
     def update(self, plan: Plan, balancers: Mapping[str, Balancer]) -> None:
-        """Take the current plan. A target that stays must keep its balancer. Raises as the constructor does."""
+        """Apply the current plan. A remaining target must keep its balancer. Raises as the constructor does."""
         if plan != self._plan:
             self._plan, self._nodes = plan, PlanNodes(plan, balancers, self._nodes)
             self._edits, self._routes, self._only = HeaderEdits(), {}, None

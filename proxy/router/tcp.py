@@ -1,7 +1,7 @@
-"""TCP calls of our app: a connection to an upstream's listener, and its way to an instance that accepts it.
+"""Outbound TCP calls: connects a client of an upstream's listener to an instance that accepts it.
 
-Until an instance has accepted, what the app sends is stored, so that the next one can be tried with the same bytes
-when an instance refuses or cannot be reached.
+Until an instance has accepted, the client's data is buffered, so that it can be replayed to the next instance if one
+refuses or is unreachable.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from proxy.router.router import Router
 from proxy.telemetry.access_log import IngressInfo
 
 REPLAY_BYTES = 64 * 1024
-"""Bytes stored for another attempt; the app is read no further until an instance has accepted."""
+"""Size of the replay buffer. Once it is full, the app is paused until an instance has accepted."""
 MAX_ATTEMPTS = 5
 OPEN_DELAY_TURNS = 2
-"""Turns of the event loop for which OPEN waits for the app's first bytes. None come where the server speaks first."""
+"""Event loop iterations for which OPEN waits for the app's first bytes. None arrive if the server speaks first."""
 ACCEPT_TIMEOUT_S = 10.0
 _COUNTED: Final = frozenset({frames.DENIED, frames.APP_DOWN})
 """Refusals that the callee's sidecar counts among the calls of the mesh."""
@@ -140,7 +140,7 @@ class TcpCall:
         self._replay_bytes = 0
         self._eof = False
         self._paused = False
-        """Whether the app is read no further because enough is stored."""
+        """Whether the app is paused because the replay buffer is full."""
         self._stream: MuxStream | None = None
         self._session: MuxSession | None = None
         """Session on which the stream will be opened, when the app has sent something or a moment has passed."""
@@ -160,7 +160,7 @@ class TcpCall:
         if not reason and len(connections) > most:
             reason = f"more than {most} connections"
         if reason:
-            # A turn later: the app, whose connect() is hardly over, sees its connection made, and then reset.
+            # Deferred by one iteration, so that the app's connect() succeeds before it sees the reset.
             asyncio.get_running_loop().call_soon(self._fail, "unavailable", reason)
         else:
             self._cluster.retries.connection()
@@ -173,8 +173,10 @@ class TcpCall:
     # Attempts
 
     def _attempt(self, *, free: bool = True) -> None:
-        """``free``: the last attempt reached no app, so this one does not take from the retry budget; hundreds may
-        wait for one connection to an instance that ends."""
+        """``free``: the last attempt reached no app, so this one does not use the retry budget.
+
+        Hundreds of calls may be waiting for one connection to an instance that goes away.
+        """
         cluster = self._cluster
         now = time.monotonic()
         self._release_instance()
@@ -252,7 +254,7 @@ class TcpCall:
             self.stream_lost(stream, "instance did not accept in time")
 
     def leave(self, reason: str) -> None:
-        """Try another instance, unless this one has accepted or may have got data."""
+        """Try another instance, unless this one has accepted or may have received data."""
         stream = self._stream
         if not self._unaccepted or (stream is not None and stream.data_sent):
             return
@@ -329,7 +331,7 @@ class TcpCall:
         self._replay = []
         self._release_instance()
         self._calls.connections.discard(self)
-        del self.app.call  # the two refer to each other; parted, they are freed without the cyclic collector
+        del self.app.call  # break the reference cycle, so that no garbage collection is needed
 
     def _release_instance(self) -> None:
         if self.instance is not None:
@@ -397,7 +399,7 @@ class TcpCall:
         pass
 
     def stream_flow(self, *, full: bool) -> None:
-        """Read the app no further while the stream is full."""
+        """Pause the app while the stream is full."""
         self._stream_full = full
         if full:
             self.app.pause_reading()
@@ -409,7 +411,7 @@ class TcpCall:
         return stream is self._stream and self._unaccepted
 
     def forget_stream(self) -> None:
-        """Note that the stream is gone."""
+        """Record that the stream is gone."""
         self._stream = None
 
 
@@ -428,7 +430,7 @@ class _UnacceptedStream:
         self._violated("end before the stream was accepted")
 
     def _violated(self, reason: str) -> None:
-        # Reset, or it would stay open, and what comes on it next would be taken for the next attempt's.
+        # Reset it, or it would stay open and its data would be mistaken for the next attempt's.
         if self.stream is not None:
             self.stream.reset(frames.PROTOCOL_ERROR, reason)
         self.abort(StreamClosed(reason))

@@ -171,7 +171,7 @@ class Proxy:
         await self.close()
 
     def app_ended(self) -> None:
-        """Note that the app makes no more calls, so that a drain can close the local listeners."""
+        """Record that the app makes no more calls, so that a drain can close the local listeners."""
         self._drain.app_runs = False
 
     async def close(self) -> None:

@@ -173,7 +173,7 @@ class WorkerGroup:
         await self.close()
 
     def app_ended(self) -> None:
-        """Note that the app makes no more calls, so that a drain can close the local listeners."""
+        """Record that the app makes no more calls, so that a drain can close the local listeners."""
         self.pool.broadcast(AppEnded())
 
     async def close(self) -> None:

@@ -52,7 +52,7 @@ _AUTHORITY: Final = re.compile(rb"(?:[A-Za-z0-9._~%!$&'()*+,;=\-]+|\[[0-9A-Fa-f:
 """The target of a CONNECT (RFC 9112, section 3.2.3)."""
 _UPGRADE: Final = re.compile(rb"[A-Za-z0-9!#$%&'*+.^_`|~\-]+(?:/[A-Za-z0-9!#$%&'*+.^_`|~\-]+)?")
 _CARRIES_REQUESTS: Final = frozenset((b"h2c", b"h2", b"http", b"tls"))
-"""Protocols to which no connection switches: their requests would bypass the permissions."""
+"""Upgrades to these protocols are never forwarded, because their requests would bypass the permissions."""
 _VIA: Final = b"\r\nvia: 1.1 lictor"
 _VIA_HTTP10: Final = b"\r\nvia: 1.0 lictor"
 """For a request that came as HTTP/1.0 (RFC 9110, section 7.6.3)."""
@@ -61,9 +61,9 @@ _PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus
 _STATUS_DIGITS: Final = {status.value: b"%d" % status.value for status in HTTPStatus}
 _BLANKS: Final = (b" ", b"\t")
 LENGTH_DIGITS_MAX: Final = 20
-"""As many as a 64-bit number has; Python refuses to parse numbers of thousands of digits."""
+"""The length of a 64-bit number. Python refuses to parse numbers with thousands of digits."""
 _LOGIN_OF_CONNECTION: Final = re.compile(rb"(?:^|,)[ \t]*(?:NTLM|Negotiate|Nego2|Kerberos)(?![^ \t,])", re.IGNORECASE)
-"""Authentication schemes whose login holds for the connection, and so for whoever uses it next."""
+"""Connection-based authentication schemes. The login would also apply to the connection's next user."""
 
 _kinds_by_spelling: Final[dict[bytes, int]] = {}
 """A bounded cache."""
@@ -122,9 +122,9 @@ class Http1Request(RequestHead):
 def read_request_head(
     method: bytes, target: bytes, version: str, raw: Sequence[Field], *, keep_alive: bool
 ) -> Http1Request:
-    """Check and sort the fields of a request. Raises :class:`BadRequest`."""
+    """Validate and classify the headers of a request. Raises :class:`BadRequest`."""
     if version != "1.1" and version != "1.0":
-        raise BadRequest(505, f"HTTP version {version} is not spoken here")
+        raise BadRequest(505, f"HTTP version {version} is not supported")
     head = Http1Request(method, target, http10=version == "1.0", keep_alive=keep_alive)
     lines: list[bytes] = []
     host: bytes | None = None
@@ -133,7 +133,7 @@ def read_request_head(
     upgrade: bytes | None = None
     for name, value in raw:
         if value[-1:] in _BLANKS:
-            # the parser leaves trailing blanks, which are no part of the value (RFC 9110, section 5.5)
+            # the parser keeps trailing whitespace, which is not part of the value (RFC 9110, section 5.5)
             value = value.rstrip(b" \t")
         kind = _kind_of(name)
         if kind:
@@ -172,7 +172,7 @@ def read_request_head(
         raise BadRequest(400, "Host header is malformed")
     if coding is not None:
         if head.length is not None or head.http10:
-            raise BadRequest(400, "Transfer-Encoding beside Content-Length, or in HTTP/1.0")
+            raise BadRequest(400, "Transfer-Encoding is not allowed with Content-Length, or in HTTP/1.0")
         head.chunked = True
     if target[:1] != b"/" or b"#" in target:
         _read_target(head)
@@ -204,15 +204,14 @@ def _may_switch(upgrade: bytes) -> bool:
 
 
 def _read_target(head: Http1Request) -> None:
-    """Reduce an absolute target to its path, and take its host for that of ``Host`` (RFC 9112, section 3.2.2); refuse
-    an invalid target."""
+    """Validate the request target, and split an absolute one into path and ``Host`` (RFC 9112, section 3.2.2)."""
     if b"#" in head.target:
         raise BadRequest(400, "the request target has a fragment")
     if head.target == b"*" and head.method == b"OPTIONS":
         return
     if head.method == b"CONNECT":
         if not _AUTHORITY.fullmatch(head.target):
-            raise BadRequest(400, "the target of a CONNECT is a host with its port")
+            raise BadRequest(400, "the target of a CONNECT must be a host and port")
         return
     match = _ABSOLUTE.fullmatch(head.target)
     if match is None:
@@ -290,13 +289,13 @@ def asks_for_login(head: Http1Response) -> bool:
 
 
 def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Http1Response:
-    """Check and sort the fields of a response. Raises :class:`BadResponse`."""
+    """Validate and classify the headers of a response. Raises :class:`BadResponse`."""
     head = Http1Response(status, reason)
     lines: list[bytes] = []
     connection = b""
     for name, value in raw:
         if value[-1:] in _BLANKS:
-            value = value.rstrip(b" \t")  # the parser leaves trailing blanks, as above
+            value = value.rstrip(b" \t")  # the parser keeps trailing whitespace, as above
         kind = _kind_of(name)
         if kind == DATE:
             head.dated = True
@@ -311,7 +310,7 @@ def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Http
                 continue
             if kind == CODING:
                 if head.chunked:
-                    raise BadResponse("the app's answer says Transfer-Encoding twice")
+                    raise BadResponse("the app's response has Transfer-Encoding twice")
                 if value.lower() != b"chunked":
                     raise BadResponse("the app's Transfer-Encoding is not chunked")
                 head.chunked = True
@@ -327,13 +326,13 @@ def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Http
         raise BadResponse("the app's response has Transfer-Encoding and Content-Length")
     if connection and connection not in _ORDINARY_CONNECTION:
         head.headers = _without_listed(head.headers, connection)
-    if status == 426 and head.upgrade:  # RFC 9110, section 15.5.22: it says which protocol the app wants
+    if status == 426 and head.upgrade:  # RFC 9110, section 15.5.22: it names the required protocol
         head.headers = Headers(None, head.headers.block() + b"\r\nconnection: upgrade\r\nupgrade: " + head.upgrade)
     return head
 
 
 def trailer_lines(raw: Sequence[Field]) -> bytes:
-    """Return the trailers that may be sent on (RFC 9110, section 6.5.1), each with its line end."""
+    """Return the trailers that may be forwarded (RFC 9110, section 6.5.1), each with its CRLF."""
     return b"".join(
         b"%b: %b\r\n" % (name, value)
         for name, value in raw

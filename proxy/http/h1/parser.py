@@ -1,7 +1,7 @@
 """Parser of HTTP/1.1 requests: httptools (llhttp, strict), with :mod:`proxy.http.h1.scanner` as a fast path.
 
-Parsing only collects into :attr:`RequestParser.messages`; the caller acts after :meth:`RequestParser.feed` has
-returned. So a request that is malformed in the bytes at hand is refused before any of it was sent on.
+Parsing only appends to :attr:`RequestParser.messages`; the caller acts after :meth:`RequestParser.feed` has returned.
+A request that is malformed in the bytes received so far is therefore rejected before any of it is forwarded.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from proxy.net.channel import Data
 SLICE_BYTES: Final = 16 * 1024
 """Bytes parsed at a time; limits what pipelined requests and an incomplete head can hold."""
 FIELD_BYTES: Final = 128
-"""Memory that a field takes beside its bytes."""
+"""Memory overhead of a header, in addition to its bytes."""
 _SPLITS_MAX: Final = 64
-"""Of received bytes, so many places are tried at which a chunked body may end."""
+"""How many possible ends of a chunked body are tried in one read."""
 _CHUNKED_HEAD: Final = b"PUT / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n"
 """What llhttp gets in place of a scanned head, so that it parses the chunks that follow."""
 
 
 class Message:
-    """A request as far as it was parsed, or the reason for refusing it."""
+    """A request as parsed so far, or the reason for rejecting it."""
 
     def __init__(self, head: Http1Request | None, refusal: BadRequest | None = None) -> None:
         self.head = head
@@ -47,8 +47,8 @@ class Message:
 
 
 def _may_end(data: bytes) -> int:
-    """Return the first offset in ``data``, of a chunked body, at which that may end: after an empty line."""
-    for rest in (b"\n", b"\r\n"):  # of one that began in the bytes before
+    """Return the first offset in ``data`` at which a chunked body may end, which is after an empty line."""
+    for rest in (b"\n", b"\r\n"):  # the empty line may have begun in the previous read
         if data.startswith(rest):
             return len(rest)
     at = data.find(b"\r\n\r\n")
@@ -68,12 +68,12 @@ class RequestParser:
         self.begun = False
         """Whether a part of a head was received."""
         self.stopped = False
-        """Whether parsing has ended: after a refusal, or the connection's last request."""
+        """Whether parsing has ended, after a rejection or the connection's last request."""
         self.held: Data | None = None
         """What follows a request for an upgrade: raw bytes if the server switches, otherwise to be parsed
         (:meth:`resume`)."""
         self._refused_head: RefusedHead | None = None
-        """A head that llhttp refused and that may be rewritten once it is whole."""
+        """A head that llhttp rejected, and that may be rewritten once it is complete."""
         self._rewritten = False
         """Whether the head that is parsed was rewritten."""
         self._method = b""
@@ -90,8 +90,10 @@ class RequestParser:
         """Created when it is first needed."""
         self._fields: list[Field] = []
         self._head_text: bytes | None = b""
-        """What was received of an incomplete head, after :attr:`_whole_before` requests that came with it; None when
-        that is not known, or too long to be kept."""
+        """The received part of an incomplete head, after the :attr:`_whole_before` requests that came with it.
+
+        None if it is unknown or too long to keep.
+        """
         self._whole_before = 0
         self._url = b""
         self._message: Message | None = None
@@ -120,7 +122,7 @@ class RequestParser:
         return before == size or self._memory.recount(before, size)
 
     def feed(self, data: Data) -> None:
-        """Parse ``data``, best no more than :data:`SLICE_BYTES` at a time."""
+        """Parse ``data``, preferably at most :data:`SLICE_BYTES` at a time."""
         text = data if isinstance(data, bytes) else bytes(data)
         at, size = 0, len(text)
         while at < size and not self.stopped:
@@ -150,7 +152,7 @@ class RequestParser:
         return message
 
     def _count_body(self, message: Message, data: bytes, at: int) -> int:
-        """Take what ``data`` has of a body of known length, from ``at`` on; return the offset after it."""
+        """Consume the bytes of a fixed-length body in ``data``, starting at ``at``; return the offset after them."""
         taken = min(self._left, len(data) - at)
         if taken:
             message.body.append(data if taken == len(data) else data[at : at + taken])
@@ -217,8 +219,10 @@ class RequestParser:
                 self._check_memory()
 
     def _feed_body(self, message: Message, data: Data) -> Data:
-        """Parse what ``data`` has of the body, and return the rest: it is fed by itself, so that its beginning is
-        known should llhttp refuse it."""
+        """Parse the body bytes in ``data``, and return the rest.
+
+        The rest is fed separately, so that its start is known if llhttp rejects it.
+        """
         for _ in range(_SPLITS_MAX):
             chunked = message.head is not None and message.head.chunked
             end = _may_end(bytes(data)) if chunked else self._left
@@ -229,15 +233,17 @@ class RequestParser:
         return data
 
     def _keep_head_text(self, data: bytes, whole: int) -> None:
-        """Keep the beginning of a head, in case that llhttp refuses the rest; ``whole``: the number of requests that
-        ``data`` has completed before it."""
+        """Keep the start of a head, in case llhttp rejects the rest.
+
+        ``whole`` is the number of requests that ``data`` completed before it.
+        """
         text = self._head_text
         if text is not None:
             self._head_text = text + data if len(text) + len(data) <= KEPT_BYTES_MAX + SLICE_BYTES else None
             self._whole_before += whole
 
     def _check_memory(self) -> None:
-        """Count the memory of an incomplete head or trailers; refuse the request when that is too much."""
+        """Account for an incomplete head or trailers; reject the request if the memory budget is exceeded."""
         count = len(self._fields)
         size = self._incomplete_bytes
         if size:
@@ -248,7 +254,7 @@ class RequestParser:
             self._refuse(BadRequest(503, "the proxy is buffering too many incomplete requests", OUT_OF_MEMORY))
 
     def _rewrite(self, refused: RefusedHead, data: bytes) -> None:
-        """Add ``data`` to a head that llhttp refused, and parse it anew when it is whole."""
+        """Append ``data`` to a head that llhttp rejected, and parse it again once it is complete."""
         self._refused_head = refused
         self._fields = []
         self._url = b""
@@ -275,7 +281,7 @@ class RequestParser:
             self._parse(made[1])
 
     def resume(self) -> None:
-        """Parse on: the server did not switch protocols."""
+        """Resume parsing, because the server did not switch protocols."""
         held, self.held = self.held, None
         self._restart()
         if held:
@@ -308,7 +314,7 @@ class RequestParser:
             refused = error
         else:
             if method == b"CONNECT" and head.has_body:
-                refused = BadRequest(400, "a CONNECT has no body")
+                refused = BadRequest(400, "a CONNECT must not have a body")
         self._message = None
         self._count_held(0)
         if refused is not None:
@@ -332,7 +338,7 @@ class RequestParser:
                 self._parse(rest)
 
     def _feed_body_before_switch(self, data: bytes) -> None:
-        """Take the body of a request for an upgrade, and hold what follows it."""
+        """Consume the body of an upgrade request, and buffer what follows it."""
         message, left = self._message, self._until_switch
         if message is None or not data:
             return

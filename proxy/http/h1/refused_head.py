@@ -1,14 +1,14 @@
-"""Heads that llhttp refuses although RFC 9110 and 9112 permit them, rewritten into ones that it takes:
+"""Rewrites heads that llhttp rejects, although RFC 9110 and 9112 permit them, into a form that it accepts.
 
-- a request whose method it does not know gets POST in its place, which the caller undoes,
-- a ``Content-Length`` that is repeated with the same value is said once,
-- the lines of a response, or of a CONNECT, that all end in a bare line feed get their carriage return: small servers
-  write such, and Go's ``net/rpc``. Neither has anything after it that the lines' ends could hide,
-- a field of a response that goes on in the next line is joined by a space, and blanks before its colon are removed
-  (RFC 9112, sections 5.2 and 5.1).
+- An unknown request method is replaced by POST, and the caller restores it.
+- A ``Content-Length`` that is repeated with the same value is merged.
+- If all lines of a response or a CONNECT end in a bare LF, they get CRLF. Small servers and Go's ``net/rpc`` send
+  such heads. In neither case can the line endings hide a following message.
+- Folded response headers are joined with a space, and whitespace before the colon is removed (RFC 9112, sections 5.2
+  and 5.1).
 
-The strict parser then reads the result, so all that is wrong beside these is refused as ever. A method that differs
-from a registered one in its case only is not taken: apps that ignore case would see a method that no permission saw.
+The strict parser then reads the result, so any other defect is still rejected. So is a method that differs from a
+registered one only in case: an app that ignores case would see a method that no permission has checked.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from proxy.errors import ProxyError
 from proxy.http.counters import METHODS
 
 KEPT_BYTES_MAX: Final = 16 * 1024
-"""Of a head that arrives in pieces, so much is kept in case that llhttp refuses it."""
+"""How much of a fragmented head is kept in case llhttp rejects it."""
 _METHOD_BYTES_MAX: Final = 64
 _REWRITTEN: Final = ("Content-Length", "method", "after version", "after response line", "response status")
-"""Parts of llhttp's errors about what is rewritten."""
+"""Substrings of the llhttp errors that rewriting can fix."""
 _REWRITTEN_IN_RESPONSES: Final = ("header token", "header field char", "header value char", "after header value")
 _CONTINUED: Final = re.compile(rb"[ \t]*\r\n[ \t]+")
 _BLANK_BEFORE_COLON: Final = re.compile(rb"\r\n([!#$%&'*+.^_`|~0-9A-Za-z-]+)[ \t]+:")
@@ -41,7 +41,7 @@ class HeadRefused(ProxyError):
 
 
 def may_be_rewritten(problem: str, *, is_request: bool) -> bool:
-    """Whether llhttp's error about a head is one of those that the rewritten head may not have."""
+    """Whether rewriting the head may fix this llhttp error."""
     if any(part in problem for part in _REWRITTEN):
         return True
     return not is_request and any(part in problem for part in _REWRITTEN_IN_RESPONSES)
@@ -58,12 +58,12 @@ class _Counter:
 
 
 def end_of_requests(text: bytes, count: int) -> int:
-    """Return where the first ``count`` requests in ``text`` end, which begins with them. llhttp does not tell."""
+    """Return the offset at which the first ``count`` requests in ``text`` end, which llhttp does not report."""
     low, high = 0, len(text) if count else 0
     while low < high:
         middle = (low + high) // 2
         counter = _Counter()
-        with suppress(HttpParserError):  # about what comes after them
+        with suppress(HttpParserError):  # an error in the data after them
             HttpRequestParser(counter).feed_data(text[:middle])
         if counter.count < count:
             low = middle + 1
@@ -73,13 +73,13 @@ def end_of_requests(text: bytes, count: int) -> int:
 
 
 class RefusedHead:
-    """A head that llhttp refused, from its first byte on, until it is whole and rewritten."""
+    """Buffers a head that llhttp rejected, until it is complete and can be rewritten."""
 
     __slots__ = ("_data", "_is_request", "_searched", "method")
 
     def __init__(self, *, is_request: bool) -> None:
         self.method = b""
-        """The method of a request in whose place the rewritten head has POST; empty when it has the request's."""
+        """The request's real method, if the rewritten head has POST instead; otherwise empty."""
         self._is_request = is_request
         self._data = bytearray()
         self._searched = 0
@@ -90,7 +90,7 @@ class RefusedHead:
         return len(self._data)
 
     def add(self, data: bytes) -> tuple[bytes, bytes] | None:
-        """Add what was received; return the rewritten head and what follows it, or None while it is not whole.
+        """Append received data; return the rewritten head and what follows it, or None if it is incomplete.
 
         Raises :class:`HeadRefused`.
         """
@@ -124,7 +124,7 @@ class RefusedHead:
         return _with_one_length(head), rest
 
     def _check_method(self, text: bytes) -> None:
-        """Check the method at the beginning of ``text``, as far as it is there."""
+        """Validate the method at the start of ``text``, which may be incomplete."""
         method, space, _ = text.partition(b" ")
         if len(method) > _METHOD_BYTES_MAX or method.translate(None, _TOKEN_OCTETS):
             raise HeadRefused("the method is malformed")
@@ -137,16 +137,16 @@ class RefusedHead:
 
 
 def _with_plain_fields(head: bytes) -> bytes:
-    """Return a response's head with each field in one line, and no blank before its colon."""
+    """Return a response head with folded headers joined, and no whitespace before a colon."""
     start = head.index(b"\r\n") + 2
     if head[start : start + 1] in (b" ", b"\t"):
-        return head  # a line before the first field continues none
+        return head  # a continuation line before the first header is invalid
     joined = head[:start] + _CONTINUED.sub(b" ", head[start:])
     return _BLANK_BEFORE_COLON.sub(rb"\r\n\1:", joined)
 
 
 def _with_one_length(head: bytes) -> bytes:
-    """Return the head with one ``Content-Length`` if all that it has are the same."""
+    """Return the head with duplicate ``Content-Length`` headers merged, if they are all equal."""
     found: list[bytes] = _LENGTH.findall(head)
     values = {value.strip(b" \t") for each in found for value in each.split(b",")}
     if len(values) != 1:

@@ -1,7 +1,7 @@
-"""Reading requests from a client's connection, one after the other, no faster than they are handled.
+"""Reads requests from a client's connection in order, no faster than they are handled.
 
-One request is active at a time: a pipelined one waits, unparsed where possible, until the one before is answered.
-Subclasses handle the active request.
+One request is active at a time. A pipelined request waits, unparsed if possible, until the previous one has its
+response. Subclasses handle the active request.
 """
 
 from __future__ import annotations
@@ -19,8 +19,10 @@ from proxy.net.protocol import ChannelProtocol
 log = logging.getLogger("lictor.proxy.http")
 
 LINGER_S_MAX = 30.0
-"""How long a client may go on sending on a connection that is being closed: some read the answer to an upload only
-when they have sent all of it."""
+"""How long a client may keep sending on a closing connection.
+
+Some read the response only after finishing an upload.
+"""
 
 
 class RequestReader(ChannelProtocol):
@@ -38,18 +40,18 @@ class RequestReader(ChannelProtocol):
         self._active: Message | None = None
         """The request that is being handled."""
         self._request_sent = False
-        """Whether all of the active request was sent on."""
+        """Whether the whole active request has been forwarded."""
         self._connecting = False
         """Whether a connection for the active request is being made."""
         self._server_full = False
-        """Whether the upstream connection takes no more for now."""
+        """Whether the upstream connection is applying backpressure."""
         self._full = False
-        """Whether the client takes no more for now."""
+        """Whether the client is applying backpressure."""
         self._reading_paused = False
         self._client_ended = False
         self._closing = False
         self._lingers_until = NEVER
-        """When a connection that is being closed is reset at the latest."""
+        """The deadline for resetting a closing connection."""
         self._tunnelled = False
         self._awaits_head = False
         """Whether the deadline is that of an incomplete head."""
@@ -62,11 +64,11 @@ class RequestReader(ChannelProtocol):
     # Hooks for subclasses
 
     def _begin(self, message: Message) -> None:
-        """Handle a request that became active; it may be one to refuse."""
+        """Handle a request that has become active. It may be one that must be rejected."""
         raise NotImplementedError
 
     def _more(self, message: Message) -> None:
-        """Handle what was added to the active request."""
+        """Handle new data for the active request."""
         raise NotImplementedError
 
     def _deadline_passed(self, message: Message) -> None:
@@ -82,29 +84,29 @@ class RequestReader(ChannelProtocol):
         raise NotImplementedError
 
     def _pass_end(self) -> None:
-        """Tell the server, unless it knows, that nothing follows the active request: its client may be gone."""
+        """Half-close towards the server, once: no request follows the active one, and its client may be gone."""
         raise NotImplementedError
 
     def abort(self, error: Exception | None = None) -> None:
-        """Take the loss of the client's connection."""
+        """Handle the loss of the client's connection."""
         raise NotImplementedError
 
     def cut(self, error: Exception | None = None) -> None:
-        """Drop both connections at once, with everything under way."""
+        """Abort both connections, with everything in flight."""
         raise NotImplementedError
 
     def pause_reading(self) -> None:
-        """Note that the client takes no more for now."""
+        """Handle backpressure from the client."""
         raise NotImplementedError
 
     def resume_reading(self) -> None:
-        """Note that the client takes more again."""
+        """Handle the end of backpressure from the client."""
         raise NotImplementedError
 
     # Channel: called by the client's connection
 
     def write(self, data: Data) -> None:
-        """Take request bytes."""
+        """Receive request bytes."""
         if self._closing:
             self.deadline = min(self._after(self._options.linger_s), self._lingers_until)
             return
@@ -120,7 +122,7 @@ class RequestReader(ChannelProtocol):
             self.cut(error)
 
     def write_eof(self) -> None:
-        """Take the end of the client's data."""
+        """Handle EOF from the client."""
         self._client_ended = True
         if self._closing:
             self._finish()
@@ -135,7 +137,7 @@ class RequestReader(ChannelProtocol):
             self._close()
 
     def retire(self) -> None:
-        """End with the response under way, or the next one."""
+        """Close after the response in flight, or after the next one."""
         if self._active is not None:
             self.drain()
 
@@ -181,7 +183,7 @@ class RequestReader(ChannelProtocol):
             self._settle()
 
     def _turn(self) -> None:
-        """Activate the next requests and send on what was added to the active one."""
+        """Activate the next requests, and forward the active one's new data."""
         messages = self._parser.messages
         while not self._closing:
             if self._active is None:
@@ -197,7 +199,7 @@ class RequestReader(ChannelProtocol):
                 break
 
     def _settle(self) -> None:
-        """Update from the state: whether to read, whether to close, and the deadline."""
+        """Decide from the current state whether to read and whether to close, and set the deadline."""
         if self._done or self._closing:
             return
         active, parser = self._active, self._parser
@@ -223,10 +225,10 @@ class RequestReader(ChannelProtocol):
             else:
                 self._channel.resume_reading()
 
-    # Ends
+    # Closing
 
     def _close(self) -> None:
-        """Send nothing more; discard what the client still sends until it ends too."""
+        """Stop sending, and discard the client's data until it closes too."""
         if self._closing:
             return
         self._closing = True

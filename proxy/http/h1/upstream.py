@@ -1,4 +1,4 @@
-"""An upstream connection of HTTP/1.1: requests are sent on it to the app or to an instance, one at a time.
+"""An upstream HTTP/1.1 connection, which sends requests to the app or to an instance, one at a time.
 
 It validates the responses, with :mod:`proxy.http.h1.scanner` or else llhttp, and frames them in a way that the client
 understands.
@@ -37,7 +37,7 @@ def _was_asked_for(switched: bytes, asked: bytes) -> bool:
 
 
 def _other_protocol(before: bytes, data: Data) -> str:
-    """Return which protocol an app speaks, if its first bytes show one that is often taken for HTTP/1.1."""
+    """Return the app's protocol, if its first bytes show one that is often misconfigured as HTTP/1.1."""
     first = (before + bytes(data[:4]))[:4]
     if first[:2] == b"\x15\x03":
         return "the app answers in TLS, and not in HTTP: it expects HTTPS"
@@ -47,8 +47,10 @@ def _other_protocol(before: bytes, data: Data) -> str:
 
 
 class ResponseHandler(Protocol):
-    """Receiver of responses: the downstream connection whose request is under way. Each call names the upstream
-    connection, since one may come after it was released."""
+    """Receives responses: the downstream connection whose request is in flight.
+
+    Each call passes the upstream connection, because a call may arrive after that was released.
+    """
 
     def response_head(self, server: UpstreamConnection, head: Http1Response) -> bool:
         """Edit the final response's head before it is serialized. Return False to discard the response.
@@ -57,26 +59,26 @@ class ResponseHandler(Protocol):
         """
 
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
-        """Take bytes for the client. ``server.head`` is set once the final response's head is among them."""
+        """Receive bytes for the client. ``server.head`` is set once they include the final response's head."""
 
     def response_complete(self, server: UpstreamConnection) -> None:
-        """Take the end of the response; ``server.reusable`` tells whether another request may be sent."""
+        """Handle the end of the response; ``server.reusable`` is whether another request may be sent."""
 
     def response_switched(self, server: UpstreamConnection, rest: Data) -> None:
         """Take over the connection after it has switched protocols; ``rest`` are the new protocol's first bytes."""
 
     def server_lost(self, server: UpstreamConnection, error: Exception | None) -> None:
-        """Take the loss of the connection; the response to a request under way is incomplete."""
+        """Handle the loss of the connection. The response to a request in flight is incomplete."""
 
     def server_full(self, server: UpstreamConnection, full: bool) -> None:
-        """Note that the server takes no more for now, or takes more again."""
+        """Handle the start or end of backpressure from the server."""
 
 
 class UpstreamConnection(ChannelProtocol):
     """A connection to a server, as the peer of its channel: dial with it, then set :attr:`channel`."""
 
     request: Http1Request
-    """The request under way, or the last one."""
+    """The request in flight, or the last one."""
 
     def __init__(self, owner: ResponseHandler, options: HttpOptions, memory: MemoryBudget) -> None:
         self.channel: Channel = NO_PEER
@@ -84,12 +86,12 @@ class UpstreamConnection(ChannelProtocol):
         self.head: Http1Response | None = None
         """The final response's head, once it was received."""
         self.busy = False
-        """Whether a request is under way."""
+        """Whether a request is in flight."""
         self.response_began = False
         """Whether anything of its response was received."""
         self.lost = False
         self.request_count = 0
-        """Requests sent, the one under way included."""
+        """Requests sent, the one in flight included."""
         self.reusable = True
         self.keep_client = True
         """Whether the client's connection can stay open after this response; final once the head was received."""
@@ -113,9 +115,9 @@ class UpstreamConnection(ChannelProtocol):
         self._tunnel: list[bytes] | None = None
         """After the server agreed to a CONNECT: the first bytes of the tunnel."""
         self._head_text: bytes | None = b""
-        """What was received of an incomplete head; None when that is not known, or too long to be kept."""
+        """The received part of an incomplete head; None if it is unknown or too long to keep."""
         self._refused_head: RefusedHead | None = None
-        """A head that llhttp refused and that may be rewritten once it is whole."""
+        """A head that llhttp rejected, and that may be rewritten once it is complete."""
         self._closer: asyncio.TimerHandle | None = None
         self._scanner = HeadScanner(options.response_head_bytes_max, options.response_header_count_max)
         self._scanned: Http1Response | None = None
@@ -146,8 +148,7 @@ class UpstreamConnection(ChannelProtocol):
         self._head_text = b""
 
     def end_requests(self) -> bool:
-        """End our direction: no other request follows the one under way, whose response is still awaited. Return
-        False if that was done before."""
+        """Half-close the connection, still expecting the response in flight. Return False if already done."""
         if not self.busy or self._requests_ended:
             return False
         self._requests_ended = True
@@ -156,7 +157,7 @@ class UpstreamConnection(ChannelProtocol):
         return True
 
     def close(self) -> None:
-        """End the connection gracefully; a request under way is cut off."""
+        """End the connection gracefully; a request in flight is cut off."""
         if self.lost:
             return
         self._close_quietly()
@@ -181,8 +182,7 @@ class UpstreamConnection(ChannelProtocol):
         return before == size or self._memory.recount(before, size)
 
     def _memory_problem(self, size: int) -> BadResponse | None:
-        """Count the memory of an incomplete head or trailers after ``size`` more bytes; return the error when that is
-        too much."""
+        """Account for ``size`` more bytes of an incomplete head or trailers; return the error if over budget."""
         if self._out:
             self._incomplete_bytes = 0
             if self.busy and self.head is not None and self.head.chunked:
@@ -200,13 +200,13 @@ class UpstreamConnection(ChannelProtocol):
         if held:
             held += FIELD_BYTES * count + (len(self._head_text) if self._head_text is not None else 0)
         if not self._count_held(held):
-            return OutOfMemoryBudget("the sidecar holds too many responses that are not whole")
+            return OutOfMemoryBudget("the proxy is buffering too many incomplete responses")
         return None
 
     # Channel: called by the server's connection
 
     def write(self, data: Data) -> None:
-        """Take response bytes."""
+        """Receive response bytes."""
         if self.lost:
             return
         if not self.busy:
@@ -314,7 +314,10 @@ class UpstreamConnection(ChannelProtocol):
         return True
 
     def _rewrite(self, refused: RefusedHead, data: bytes, later: Data) -> bool:
-        """Add ``data`` to a head that llhttp refused, and parse it anew when it is whole. Return as :meth:`_feed`."""
+        """Append ``data`` to a head that llhttp rejected, and parse it again once complete.
+
+        Returns as :meth:`_feed`.
+        """
         self._fields = []
         self._reason = b""
         try:
@@ -346,7 +349,7 @@ class UpstreamConnection(ChannelProtocol):
             self._owner.response_output(self, out)
 
     def write_eof(self) -> None:
-        """Take the end of the server's data."""
+        """Handle EOF from the server."""
         if self._closer is not None:
             self._closer.cancel()
         if self.lost:
@@ -361,7 +364,7 @@ class UpstreamConnection(ChannelProtocol):
             self._fail(None)
 
     def abort(self, error: Exception | None = None) -> None:
-        """Take the loss of the connection."""
+        """Handle the loss of the connection."""
         if self._closer is not None:
             self._closer.cancel()
         self._fail(error)
@@ -418,7 +421,7 @@ class UpstreamConnection(ChannelProtocol):
             raise BadResponse("the app does not speak HTTP/1.1")
         if status < 200:
             if status < 100:
-                raise BadResponse("the app's response has no status of three digits")
+                raise BadResponse("the app's response has no three-digit status")
             if status == 101:
                 if not request.upgrade or not _was_asked_for(head.upgrade, request.upgrade):
                     raise BadResponse("the app switched protocols without being asked to")
@@ -503,7 +506,7 @@ class UpstreamConnection(ChannelProtocol):
 
 
 def joined(pieces: list[bytes]) -> list[bytes]:
-    """Return the pieces joined into as few as is cheap: long ones are not copied."""
+    """Join small pieces, leaving large ones uncopied."""
     if len(pieces) == 1:
         return pieces
     size = 0

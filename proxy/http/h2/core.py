@@ -132,7 +132,7 @@ class Http2Core(FrameSender):
                     _check_first(data[at : at + 9])
                 size = (data[at] << 16) | (data[at + 1] << 8) | data[at + 2]
                 if size > FRAME_BYTES_MAX:
-                    raise frame_size_error(f"a frame of {size} bytes, where {FRAME_BYTES_MAX} are taken")
+                    raise frame_size_error(f"a frame of {size} bytes exceeds the limit of {FRAME_BYTES_MAX}")
                 begin = at + 9
                 if have - begin < size:
                     break
@@ -240,8 +240,7 @@ class Http2Core(FrameSender):
         events.append(DataReceived(stream_id, data, flow, end=end))
 
     def _refuse_more(self, stream_id: int, events: list[Event]) -> None:
-        """Reset a stream on which more came than its end allows, unless we have reset it ourselves and this was in
-        flight (section 5.1)."""
+        """Reset a stream that received frames after its end, unless they crossed our own reset (section 5.1)."""
         if stream_id in self._streams:
             events.append(StreamReset(stream_id, ErrorCodes.STREAM_CLOSED, "more on a stream that was ended"))
         elif self._resets.by_us(stream_id):

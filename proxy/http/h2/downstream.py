@@ -40,8 +40,11 @@ from proxy.net.channel import Channel
 log = logging.getLogger("lictor.proxy.http")
 
 GOAWAY_RETRIES_MAX: Final = 8
-"""How often a request may be sent to a server that responds with GOAWAY. A server that closes its connections after
-a few requests rejects everything in flight at that moment, so under load some requests meet several such closes."""
+"""How often a request may be sent to a server that responds with GOAWAY.
+
+A server that closes its connections after a few requests rejects everything in flight at that moment, so under load
+some requests hit several such closes.
+"""
 
 
 class Http2Connection(StreamRelay):
@@ -67,7 +70,7 @@ class Http2Connection(StreamRelay):
         self._draining = False
         """The client was asked to open no more streams; the connection ends with the last one."""
         self._client_knows = False
-        """The client has seen that; streams that it opens nevertheless are refused."""
+        """The client has acknowledged the drain, so any further streams are refused."""
         self._done = False
         self.deadline = self._idle_deadline()
         endpoint.channel = client.channel
@@ -82,15 +85,14 @@ class Http2Connection(StreamRelay):
         return StreamExchange(self, self.client, stream_id)
 
     def _route(self, exchange: StreamExchange) -> None:
-        """Choose an upstream connection for a request that has passed the filters, and :meth:`_send` it there, now or
-        later, or reply."""
+        """Route a request that has passed the filters: :meth:`_send` it upstream, now or later, or reply locally."""
         raise NotImplementedError
 
     # For the connection's manager
 
     @property
     def receiver(self) -> Channel:
-        """The channel that takes the client's bytes."""
+        """The channel that receives the client's bytes."""
         return self._endpoint
 
     def recheck(self) -> int:
@@ -109,7 +111,7 @@ class Http2Connection(StreamRelay):
         return ended
 
     def waiting_for_client(self, since: float) -> bool:
-        """Whether a request from before ``since`` is waiting for its client. gRPC calls may take their time."""
+        """Whether a request from before ``since`` is waiting for its client. gRPC calls are exempt."""
         for exchange in self._exchanges.values():
             if exchange.started > since or exchange.received.grpc:
                 continue
@@ -301,7 +303,7 @@ class Http2Connection(StreamRelay):
             self._pump_to_client(exchange)
         self.flush()
 
-    # The end
+    # Closing
 
     def flush(self) -> None:
         super().flush()

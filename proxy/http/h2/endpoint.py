@@ -1,4 +1,4 @@
-"""An HTTP/2 endpoint: a core on a channel, with the channel's back-pressure."""
+"""An HTTP/2 endpoint: a core on a channel, with the channel's backpressure."""
 
 from __future__ import annotations
 
@@ -29,8 +29,10 @@ SETTINGS_TIMEOUT_S: Final = 10.0
 _CONTROL_WHILE_FULL_MAX: Final = 1000
 """PING and SETTINGS frames accepted from a peer that reads nothing; beyond that it is cut off."""
 UNREAD_BYTES_MAX: Final = 1024 * 1024
-"""Bytes sent to a peer that reads nothing, bodies excepted, which wait: responses, resets and acknowledgements.
-Beyond that it is cut off."""
+"""Limit on the non-body bytes (heads, resets, acknowledgements) queued for a peer that does not read.
+
+Beyond it, the connection is aborted.
+"""
 
 
 def _ignore_events(endpoint: Http2Endpoint, events: list[Event]) -> None:
@@ -68,7 +70,7 @@ class Http2Endpoint(StreamPeer):
         self.closed = False
         """Nothing more is sent or received."""
         self.full = False
-        """The channel takes no more for now: no DATA frames are made for it."""
+        """Whether the channel is applying backpressure, so that no DATA frames are produced."""
         self._controls_while_full = 0
         self._linger_s = linger_s
         self._closer: asyncio.TimerHandle | None = None
@@ -156,24 +158,24 @@ class Http2Endpoint(StreamPeer):
             self.channel.write(goaway(last_stream_id, error))
 
     def drain(self) -> None:
-        """Ask the peer to open no more streams. Once it has read that, there is a
-        :class:`~proxy.http.h2.events.PingAcknowledged`: RFC 9113 (section 6.8) wants streams to be served until
-        then."""
+        """Ask the peer to open no more streams.
+
+        A :class:`~proxy.http.h2.events.PingAcknowledged` follows once it has read that. RFC 9113 (section 6.8)
+        requires serving new streams until then.
+        """
         self.go_away()
         if not self.closed:
             self.core.ping()
             self.flush()
 
     def count_control_frame(self) -> bool:
-        """Count a frame that needs an immediate answer; return False when a peer that reads nothing has sent too
-        many."""
+        """Count a frame that needs an immediate reply; return False if a peer that does not read has sent too many."""
         if self.full:
             self._controls_while_full += 1
         return self._controls_while_full <= _CONTROL_WHILE_FULL_MAX
 
     def close_gracefully(self) -> None:
-        """End the connection after its last stream, with a GOAWAY that names the last stream processed: the peer may
-        safely send later ones elsewhere."""
+        """Close after the last stream, with a GOAWAY from which the peer learns which streams it may safely retry."""
         if not self.closed:
             self.flush()
             self.go_away(last_stream_id=self.core.last_stream_id)
@@ -194,8 +196,7 @@ class Http2Endpoint(StreamPeer):
             self.channel.abort(error)
 
     def _release(self) -> None:
-        """Mark the endpoint closed and release its callbacks: reference cycles would wait for the garbage collector,
-        which runs seldom."""
+        """Mark the endpoint closed and drop its callbacks, so that no cycle waits for the garbage collector."""
         self.closed = True
         self._settings_timeout_s = 0.0
         self._stop_settings_timer()
@@ -209,7 +210,7 @@ class Http2Endpoint(StreamPeer):
     # Channel
 
     def write(self, data: Data) -> None:
-        """Take bytes from the peer."""
+        """Receive bytes from the peer."""
         if self.closed:
             return
         if self.full and self._unread_bytes > UNREAD_BYTES_MAX:
@@ -237,14 +238,14 @@ class Http2Endpoint(StreamPeer):
             self._growth = WindowGrowth(self.core, self._memory, round_trip_s)
 
     def write_eof(self) -> None:
-        """Take the end of the peer's data, which in HTTP/2 ends the connection."""
+        """Handle EOF from the peer, which in HTTP/2 ends the connection."""
         on_end = self._on_end
         self.close()
         self._stop_closer()
         on_end(self, None)
 
     def abort(self, error: Exception | None = None) -> None:
-        """Take the loss of the connection."""
+        """Handle the loss of the connection."""
         self._stop_closer()
         if not self.closed:
             on_end = self._on_end

@@ -68,12 +68,11 @@ class TrailersReceived(Event):
 
 
 class WindowUpdated(Event):
-    """The peer takes more data on a stream or, with stream id 0, on the whole connection."""
+    """The send window has grown, for a stream or, with stream ID 0, for the connection."""
 
 
 class StreamReset(Event):
-    """A stream was reset: by the peer or, when ``text`` is set, by us for a stream error of the peer, which may be
-    the request itself."""
+    """A stream was reset by the peer or, if ``text`` is set, by us because of a stream error."""
 
     def __init__(self, stream_id: int, code: int, text: str = "") -> None:
         super().__init__(stream_id)
@@ -98,7 +97,7 @@ class PingAcknowledged(Event):
 
 
 class GoAwayReceived(Event):
-    """The peer takes no more streams and does not process those above ``last_stream_id``."""
+    """The peer accepts no more streams, and does not process those above ``last_stream_id``."""
 
     def __init__(self, last_stream_id: int) -> None:
         super().__init__(0)

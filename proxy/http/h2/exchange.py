@@ -37,11 +37,11 @@ class StreamPeer:
         raise NotImplementedError
 
     def acknowledge(self, stream_id: int, size: int) -> None:
-        """Note that ``size`` bytes from this side were passed on. ``stream_id`` may be 0 after the message's end."""
+        """Record that ``size`` bytes from this side were passed on. ``stream_id`` may be 0 after the message's end."""
         raise NotImplementedError
 
     def keeping_up(self, stream_id: int) -> None:
-        """Note that everything from this side was passed on, so its window may grow."""
+        """Record that everything from this side was passed on, so its window may grow."""
 
 
 class Upstream(StreamPeer):
@@ -66,19 +66,19 @@ class ExchangeOwner:
     """The time of the current batch of events, by ``time.monotonic`` as all event loops have it."""
 
     def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
-        """Take the head of a response, or of an informational one before it."""
+        """Handle the head of a final or informational response."""
         raise NotImplementedError
 
     def response_data(self, exchange: StreamExchange, data: bytes, flow: int, *, end: bool) -> None:
-        """Take a part of the response's body, which costs ``flow`` bytes of the upstream connection's window."""
+        """Handle part of the response body, which uses ``flow`` bytes of the upstream connection's window."""
         raise NotImplementedError
 
     def response_trailers(self, exchange: StreamExchange, trailers: FieldList) -> None:
-        """Take the trailers that end the response."""
+        """Handle the trailers that end the response."""
         raise NotImplementedError
 
     def server_writable(self, exchange: StreamExchange) -> None:
-        """Send more of the request: the server takes more."""
+        """Send more of the request, because the server can accept more."""
         raise NotImplementedError
 
     def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
@@ -86,8 +86,10 @@ class ExchangeOwner:
         raise NotImplementedError
 
     def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
-        """Handle a request that the server did not process (RFC 9113, sections 6.8 and 8.7), be it because it is
-        ``going_away``. The upstream connection has released the exchange."""
+        """Handle a request that the server did not process (RFC 9113, sections 6.8 and 8.7).
+
+        ``going_away``: the cause is a GOAWAY. The upstream connection has released the exchange.
+        """
         raise NotImplementedError
 
     def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
@@ -100,7 +102,7 @@ class ExchangeOwner:
 
 
 class Part:
-    """A piece of a message that waits to be sent: data, or trailers. The last one has ``end`` set."""
+    """A queued piece of a message: data or trailers. The last one has ``end`` set."""
 
     __slots__ = ("data", "end", "flow", "trailers")
 
@@ -113,7 +115,7 @@ class Part:
 
 
 class StreamExchange(Exchange):
-    """An exchange on HTTP/2 streams. ``to_server`` and ``to_client`` hold what could not be sent on yet."""
+    """An exchange on HTTP/2 streams. ``to_server`` and ``to_client`` hold what could not be forwarded yet."""
 
     def __init__(self, owner: ExchangeOwner, client: Client, client_stream_id: int) -> None:
         super().__init__(client, "h2", owner.now)
@@ -136,7 +138,7 @@ class StreamExchange(Exchange):
         self.server: Upstream | None = None
         self.server_stream_id = 0
         self.request_ended = False
-        """Whether all of the request was sent on."""
+        """Whether all of the request was forwarded."""
         self.replay: ReplayBuffer | None = None
         """What was sent of the request's body, while the request may have to be sent again."""
         self.stale_connection = False
@@ -236,9 +238,9 @@ def pump(
     target_id: int,
     replay: ReplayBuffer | None = None,
 ) -> bool:
-    """Send the parts that the target's windows and channel take; return whether the message's end was sent.
+    """Send as many parts as flow control allows; return whether the end of the message was sent.
 
-    What was sent is acknowledged to the source, unless that is None.
+    The sent bytes are acknowledged to the source, unless that is None.
     """
     while parts:
         part = parts[0]

@@ -51,9 +51,9 @@ class FrameSender:
         self._window = Window(max(streams_max * stream_window, _WINDOW))
         """Bytes that the peer may send on all streams together."""
         self._connection_room = _WINDOW
-        """Bytes that the peer takes on all streams together."""
+        """The connection's send window."""
         self.peer_streams_max = WINDOW_MAX
-        """Concurrent streams that the peer takes."""
+        """The peer's limit on concurrent streams."""
         self._peer_window = _WINDOW
         self._peer_frame_bytes = FRAME_BYTES_MAX
         self._pings = 0
@@ -164,8 +164,10 @@ class FrameSender:
         self._frame(PING, 0, 0, PING_PAYLOAD)
 
     def give_back(self, stream_id: int, size: int) -> None:
-        """Return ``size`` bytes that were received on a stream and dealt with to the peer's windows. ``stream_id``: 0
-        where the peer has ended the stream."""
+        """Return flow-control credit for ``size`` consumed bytes.
+
+        ``stream_id`` is 0 if the peer has ended the stream.
+        """
         self._return_to_connection(size)
         stream = self._streams.get(stream_id) if stream_id else None
         if stream is not None and not stream.end_received:

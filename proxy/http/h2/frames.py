@@ -57,7 +57,7 @@ def goaway(last_stream_id: int, code: int) -> bytes:
 
 
 def setting(code: int, value: int) -> bytes:
-    """Return one setting as it stands in a SETTINGS frame (section 6.5.1)."""
+    """Encode one setting of a SETTINGS frame (section 6.5.1)."""
     made: bytes = _setting(code, value)
     return made
 
@@ -77,10 +77,10 @@ def without_padding(payload: bytes) -> bytes:
     """Return the content of a padded frame (section 6.1). Raises :class:`Http2Error`."""
     size = len(payload)
     if not size:
-        raise frame_size_error("a padded frame that does not say by how much")
+        raise frame_size_error("a padded frame without a padding length")
     padding = payload[0]
     if padding >= size:
-        raise protocol_error("more padding than there is of the frame")
+        raise protocol_error("the padding is longer than the frame")
     return payload[1 : size - padding]
 
 

@@ -1,7 +1,7 @@
 """Header compression (RFC 7541): encoder and decoder with their tables.
 
 The static table comes from the ``hpack`` package. Its coders are not used: they take 0.1 ms for
-the blocks of one call, nearly all of it for look-ups that an index or a dictionary does at once.
+the blocks of one call, nearly all of it for lookups that an index or a dictionary does at once.
 
 Fields are checked when they are decoded as literals (:mod:`proxy.http.h2.fields`), so table entries are known to be
 valid. After an invalid field each one is checked, wherever it comes from.

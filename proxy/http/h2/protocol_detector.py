@@ -1,4 +1,4 @@
-"""Detection of a connection's version of HTTP by its first bytes."""
+"""Detects a connection's HTTP version from its first bytes."""
 
 from __future__ import annotations
 
@@ -9,20 +9,21 @@ from proxy.http.h2.frames import PREFACE
 from proxy.net.channel import Channel, Data
 
 _DECISIVE_BYTES: Final = 3
-"""``PRI`` begins no method of HTTP/1.1 that is accepted; fewer bytes could begin ``PUT``, ``POST`` or ``PATCH``."""
+"""No accepted HTTP/1.1 method starts with ``PRI``. Fewer bytes could start ``PUT``, ``POST`` or ``PATCH``."""
 
 
 class ProtocolDetector:
-    """Peer of a new connection until its first bytes show HTTP/2 with prior knowledge (RFC 9113, section 3.3), or
-    HTTP/1.1."""
+    """Buffers a new connection until its first bytes show HTTP/1.1 or HTTP/2 (RFC 9113, section 3.3)."""
 
     __slots__ = ("_begin", "_decided", "_first", "_on_abort", "peer")
 
     def __init__(
         self, channel: Channel, begin: Callable[[bool], None], on_abort: Callable[[Exception | None], None]
     ) -> None:
-        """``begin`` is called once, with whether it is HTTP/2, and gives the channel its peer; ``on_abort`` if the
-        connection is cut before that."""
+        """``begin`` is called once, with whether the protocol is HTTP/2, and sets the channel's peer.
+
+        ``on_abort`` is called if the connection is lost before that.
+        """
         self._first = b""
         self._decided = False
         self._begin = begin
@@ -31,7 +32,7 @@ class ProtocolDetector:
         channel.peer = self
 
     def write(self, data: Data) -> None:
-        """Take the next bytes; those of one who still has this as the peer are passed on."""
+        """Buffer the next bytes, or forward them if the caller still has this object as its peer."""
         if self._decided:
             self.peer.peer.write(data)
             return
@@ -40,7 +41,7 @@ class ProtocolDetector:
             self._decide()
 
     def write_eof(self) -> None:
-        """Take the end; a connection that has sent nothing counts as HTTP/1.1."""
+        """Handle EOF. A connection that has sent nothing counts as HTTP/1.1."""
         if not self._decided:
             self._decide()
         self.peer.peer.write_eof()

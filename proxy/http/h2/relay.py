@@ -1,6 +1,6 @@
 """Relays the exchanges of one HTTP/2 client: bodies, responses, local replies, timeouts and memory accounting.
 
-Received bytes are acknowledged to their sender only once they have been sent on, so an exchange holds at most one
+Received bytes are acknowledged to their sender only once they have been forwarded, so an exchange holds at most one
 flow-control window in each direction.
 """
 
@@ -192,7 +192,7 @@ class StreamRelay(ExchangeOwner):
         memory.held += grown
         if grown > 0 and memory.over:
             memory.overruns += 1
-            text = f"a request of {self.client.name} is dropped: the sidecar holds too much"
+            text = f"a request of {self.client.name} is dropped: the proxy's buffer limit is exceeded"
             self._manager.burst_log.warning(text)
             self._record_cut(exchange)
             self._release_server(exchange, ErrorCodes.CANCEL)
@@ -321,7 +321,7 @@ class StreamRelay(ExchangeOwner):
             for server in unflushed:
                 server.flush()
 
-    # Ends
+    # Closing
 
     def _reply(self, exchange: StreamExchange, reply: LocalReply) -> None:
         """Send a local reply, which ends the exchange."""
@@ -356,8 +356,10 @@ class StreamRelay(ExchangeOwner):
         self._end_early(exchange, reply, ErrorCodes.CANCEL)
 
     def _let_end(self, stream_id: int) -> None:
-        """After a response, drop what the client still sends of the request, and for a while ask it for nothing: some
-        clients lose a response that comes together with a reset (RFC 9113, section 8.1)."""
+        """After an early response, discard the rest of the request, and delay the reset.
+
+        Some clients lose a response that arrives together with a reset (RFC 9113, section 8.1).
+        """
         if not self._endpoint.core.is_open(stream_id):
             return
         self._responded_early.append(stream_id)
@@ -391,7 +393,7 @@ class StreamRelay(ExchangeOwner):
         del self._exchanges[exchange.client_stream_id]
         self._endpoint.stream_ended(exchange.client_stream_id)
         if exchange.to_server:
-            # Bytes that are never sent on would otherwise be missing from the connection's window for ever.
+            # Bytes that are never forwarded would otherwise be missing from the connection's window for ever.
             for part in exchange.to_server:
                 self._endpoint.acknowledge(exchange.client_stream_id, part.flow)
             exchange.to_server = []

@@ -15,7 +15,7 @@ _RESETS_KEPT: Final = 1024
 
 
 class Window:
-    """A receive window. What was dealt with is returned to the sender in few updates."""
+    """A receive window. Credit for consumed bytes is returned to the sender in batches."""
 
     def __init__(self, size: int) -> None:
         self.size = size
@@ -27,12 +27,12 @@ class Window:
         """Count received bytes. Raises :class:`Http2Error` when they exceed the window."""
         self.size -= size
         if self.size < 0:
-            raise Http2Error(ErrorCodes.FLOW_CONTROL_ERROR, "more data than there was room for")
+            raise Http2Error(ErrorCodes.FLOW_CONTROL_ERROR, "the data exceeds the flow-control window")
 
     def give_back(self, size: int) -> int:
-        """Count bytes that were dealt with; return the window increment to send now, or 0.
+        """Count consumed bytes; return the window increment to send now, or 0.
 
-        An update is sent once half of the window is due, or when the window is used up.
+        An update is sent once half of the window is due, or when the window is exhausted.
         """
         self._done += size
         shut = self.size == 0 and self._done > min(1024, self.size_max // 4)
@@ -64,7 +64,7 @@ class Stream(Window):
         super().__init__(window)
         self.id = stream_id
         self.room = room
-        """Bytes that the peer takes; may be negative (section 6.9.2)."""
+        """The send window; may be negative (section 6.9.2)."""
         self.head_received = False
         """Whether the fields of a final response, or of a request, were received."""
         self.end_received = False
@@ -90,7 +90,7 @@ class Stream(Window):
         declared length."""
         self.received += size
         if self._length != UNKNOWN and (self.received > self._length or (end and self.received < self._length)):
-            raise malformed(f"a body that is not of the {self._length} bytes that Content-Length says")
+            raise malformed(f"the body's length differs from the Content-Length of {self._length}")
 
 
 class Resets:

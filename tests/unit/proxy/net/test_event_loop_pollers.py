@@ -184,7 +184,7 @@ def test_the_selector_refuses_what_it_does_not_know() -> None:
     known = selector.get_map()
     assert (known[ours.fileno()], known.get(ours), known.get(theirs)) == (key, key, None)
     assert ours.fileno() in list(known)
-    with pytest.raises(KeyError, match="registered already"):
+    with pytest.raises(KeyError, match="already registered"):
         selector.register(ours.fileno(), selectors.EVENT_READ)
     with pytest.raises(KeyError, match="not registered"):
         selector.unregister(theirs)
