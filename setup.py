@@ -1,13 +1,13 @@
 """Compiles the data plane and records the commit; everything else about the package is in ``pyproject.toml``.
 
 The modules below, which admit the data plane's connections and carry its bytes, are compiled by mypyc when the
-package is built. The same files run as plain Python where they are not. See ``docs/design/data-plane.md``;
+package is built. Without compilation, the same files run as plain Python. See ``docs/design/data-plane.md``;
 CONTRIBUTING.md has the commands.
 
-    LICTOR_PURE unset   compile where a C compiler and Python's headers are, else build plain Python and say so
+    LICTOR_PURE unset   compile if a C compiler and Python's headers exist, else warn and build plain Python
     LICTOR_PURE=1       do not compile; in a source checkout, remove what was compiled before
     LICTOR_PURE=0       compile, or fail
-    LICTOR_COMPILED     the folder that keeps what was compiled for the next build (build/compiled)
+    LICTOR_COMPILED     the directory that caches compiled libraries between builds (build/compiled)
 """
 
 from __future__ import annotations
@@ -126,8 +126,8 @@ COMPILED = [
     "proxy/mux/flow.py",
     "proxy/mux/frames.py",
     "proxy/channels/peer_channel.py",
-    "proxy/mux/session.py",
     "proxy/mux/probes.py",
+    "proxy/mux/session.py",
     "proxy/net/channel.py",
     "proxy/net/poller.py",
     "proxy/net/protocol.py",
@@ -148,19 +148,19 @@ COMPILED = [
     "proxy/router/routes.py",
     "proxy/router/tcp.py",
 ]
-"""Compiled together, as one library. A class in here may inherit from classes in here, and from no others."""
+"""Compiled together, as one library. Classes in these modules may only inherit from each other."""
 
 LIBRARY = "proxy._compiled"
-"""What the library is called, with ``__mypyc`` after it."""
+"""The library's name, to which mypyc appends ``__mypyc``."""
 HERE = Path(__file__).resolve().parent
 EXTENSION = str(sysconfig.get_config_var("EXT_SUFFIX"))
 KEPT = Path(os.environ.get("LICTOR_COMPILED") or HERE / "build" / "compiled")
-"""The libraries that were built last, in a folder named by what they were made of. Compiling takes a minute: who
-installs twice, as the README has it, waits for it once."""
+"""The cache of the last build, in a directory named after the digest of its inputs. Compiling takes a minute, so
+the README's second installation reuses the first one's libraries."""
 STARTED_S = time.time()
 PROCESSORS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 BUILDING = {"bdist_wheel", "build", "build_ext", "develop", "editable_wheel", "install"}
-"""The commands that need the compiled modules; the others are asked for names and dependencies only."""
+"""The commands that need the compiled modules; the others only need metadata."""
 
 
 def say(text: str) -> None:
@@ -168,7 +168,7 @@ def say(text: str) -> None:
 
 
 def remove_libraries(root: Path, keep: set[Path]) -> None:
-    """Remove what an earlier build left under ``root``: what is on no list any more would be imported too."""
+    """Remove libraries that an earlier build left under ``root``, which would otherwise still be imported."""
     for package in sorted({source.partition("/")[0] for source in COMPILED}):
         for library in (root / package).rglob(f"*{EXTENSION}"):
             if library not in keep:
@@ -177,9 +177,9 @@ def remove_libraries(root: Path, keep: set[Path]) -> None:
 
 @functools.cache
 def made_of() -> str:
-    """Return a digest of all that decides what the libraries are: the tools, and the sources that mypyc reads.
+    """Return a digest of the build's inputs: the tools, and the sources that mypyc reads.
 
-    It is taken before mypyc reads them, and once: what is edited meanwhile is not in the libraries.
+    It is computed once, before mypyc runs, because later edits are not in the libraries.
     """
     names = ("CC", "CFLAGS", "LDFLAGS", "LDSHARED")
     settings = [sysconfig.get_config_vars(*names), *(os.environ.get(name) for name in names)]
@@ -191,7 +191,7 @@ def made_of() -> str:
 
 
 def keep(build_lib: Path, libraries: set[Path]) -> None:
-    """Keep what was built, and nothing older. A folder that has its digest as its name is complete."""
+    """Cache this build and delete older ones. A directory is named after its digest only once it is complete."""
     shutil.rmtree(KEPT, ignore_errors=True)
     for library in libraries:
         copy = KEPT / "new" / library.relative_to(build_lib)
@@ -201,7 +201,7 @@ def keep(build_lib: Path, libraries: set[Path]) -> None:
 
 
 class Build(build_ext):
-    """Builds extensions as setuptools does but on all processors, and leaves none that is not of this build."""
+    """Builds extensions on all processors, and removes those left by other builds."""
 
     def build_extensions(self) -> None:
         compile_serially = self.compiler.compile
@@ -233,8 +233,8 @@ class Build(build_ext):
         if built and not (KEPT / made_of()).exists():
             keep(HERE / self.build_lib, built)
         if self.inplace:
-            # A source that was touched and makes the same C makes no new library, and is not newer for that; what was
-            # edited while this ran is.
+            # A touched source that generates the same C is not rebuilt, and must not look newer than its library.
+            # A source that was edited during the build must.
             for extension in self.extensions:
                 os.utime(HERE / self.get_ext_filename(extension.name), (STARTED_S, STARTED_S))
 
@@ -281,7 +281,7 @@ def why_not() -> str | None:
 
 
 def extensions() -> list[Any]:
-    """Return what is to be compiled: nothing, or all of it."""
+    """Return the extensions to compile: all of them, or none."""
     wish = os.environ.get("LICTOR_PURE", "")
     if wish not in ("", "0", "1"):
         raise SystemExit(f"LICTOR_PURE is {wish!r}; unset it (compile if possible), or set 1 (never) or 0 (must)")
@@ -300,17 +300,17 @@ def extensions() -> list[Any]:
 
     from mypyc.build import mypycify
 
-    # The types of what the modules import are not at hand where pip builds in a place of its own: none are asked for.
+    # pip's isolated build environment lacks the dependencies' types, so they are not required.
     flags = ["--config-file=", "--ignore-missing-imports", "--no-warn-unused-ignores"]
     # Nearly all of the time goes into calls of CPython's functions: -O2 and -O3 gain nothing and take twice as long,
-    # -Og takes 12 % more CPU when it runs. A C file for each module lets several be compiled at once.
+    # -Og uses 12% more CPU at run time. One C file per module allows parallel compilation.
     found = mypycify([*flags, *COMPILED], opt_level="1", debug_level="0", group_name=LIBRARY, multi_file=True)
     for extension in found:
-        # mypyc writes the group's headers into the folder of its package, and looks for them one above.
+        # mypyc writes the group's headers into its package's directory, but looks for them one level up.
         extension.include_dirs = [*extension.include_dirs, str(Path("build", *LIBRARY.split(".")[:-1]))]
         if sys.platform == "linux":
-            # Calls within the library, and those into CPython, go straight there and not by way of a stub that the
-            # linker made: a tenth of the CPU, and a tenth of the library.
+            # Calls within the library and into CPython bypass the linker's PLT stubs, which saves a tenth of
+            # the CPU and of the library's size.
             extension.extra_compile_args = [*extension.extra_compile_args, "-fno-plt", "-fvisibility=hidden"]
     return found
 

@@ -1,20 +1,20 @@
 """An HTTP request as permissions see it, and the rules for normalizing its path.
 
-A permission is only as good as the agreement between sidecar and app about what a path means, so:
+A permission can be enforced only if the sidecar and the app agree on what a path means:
 
-1. What is matched is the path without the query, with percent-escapes decoded once (UTF-8), runs of ``/`` merged,
+1. The path is matched without the query, with percent-escapes decoded once (UTF-8), runs of ``/`` merged,
    then ``.`` and ``..`` segments removed (RFC 3986, section 5.2.4).
-2. A path that was not in that form already is forwarded in it (escapes other than of unreserved characters kept),
-   so that the app decides on the path that the permission was decided on.
-3. A path that apps are known to read in different ways is *ambiguous* and never permitted: an escaped slash,
+2. The path is forwarded in that normalized form (keeping escapes, except those of unreserved characters), so that
+   the app sees the path that was authorized.
+3. A path that apps are known to interpret in different ways is *ambiguous* and never permitted: an escaped slash,
    backslash or control character, a bare backslash or ``#``, a broken escape, escapes that do not decode to UTF-8,
    a dot, slash or backslash escaped twice, a dot segment with a parameter (``/..;x/``), one that climbs above the
    root, a byte that is not ASCII.
 4. A segment's parameters (what follows a ``;`` in it) are part of the path to some apps, and not to others. Where
-   there are any, an ``allow`` must cover both forms, and a ``deny`` covers either; a rule that has a ``;`` itself
-   means the path as it is.
+   there are any, an ``allow`` must cover both forms, and a ``deny`` covers either; a rule that contains a ``;``
+   matches the path literally.
 
-The rule applies where permissions do; without them a path is forwarded unchanged.
+These rules apply only where permissions do. Otherwise a path is forwarded unchanged.
 """
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ class DownstreamConnection(Protocol):
         """Let the filters decide again on the requests in flight; return how many were ended."""
 
     def waiting_for_client(self, since: float) -> bool:
-        """Whether a request from before ``since`` is waiting for its client to send a fixed-length body or to read."""
+        """Whether a request from before ``since`` waits for its client to send a fixed-length body or to read."""
 
     def bytes_moved(self) -> int:
         """Return how many bytes the client has sent and read."""

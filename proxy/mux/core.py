@@ -515,6 +515,6 @@ class MuxCore:
             self.wake()
 
     def _check_known(self, kind: int, stream_id: int) -> None:
-        """Ignore a frame for a closed stream, since it may have crossed our reset; reject one for an unopened stream."""
+        """Ignore a frame for a closed stream, which may have crossed our reset; reject one for an unopened one."""
         if stream_id == 0 or stream_id > self._last_id or stream_id % 2 == 0:
             raise MuxError(f"frame {kind} on stream {stream_id}, which was never opened")

@@ -169,7 +169,7 @@ class Http2Endpoint(StreamPeer):
             self.flush()
 
     def count_control_frame(self) -> bool:
-        """Count a frame that needs an immediate reply; return False if a peer that does not read has sent too many."""
+        """Count a frame that needs a reply; return False if a peer that does not read has sent too many."""
         if self.full:
             self._controls_while_full += 1
         return self._controls_while_full <= _CONTROL_WHILE_FULL_MAX

@@ -37,7 +37,7 @@ class StreamPeer:
         raise NotImplementedError
 
     def acknowledge(self, stream_id: int, size: int) -> None:
-        """Record that ``size`` bytes from this side were passed on. ``stream_id`` may be 0 after the message's end."""
+        """Record that ``size`` bytes from this side were forwarded. ``stream_id`` may be 0 after the message ends."""
         raise NotImplementedError
 
     def keeping_up(self, stream_id: int) -> None:
