@@ -23,6 +23,7 @@ from node.http.body import Parked
 from node.http.context import CONTEXT, LOCAL_NAMES, REQUEST_BODY
 from node.http.errors import HttpError
 from node.http.options import check_scope
+from node.http.redaction import without_private_keys
 from node.http.request_log import Exchange, logs_every_request
 from node.http.request_metrics import count_response, path_of
 from node.http.respond import empty, json_response, query_headers
@@ -46,7 +47,8 @@ _LOOPBACK_NAMES = frozenset({"localhost", "localhost.localdomain", "ip6-localhos
 
 
 def plain_text(status: int, text: str, headers: dict[str, str] | None = None) -> web.Response:
-    """Return a plain-text error response."""
+    """Return a plain-text error response, without any private key that the text quotes."""
+    text = without_private_keys(text)
     return web.Response(
         text=text, status=status, headers=CIMultiDict(headers or {}), content_type="text/plain", charset="utf-8"
     )
@@ -69,7 +71,7 @@ async def guard(request: web.Request, handler: Next) -> web.StreamResponse:
 
 
 def _collect(warnings: list[str], warning: str) -> None:
-    if len(warnings) < WARNINGS_MAX and warning not in warnings:
+    if len(warnings) < WARNINGS_MAX and (warning := without_private_keys(warning)) not in warnings:
         warnings.append(warning)
 
 
@@ -124,11 +126,13 @@ async def _guarded(request: web.Request, handler: Next) -> web.StreamResponse:
     except (ConnectionError, TimeoutError):
         raise
     except msgspec.ValidationError as error:
-        log.exception("%s %s: a query result has an unexpected type", request.method, request.path)
+        log.exception(
+            "%s %s: a query result has an unexpected type", request.method, without_private_keys(request.path)
+        )
         return plain_text(500, f"a query result has an unexpected type: {error}; please report this bug")
     except Exception:
         # Any other exception is a bug: the client gets a short text, the log the traceback.
-        log.exception("%s %s failed", request.method, request.path)
+        log.exception("%s %s failed", request.method, without_private_keys(request.path))
         return plain_text(500, "internal error: see the agent's log")
 
 

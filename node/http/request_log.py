@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from node.host.logs import on_one_line
+from node.http.redaction import without_private_keys
 
 log = logging.getLogger("lictor.http")
 
@@ -87,7 +88,7 @@ class RequestLog:
 
     def record_rejected_connection(self, peer: str, status: int, reason: str) -> None:
         """Log a connection that was closed with an error before a whole request was read."""
-        self._warn("", f"connection from {peer} rejected with status {status}: {reason}")
+        self._warn("", f"connection from {peer} rejected with status {status}: {_safe('', reason)}")
 
     def _warn(self, route: str, line: str) -> None:
         window = self._window(route)
@@ -114,17 +115,17 @@ def _named(route: str) -> str:
 
 
 def _describe(exchange: Exchange) -> str:
-    path = exchange.path
+    path = without_private_keys(exchange.path)
     if path.startswith(_TOKEN_PATHS):
         path = exchange.route if exchange.route.startswith("/") else "/".join([*path.split("/")[:3], HIDDEN])
     name = _registered_name(exchange.body) if exchange.route in _REGISTRATIONS else ""
-    subject = f" ({name[:80]!r})" if name else ""
+    subject = f" ({without_private_keys(name)[:80]!r})" if name else ""
     return on_one_line(f"{exchange.method[:20]} {path[:TEXT_CHARS_MAX]}{subject} from {exchange.peer}")
 
 
 def _safe(path: str, text: str) -> str:
     """Return a message on one line, shortened, and without the parts that may be secret."""
-    text = _URL_CREDENTIALS.sub(HIDDEN, text.strip()[: 4 * TEXT_CHARS_MAX])
+    text = _URL_CREDENTIALS.sub(HIDDEN, without_private_keys(text.strip()[: 4 * TEXT_CHARS_MAX]))
     if path.startswith(_TOKEN_PATHS):
         text = _UUID_OR_QUOTED.sub(HIDDEN, text)
     return on_one_line(text[:TEXT_CHARS_MAX])
