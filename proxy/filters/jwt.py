@@ -17,14 +17,19 @@ class JwtFilter(Filter):
 
     def __init__(self, context: FilterContext, tokens: JwtVerifier) -> None:
         self._tokens = tokens
+        self._router = context.router
         self._on_rejected = context.on_rejected
 
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         route = exchange.route
-        if route is None or not route.jwt:
+        if route is None:
             return None
-        request = exchange.verified = exchange.request()
         try:
+            if exchange.method == b"HEAD" and route.service:
+                self._verify_as_get(exchange)
+            if not route.jwt:
+                return None
+            request = exchange.verified = exchange.request()
             edit = self._tokens.verify(request, route.jwt)
         except JwtRejected as error:
             reply = error.reply()
@@ -33,6 +38,12 @@ class JwtFilter(Filter):
             return reply
         exchange.target, exchange.headers = edit.target(exchange.target), edit.headers(exchange.headers)
         return None
+
+    def _verify_as_get(self, exchange: Exchange) -> None:
+        """Require of a HEAD request the JWT that GET needs. Its own route decides what is forwarded."""
+        routing = self._router.routing if self._router is not None else None
+        if routing is not None and (required := routing.jwt_of_get(exchange)):
+            self._tokens.verify(exchange.request(), required)
 
 
 def build(context: FilterContext) -> Filter | None:

@@ -46,6 +46,13 @@ def other_readings(request: DecodedRequest, *, by_values: bool) -> list[Reading]
     ]
 
 
+def readings_as_get(head: DecodedRequest, *, by_values: bool) -> list[Reading]:
+    """Return the interpretations of a HEAD request as a GET request, whose handler most frameworks run for it."""
+    request = head.read_as(head.path, EVERY_VALUE, None)
+    request.method = "GET"
+    return [[request], *other_readings(request, by_values=by_values)]
+
+
 def _paths(path: str) -> list[set[str]]:
     """Return the spellings of each interpretation of a path. Each character of ``path`` represents one byte."""
     sent = {path, path.partition("#")[0]}

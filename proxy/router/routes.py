@@ -18,7 +18,7 @@ from proxy.clusters.balancer import Balancer
 from proxy.http.errors import BadRequest
 from proxy.http.rewrite import rewritten
 from proxy.matching.conditions import DecodedRequest
-from proxy.matching.readings import Reading, other_readings
+from proxy.matching.readings import Reading, other_readings, readings_as_get
 from proxy.message.head import RequestView
 from proxy.router.plan_nodes import PlanNodes, Rules, Share
 from proxy.router.route import HeaderEdits, PlanRoute
@@ -77,6 +77,24 @@ class Routing:
             if jwt is not None and jwt not in route.jwt:
                 return True
         return False
+
+    def jwt_of_get(self, head: RequestView) -> tuple[JwtRequirement, ...]:
+        """Return what a HEAD request would need as a GET request; nothing if its own rule names the method."""
+        request = DecodedRequest(head)
+        if self._only is not None or self._names_method(request):
+            return ()
+        found: list[JwtRequirement] = []
+        for reading in readings_as_get(request, by_values=self._by_values):
+            jwt = self._jwt_for(reading)
+            if jwt is not None and jwt not in found:
+                found.append(jwt)
+        return tuple(found)
+
+    def _names_method(self, request: DecodedRequest) -> bool:
+        if (match := self._index.find(request)) is not None:
+            return bool(match.match.methods)
+        rules = self._nodes.rules(self._plan.start)
+        return rules is not None and bool(rules.match_any([request]).match.methods)
 
     def _jwt_for(self, reading: Reading) -> JwtRequirement | None:
         if (match := self._index.find_any(reading)) is not None:

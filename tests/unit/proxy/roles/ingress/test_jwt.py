@@ -51,3 +51,26 @@ async def test_a_route_asks_for_tokens(version: str) -> None:
             (refused,) = [one for one in edge.member.sidecar.report().traffic if one.destination == "site"]
             assert (refused.refusals, refused.refused_by.reason) == (2, "token")
             assert "the token's claim role is guest" in refused.refused_by.text
+
+
+async def test_head_needs_the_jwt_of_get_unless_a_rule_names_it() -> None:
+    def rule(method: str, prefix: str) -> dict[str, object]:
+        matches = [{"Method": method, "Path": {"Match": "prefix", "Value": prefix}}]
+        return {"Matches": matches, "Services": [{"Name": "site"}]}
+
+    rules = [ADMIN | rule("GET", "/admin"), rule("HEAD", "/admin/health"), {"Services": [{"Name": "site"}]}]
+    with serving_http(Mirror) as port:
+        async with Mesh() as mesh, gateway(mesh) as edge:
+            site = await mesh.member("site", "site-1", port=port)
+            await site.allow("edge")
+            await edge.serve({("http-route", "site"): {"Parents": PARENTS, "Rules": rules}}, {"site": site})
+            await edge.member.push(jwt_providers=(provider(),))
+
+            async def head(path: str, role: str = "") -> int:
+                token = ("-H", f"Authorization: Bearer {SIGNER.token(iss=ISSUER, role=role)}") if role else ()
+                return (await edge.curl(path, "--head", *token))[0]
+
+            served = await head("/")
+            assert served not in (400, 401, 403)
+            assert [await head("/admin"), await head("/%61dmin"), await head("/admin", "guest")] == [401, 401, 403]
+            assert [await head("/admin", "admin"), await head("/admin/health")] == [served, served]
