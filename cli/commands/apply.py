@@ -48,7 +48,9 @@ def apply(args: Args) -> int:
     _require_together(changes, held)
     if not args.on("json"):
         show(changes)
-    if changes and not args.on("dry-run"):
+    if changes and args.on("dry-run"):
+        _check(api, changes)
+    elif changes:
         write(api, changes)
         if not args.on("json"):
             say("Applied.")
@@ -100,6 +102,22 @@ def write(api: Api, changes: list[Change]) -> None:
             note(f"Part {number} of {len(parts)}: {written} of {len(changes)} changes")
 
 
+def _check(api: Api, changes: list[Change]) -> None:
+    """Have the agent validate the changes. Raises what writing them would, or warns if it cannot tell."""
+    try:
+        api.put("/v1/batch/check", body(changes))
+    except Rejected as error:
+        if error.status == 403:  # a token that may only read is enough to detect drift
+            reason = "the token may not write them"
+        elif error.status in (404, 405):
+            reason = "it runs an older release"
+        elif error.status == 413 and len(parts_of(changes)) > 1:
+            reason = "they are too large for one request"
+        else:
+            raise _advised(error) from None
+        note(f"Warning: the agent did not validate the changes, because {reason}. Applying them may still fail")
+
+
 def show(changes: list[Change]) -> None:
     """Print each change with its diff."""
     if not changes:
@@ -126,7 +144,7 @@ def _json(change: Change) -> dict[str, Any]:
 
 
 def _require_together(changes: list[Change], held: list[Row]) -> None:
-    """Reject conflicting entries. This runs on the client, because a dry run never reaches a server."""
+    """Reject conflicting entries. This runs on the client, so that it covers dry runs with read-only tokens."""
     from raftstate.chain import problem_together, stored_kinds
     from raftstate.chain.plan_limits import size_problem
 

@@ -41,12 +41,12 @@ def plan_with_entry_jwts(api: Api, wanted: DesiredState, held: list[Row], *, pru
         for name in services
         if name in remaining and before.get(name) != after[name]
     ]
-    # An intention without a JWT inherits the entry's, so that goes first. A new one needs its sources, so it is last.
+    # Remove an entry's JWT first, or new intentions would inherit it. Set one last, because it needs its sources.
     return [*(one for one in own if not one.row.fields), *changes, *(one for one in own if one.row.fields)]
 
 
 def shared_jwt_changes(api: Api, changes: Iterable[Change]) -> list[Change]:
-    """Return the changes that make the JWT which all imported sources of a service share that of its entry."""
+    """If all imported sources of a service share a JWT, return the change that makes it the entry's own."""
     written = _sources(one.after for one in changes if one.after is not None)
     shared = {name: jwt for name, rows in written.items() if ":" not in name and (jwt := _shared_jwt(rows))}
     if not shared or not _can_store(api, min(shared)):
@@ -64,7 +64,7 @@ def _can_store(api: Api, service: str) -> bool:
 
 
 def _final(wanted: DesiredState, before: Jwts, *, prune: bool) -> Jwts:
-    """Return the top-level JWTs afterwards. Pruning keeps one that all sources in the files have anyway."""
+    """Return the top-level JWTs afterwards. Pruning keeps a JWT that every source in the files requires."""
     sources = _sources(wanted.rows)
     kept = {
         name: jwt if not prune or _shared_jwt(sources.get(name, ())) == jwt else None for name, jwt in before.items()
@@ -73,8 +73,8 @@ def _final(wanted: DesiredState, before: Jwts, *, prune: bool) -> Jwts:
 
 
 def _inheriting(wanted: DesiredState, held: list[Row], before: Jwts, after: Jwts) -> DesiredState:
-    """Return the files' rows with the entry's JWT on each source that has none. Sources that only the cluster has
-    are added if they must follow a change of it."""
+    """Return the files' rows with the entry's JWT on each source that has none. If the entry's JWT changes,
+    stored sources that inherit it are included too."""
     named = {row.name for row in wanted.rows if row.kind == INTENTION}
     rows = [
         _with_jwt(row, after.get(_destination(row))) if _allows(row) and "JWT" not in row.fields else row

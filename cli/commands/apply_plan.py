@@ -147,10 +147,10 @@ def _body(change: Change) -> dict[str, Any]:
 def lines_of(change: Change) -> Iterator[str]:
     """Yield the lines of a change: the row, then its diff."""
     yield f"{change.sign} {change.row.kind} {change.row.name}"
-    before = _flat(change.before.shown()) if change.before is not None else {}
-    after = _flat(change.after.shown()) if change.after is not None else {}
     if change.after is None:
         return
+    before = _flat(change.before.shown()) if change.before is not None else {}
+    after = _flat(change.after.shown())
     for path in dict.fromkeys((*before, *after)):
         old, new = before.get(path), after.get(path)
         if old == new:
@@ -179,7 +179,7 @@ def _flat(value: Any, at: str = "") -> dict[str, Any]:
     elif isinstance(value, list) and value:
         parts = [_flat(one, f"{at}[{number}]") for number, one in enumerate(value)]
     else:
-        return {at: value}
+        return {at: value} if at else {}
     return {path: one for part in parts for path, one in part.items()}
 
 

@@ -66,7 +66,7 @@ class KeyAdmission:
             key = str(entry.get(KEY_FIELD) or stored.get(KEY_FIELD, ""))
             entry[KEY_FIELD] = await self._keys.seal(SealKey(name, str(entry.get(CERTIFICATE_FIELD, "")), key))
         else:
-            await _require_loadable_cas(kind, name, entry, stored)
+            await require_loadable_cas(kind, name, entry, stored)
         secret = key_material.secret_of(kind, entry)
         if kind == ACME_CERTIFICATE.name and secret and not secret.startswith(SEALED):
             entry = key_material.with_secret(kind, entry, lambda _: self._keys.sealed(kind, name, secret))
@@ -78,7 +78,7 @@ def _reject_keys(kind: str, name: str, entry: dict[str, Any]) -> None:
         raise BadEntry(kind, redacted(name), field, text)
 
 
-async def _require_loadable_cas(kind: str, name: str, entry: dict[str, Any], stored: dict[str, Any]) -> None:
+async def require_loadable_cas(kind: str, name: str, entry: dict[str, Any], stored: dict[str, Any]) -> None:
     """Reject a CA bundle that cannot be loaded, unless the stored entry has it already."""
     unchanged = set(key_material.certificate_fields(kind, stored))
     for field, bundle in key_material.certificate_fields(kind, entry):

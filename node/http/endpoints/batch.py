@@ -26,16 +26,10 @@ from node.http.write_permissions import permit_command
 from node.http.writing import body_as, request_id
 from node.server.batch_writes import write_batch
 from node.tokens import caller_token
-from node.verbs import ReachLevel, ask
-from raftstate.chain import INTENTIONS, problem_together
 from raftstate.chain.parts import unserved_in
-from raftstate.chain.plan_limits import size_problem
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
-from raftstate.state.batch import name_of as described
-from raftstate.state.config_entries import require_named
-from raftstate.state.refusal import Refused
 
 routes = Routes("batch", write=COMMAND)
 SET, DELETE = "set", "delete"
@@ -83,25 +77,11 @@ async def batch(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("PUT", "/v1/batch/check", body=tuple[ChangeBody, ...], response=bool)
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Validate a batch without applying it."""
-    changed: dict[tuple[str, str], dict[str, Any] | None] = {}
-    for one in (await _permitted(ctx, request)).changes:
-        if isinstance(one.command, c.SetConfigEntry):
-            try:
-                require_named(one.command.kind, one.command.name)
-            except Refused as error:
-                raise BadRequest(f"{described(one.command)}: {error}") from error
-            if one.command.kind != INTENTIONS:
-                changed[one.command.kind, one.command.name] = one.command.entry
-        elif isinstance(one.command, c.SetEntryJwt):
-            await ask(ctx.whole, ReachLevel(one.command.since_level, described(one.command)))
-        elif isinstance(one.command, c.DeleteConfigEntry):
-            changed[one.command.kind, one.command.name] = None
-    if changed:
-        rows = (await ctx.whole.query("config.list", {})).value
-        entries = {(row.pop("Kind"), row.pop("Name")): row for row in rows}
-        datacenter = ctx.agent.options.datacenter
-        if problem := size_problem(changed, entries, datacenter) or problem_together(changed, entries, datacenter):
-            raise BadRequest(problem)
+    from node.http.dry_run import require_acceptable  # imported late: client agents seldom need the state machine
+
+    command = await _permitted(ctx, request)
+    has_roles = any(isinstance(one.command, c.UpsertRole) for one in command.changes)
+    await require_acceptable(ctx, command, await policy_names(ctx) if has_roles else {})
     return json_response(True)
 
 

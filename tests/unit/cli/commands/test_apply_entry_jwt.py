@@ -92,3 +92,33 @@ async def test_exposing_a_service_leaves_its_permissions_in_force(cluster: Clust
     flags = ("-ingress-gateway", "edge", "-service", "shop", "-port", "8080", "-protocol", "http")
     assert await cluster.run("connect", "expose", *flags) == 0
     assert await cluster.node.get("/v1/connect/intentions") == before
+
+
+async def test_removing_it_prints_only_the_removed_fields(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    await cluster.apply({**ENTRY, "Sources": SOURCES[:1], "JWT": PEOPLE})
+    capsys.readouterr()
+    await cluster.apply({**ENTRY, "Sources": SOURCES[:1]}, "-prune")
+    printed = capsys.readouterr().out
+    assert '"people" -> (none)' in printed
+    assert "{}" not in printed
+
+
+async def test_a_dry_run_rejects_deleting_a_provider_in_use(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    keys = {"Remote": {"URI": "https://login.example/keys"}}
+    people, robots = ({"Kind": "jwt-provider", "Name": name, "JSONWebKeySet": keys} for name in ("people", "robots"))
+    await cluster.apply({"ConfigEntries": [people, robots]})
+    await cluster.apply({**ENTRY, "Sources": SOURCES[:1], "JWT": PEOPLE})
+    cluster.file.write_text(
+        json.dumps({"ConfigEntries": [robots, {**ENTRY, "Kind": "service-defaults", "Protocol": "http"}]})
+    )
+    assert await cluster.run("apply", "-f", str(cluster.file), "-prune", "-dry-run") == 1
+    assert "cannot delete jwt-provider 'people': it is in use" in capsys.readouterr().err
+    cluster.file.write_text(
+        json.dumps({"ConfigEntries": [people, {**ENTRY, "Kind": "service-defaults", "Protocol": "http"}]})
+    )
+    assert await cluster.run("apply", "-f", str(cluster.file), "-prune", "-dry-run") == 0
+    assert len(await cluster.node.get("/v1/config/jwt-provider")) == 2

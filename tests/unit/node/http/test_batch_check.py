@@ -57,3 +57,17 @@ async def test_entries_are_judged_together_with_the_others(node: Node) -> None:
     await both(node, [{"ConfigEntry": HTTP}, {"ConfigEntry": ENTRY}])
     status, problem = await both(node, [{"Verb": "delete", "ConfigEntry": {"Kind": HTTP["Kind"], "Name": "api"}}])
     assert status == 400, problem
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        ({"Intention": {"SourceName": "a", "DestinationName": "b", "Action": "allow", "Description": "x" * 9999}},
+         "escription"),
+        ({"KV": {"Key": "k" * 9999}}, "longer than"),
+    ],
+    ids=["intention", "key"],
+)  # fmt: skip
+async def test_the_state_machine_checks_every_kind_of_change(node: Node, change: dict[str, Any], text: str) -> None:
+    async with node.http.put(node.url + "/v1/batch/check", json=[change]) as response:
+        assert (response.status, text in await response.text()) == (400, True)

@@ -1,0 +1,45 @@
+"""Dry runs of a batch: the leader's checks and the state machine's, run on a scratch copy of the rows they read."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from node.certificate_keys import with_sealed_keys
+from node.http.context import Context
+from node.http.errors import BadRequest
+from node.server.admission import require_within_limits
+from node.server.key_admission import require_loadable_cas
+from node.verbs import ReachLevel, ask
+from raftstate.chain import INTENTIONS, BadEntry
+from raftstate.model.intention import Intention
+from raftstate.state import commands as c
+from raftstate.state import config_entries
+from raftstate.state.batch import batch
+from raftstate.state.levels import needed_by
+from raftstate.state.refusal import Refused
+from raftstate.state.scratch import scratch_store
+from raftstate.state.step import Step
+
+
+async def require_acceptable(ctx: Context, command: c.Batch, policies: Mapping[str, str]) -> None:
+    """Raise what writing the batch would, except for a stale index. ``policies``: the stored names by ID."""
+    if (needed := needed_by(command)).level:
+        await ask(ctx.whole, ReachLevel(needed.level, needed.by))
+    command = await with_sealed_keys(ctx.backend, command)
+    store = scratch_store(
+        ctx.agent.options.datacenter,
+        (await ctx.whole.query("config.list", {})).value,
+        (await ctx.whole.query("intentions.list", {})).decode(list[Intention]),
+        (await ctx.whole.query("config.list", {"kind": INTENTIONS})).value,
+        policies,
+    )
+    changes = [one.command for one in command.changes]
+    try:
+        require_within_limits(store, command)
+        for one in changes:
+            if isinstance(one, c.SetConfigEntry):
+                stored = config_entries.get(store, one.kind, one.name).value
+                await require_loadable_cas(one.kind, one.name, one.entry, stored or {})
+        batch(Step(store, store.index + 1, ""), c.Batch(tuple(c.BatchChange(one, None) for one in changes)))
+    except (Refused, BadEntry) as error:
+        raise BadRequest(str(error)) from error

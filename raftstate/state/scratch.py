@@ -1,0 +1,50 @@
+"""A store built from query results, on which a batch can be tried without affecting the cluster. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import msgspec
+
+from raftstate.model.acl import Policy
+from raftstate.model.catalog import Node
+from raftstate.model.intention import Intention
+from raftstate.model.jwt import JwtRequirement
+from raftstate.model.levels import LEVEL
+from raftstate.state import commands as c
+from raftstate.state import entry_jwt, kv, levels
+from raftstate.state.config_entries import own_fields
+from raftstate.state.families import own_tables
+from raftstate.state.setting_tables import ConfigEntry
+from raftstate.state.step import Step
+from raftstate.state.store import Store
+
+Entries = Iterable[Mapping[str, Any]]
+
+
+def scratch_store(
+    datacenter: str,
+    entries: Entries,
+    intentions: Iterable[Intention],
+    intention_entries: Entries,
+    policies: Mapping[str, str],
+) -> Store:
+    """Return a store at this release's feature level.
+
+    ``intention_entries`` supply the top-level JWTs, and ``policies`` maps IDs to names.
+    """
+    store = Store(own_tables())
+    store.index = 1
+    step = Step(store, store.index, "")
+    kv.kv_set(step, c.KVSet(levels.KEY, b"%d" % LEVEL))
+    step.put(store.nodes, Node("scratch", "", datacenter=datacenter))
+    for entry in entries:
+        step.put(store.config_entries, ConfigEntry(entry["Kind"], entry["Name"], own_fields(entry)))
+    for intention in intentions:
+        step.put(store.intentions, intention)
+    for entry in intention_entries:
+        entry_jwt.record(step, entry["Name"], msgspec.convert(entry.get("JWT"), JwtRequirement | None))
+    for id, name in policies.items():
+        step.put(store.acl_policies, Policy(id, name))
+    return store
