@@ -25,7 +25,7 @@ commands = Commands()
 def _minutes(text: str) -> float:
     value = float(text)
     if not 0 < value <= 24 * 60:
-        raise ValueError("minutes, more than 0 and at most 1440")
+        raise ValueError("a number of minutes above 0, up to 1440")
     return value
 
 

@@ -101,7 +101,7 @@ class SessionLock(ABC):
         sent_at = time.monotonic()
         response = self.api.write("PUT", f"/v1/session/renew/{self.session}", allow_404=True)
         if response.status == 404:
-            raise CliError(f"the session of {self.key} has ended, and the lock with it")
+            raise CliError(f"the session of {self.key} has ended, so the lock is lost")
         self.good_until = sent_at + self.ttl_s
 
     def keep(self, over: threading.Event) -> str:
