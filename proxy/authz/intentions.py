@@ -219,10 +219,10 @@ def _compile(intention: Intention) -> _Rule:
 
 def _compile_for_all(intention: Intention, jwt: JwtRequirement, named: str) -> _Rule:
     """Return the decisions of an intention that allows every request with a valid JWT."""
-    judged = (Permission(ALLOW_JWT, jwt=jwt),)
-    each = Decision(True, intention, f"matched intention: ALLOW {named}: each request with its token", judged)
+    permissions = (Permission(ALLOW_JWT, jwt=jwt),)
+    each = Decision(True, intention, f"matched intention: ALLOW {named}: each request with its token", permissions)
     denied = Decision(
-        False, intention, f"matched intention: {named}: denied: it needs an HTTP request with a token", judged
+        False, intention, f"matched intention: {named}: denied: it needs an HTTP request with a token", permissions
     )
     # No permission matches on the path, so it is forwarded unchanged.
     allowed = Decision(True, intention, f"matched intention: ALLOW {named}")

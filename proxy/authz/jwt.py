@@ -156,17 +156,17 @@ class _Provider:
     def _claim_headers(self, token: bytes, claims: dict[str, Any]) -> list[Field]:
         """Return the claim headers for a token."""
         forwarding = self.given.forwarding
-        told: list[Field] = []
+        added: list[Field] = []
         if forwarding.header_name:
             payload = token.split(b".")[1]
             if forwarding.pad_forward_payload_header:
                 payload += b"=" * (-len(payload) % 4)
-            told.append((forwarding.header_name.lower().encode(), payload))
+            added.append((forwarding.header_name.lower().encode(), payload))
         for one in forwarding.claim_headers:
             value = as_header(claim_at(claims, one.path))
             if value:
-                told.append((one.name.lower().encode(), value))
-        return told
+                added.append((one.name.lower().encode(), value))
+        return added
 
     def made(self) -> set[bytes]:
         """Return the names of the claim headers, with ``_`` replaced by ``-``."""

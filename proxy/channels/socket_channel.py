@@ -44,7 +44,7 @@ class SocketChannel(ChannelProtocol):
         # isinstance turns these into direct calls of compiled code. With the type Channel (unlike ChannelProtocol),
         # they would remain lookups by name.
         peer: Any = self.peer
-        if isinstance(peer, MuxStream):  # noqa: SIM114 - one test for two classes is no call by name
+        if isinstance(peer, MuxStream):  # noqa: SIM114 - separate tests compile to direct calls
             peer.write(data)
         elif isinstance(peer, ChannelProtocol):
             peer.write(data)

@@ -8,7 +8,7 @@ from typing import Final
 from proxy.message.headers import NO_HEADERS, Headers, headers_of
 
 APP: Final = "app"
-"""The origin of a response that is no local reply."""
+"""The origin of a response that is not a local reply."""
 CUT: Final = "cut"
 """The origin of a request that got no complete response."""
 DENIED: Final = "denied"

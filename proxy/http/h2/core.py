@@ -392,7 +392,7 @@ class Http2Core(FrameSender):
             self._settings_acknowledged = True
             return
         if len(payload) % 6:
-            raise frame_size_error("SETTINGS whose length is no multiple of six")
+            raise frame_size_error("SETTINGS whose length is not a multiple of six")
         before = self._peer_window
         for at in range(0, len(payload), 6):
             self._apply_setting((payload[at] << 8) | payload[at + 1], number_at(payload, at + 2))
