@@ -95,6 +95,7 @@ COMPILED = [
     "proxy/http/h2/frame_sender.py",
     "proxy/http/h2/frames.py",
     "proxy/http/h2/hpack.py",
+    "proxy/http/h2/hpack_tables.py",
     "proxy/http/h2/huffman.py",
     "proxy/http/h2/protocol_detector.py",
     "proxy/http/h2/relay.py",

@@ -12,12 +12,14 @@ from hpack import HPACKError, NeverIndexedHeaderTuple
 from hpack.huffman import HuffmanEncoder
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from hpack.huffman_table import decode_huffman
+from hpack.table import HeaderTable
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.http.h2.errors import Http2Error, StreamError
-from proxy.http.h2.fields import is_never_indexed, name_problem, value_problem
+from proxy.http.h2.fields import is_never_indexed, name_problem, never_indexed, value_problem
 from proxy.http.h2.hpack import TABLE_BYTES, Decoder, Encoder
+from proxy.http.h2.hpack_tables import CODE_LENGTHS, STATIC_TABLE
 from proxy.http.h2.huffman import unhuffman
 
 LIST_BYTES_MAX = 64 * 1024
@@ -144,6 +146,11 @@ def test_huffman_decodes_every_symbol_and_rejects_long_padding(text: bytes, padd
         assert unhuffman(coded) == text + bytes(range(256)) + text
 
 
+def test_the_constants_equal_those_of_the_package() -> None:
+    assert list(HeaderTable.STATIC_TABLE) == STATIC_TABLE
+    assert list(REQUEST_CODES_LENGTH) == CODE_LENGTHS
+
+
 def test_a_list_beyond_the_limit_is_refused_however_short_its_block_is() -> None:
     """A bomb: one large entry, named again and again by one octet each."""
     entry = b"\x40\x01a\x7f\xa1\x1e" + b"v" * 4000
@@ -213,7 +220,7 @@ def test_secrets_are_in_no_table_and_marked_so() -> None:
         (b"authorization", b"Bearer x"),
         (b"proxy-authorization", b"Basic x"),
         (b"cookie", b"a=short"),
-        NeverIndexedHeaderTuple(b"x-secret", b"said so"),
+        never_indexed(b"x-secret", b"said so"),
     ]
     for _ in range(3):
         read = theirs.decode(ours.encode(fields), raw=True)

@@ -7,9 +7,7 @@ Names and values are validated when they are decoded as literals, and the list a
 from __future__ import annotations
 
 from itertools import product
-from typing import Any, Final
-
-from hpack.struct import NeverIndexedHeaderTuple
+from typing import Any, Final, NamedTuple
 
 from proxy.http.h2.errors import StreamError, malformed
 from proxy.message.head import CLIENT_CERT, NOT_WITH_UNDERSCORES, RequestHead
@@ -60,14 +58,19 @@ def pairs(fields: Any) -> list[Pair]:
     return same
 
 
+class _NeverIndexed(NamedTuple):
+    name: bytes
+    value: bytes
+
+
 def never_indexed(name: bytes, value: bytes) -> Pair:
     """Return a field that must never enter a table (RFC 7541, section 6.2.3). It is forwarded with this mark."""
-    return NeverIndexedHeaderTuple(name, value)
+    return _NeverIndexed(name, value)
 
 
 def is_never_indexed(field: object) -> bool:
     """Whether a field must never enter a table."""
-    return type(field) is not tuple and type(field) is NeverIndexedHeaderTuple
+    return type(field) is not tuple
 
 
 def consists_of(text: bytes, allowed: bytes) -> bool:

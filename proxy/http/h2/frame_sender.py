@@ -23,6 +23,7 @@ from proxy.http.h2.frames import (
     STREAMS_MAX,
     WINDOW_UPDATE,
     frame,
+    frame_header,
     number,
     setting,
 )
@@ -211,8 +212,7 @@ class FrameSender:
 
     def _frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
         size = len(payload)
-        # As one number: compiled, that takes half the time of a struct.
-        self._out.append((size << 48 | kind << 40 | flags << 32 | stream_id).to_bytes(9, "big"))
+        self._out.append(frame_header(kind, flags, stream_id, size))
         if size:
             self._out.append(payload)
 

@@ -6,6 +6,8 @@ import struct
 from typing import Final
 
 from h2.errors import ErrorCodes
+from librt.strings import BytesWriter, write_i32_be
+from mypy_extensions import i32, i64, u8
 
 from proxy.http.h2.errors import Http2Error
 
@@ -43,6 +45,18 @@ FRAME_SIZE_MAX: Final = (1 << 24) - 1
 _setting: Final = struct.Struct(">HL").pack
 _long: Final = struct.Struct(">L").pack
 _longs: Final = struct.Struct(">LL").pack
+
+
+def frame_header(kind: i64, flags: i64, stream_id: i64, size: i64) -> bytes:
+    """Return the header of a frame with ``size`` bytes of payload (section 4.1)."""
+    out = BytesWriter()
+    out.append(u8(size >> 16))
+    out.append(u8(size >> 8 & 0xFF))
+    out.append(u8(size & 0xFF))
+    out.append(u8(kind))
+    out.append(u8(flags))
+    write_i32_be(out, i32(stream_id))
+    return out.getvalue()
 
 
 def frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:

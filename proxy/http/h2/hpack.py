@@ -1,7 +1,6 @@
 """Header compression (RFC 7541): encoder and decoder with their tables.
 
-The static table comes from the ``hpack`` package. Its coders are not used: they take 0.1 ms for
-the blocks of one call, nearly all of it for lookups that an index or a dictionary does at once.
+The ``hpack`` package is not used: it takes 0.1 ms for the header blocks of one call.
 
 Fields are checked when they are decoded as literals (:mod:`proxy.http.h2.fields`), so table entries are known to be
 valid. After an invalid field each one is checked, wherever it comes from.
@@ -14,7 +13,6 @@ from __future__ import annotations
 from typing import Any, Final
 
 from h2.errors import ErrorCodes
-from hpack.table import HeaderTable
 from librt.strings import BytesWriter
 from mypy_extensions import i64, u8
 
@@ -30,12 +28,12 @@ from proxy.http.h2.fields import (
     pairs,
     value_problem,
 )
+from proxy.http.h2.hpack_tables import STATIC_TABLE
 from proxy.http.h2.huffman import unhuffman
 
 TABLE_BYTES: Final = 4096
 """Size limit of both tables: the initial size of HTTP/2 (RFC 9113, section 6.5.2). We never offer more, and use no
 more than this of what the peer offers."""
-STATIC: Final[list[Pair]] = [(name, value) for name, value in HeaderTable.STATIC_TABLE]
 _STATIC_COUNT: Final = 61
 SHARED_BLOCKS_MAX: Final = 32
 """Header blocks whose field lists, or field lists whose header blocks, a gRPC connection remembers."""
@@ -226,7 +224,7 @@ class Decoder:
         """Return an entry of the static or the dynamic table."""
         if index <= _STATIC_COUNT:
             if index:
-                return STATIC[index - 1]
+                return STATIC_TABLE[index - 1]
         else:
             self._uses_table = True
             at = len(self._entries) + _STATIC_COUNT - index
@@ -280,7 +278,7 @@ def _problem_of(fields: list[Pair]) -> str:
 
 _STATIC_FIELDS: Final[dict[Pair, int]] = {}
 _STATIC_NAMES: Final[dict[bytes, int]] = {}
-for _field in STATIC:
+for _field in STATIC_TABLE:
     _STATIC_FIELDS[_field] = len(_STATIC_FIELDS) + 1
     _STATIC_NAMES.setdefault(_field[0], len(_STATIC_FIELDS))
 _SECRET: Final = frozenset((b"authorization", b"proxy-authorization"))

@@ -1,19 +1,20 @@
 """Decoding of HPACK's Huffman code (RFC 7541, section 5.2 and appendix B).
 
 Letters, digits and common punctuation have codes of up to eight bits, so the next eight bits of input determine the
-symbol. Longer codes are rare, and are found by binary search. The code itself comes from the ``hpack`` package.
+symbol. Longer codes are rare, and are found by binary search.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
+from itertools import accumulate
 from typing import Final
 
-from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from librt.strings import BytesWriter, read_i32_be
 from mypy_extensions import i64, u8
 
 from proxy.http.h2.errors import compression_error
+from proxy.http.h2.hpack_tables import CODE_LENGTHS
 
 _LONGEST: Final = 30
 """Bits of the longest code."""
@@ -21,11 +22,9 @@ _LONGEST_MASK: Final = (1 << _LONGEST) - 1
 _END_OF_STRING: Final = 256
 _PADDING: Final = b"\xff" * 8
 """Appended to the input, so that a read never passes its end. Valid padding consists of ones, too."""
-_LENGTHS: Final[list[int]] = list(REQUEST_CODES_LENGTH)
-"""Bits of each symbol's code."""
-_ALIGNED: Final = [code << (_LONGEST - length) for code, length in zip(REQUEST_CODES, _LENGTHS, strict=True)]
-_SORTED_CODES: Final = sorted(_ALIGNED)
-_SORTED_SYMBOLS: Final = [_ALIGNED.index(code) for code in _SORTED_CODES]
+_SORTED_SYMBOLS: Final = sorted(range(len(CODE_LENGTHS)), key=CODE_LENGTHS.__getitem__)
+_SORTED_CODES: Final = list(accumulate([1 << (_LONGEST - CODE_LENGTHS[each]) for each in _SORTED_SYMBOLS], initial=0))
+"""The codes, padded with zeros to 30 bits. A canonical code assigns them in order of length, then of symbol."""
 
 
 def _symbol_of(bits: int) -> int:
@@ -34,7 +33,7 @@ def _symbol_of(bits: int) -> int:
 
 
 _SHORT_SYMBOLS: Final = bytes([_symbol_of(octet << (_LONGEST - 8)) for octet in range(256)])
-_SHORT_LENGTHS: Final = bytes([_LENGTHS[symbol] if _LENGTHS[symbol] <= 8 else 0 for symbol in _SHORT_SYMBOLS])
+_SHORT_LENGTHS: Final = bytes([CODE_LENGTHS[symbol] if CODE_LENGTHS[symbol] <= 8 else 0 for symbol in _SHORT_SYMBOLS])
 """By the next eight bits: the length of the code that they start with, or 0 if it is longer."""
 
 
@@ -61,7 +60,7 @@ def unhuffman(data: bytes) -> bytes:
             symbol = _symbol_of(buffer >> (buffered - _LONGEST) & _LONGEST_MASK)
             if symbol == _END_OF_STRING:
                 raise compression_error("a Huffman string contains the EOS symbol, or too much padding")
-            length = _LENGTHS[symbol]
+            length = CODE_LENGTHS[symbol]
         out.append(u8(symbol))
         buffered -= length
         left -= length

@@ -34,6 +34,8 @@ class WindowGrowth:
     def grow(self, stream_id: int) -> None:
         """Double a stream's window if the peer has made use of it, as far as the limits allow."""
         window = self._core.filled_window(stream_id)
+        if not window:
+            return
         extra = min(window, self._window_max - window, self._left, self._memory.growth_left)
         if extra > 0 and not self._memory.scarce:
             self._left -= extra
