@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from node.acl_tokens import AgentTokens, calling_with
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition
 from node.agent.local import Item
@@ -23,7 +24,6 @@ from node.host.files import read_kept, update_private
 from node.http.endpoints.config import checked_entry
 from node.http.errors import HttpError
 from node.tasks import Tasks
-from node.tokens import AgentTokens, calling_with
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.input_warnings import WarningsTo, lenient
 from raftstate.state.commands import SetAutopilot, SetConfigEntry

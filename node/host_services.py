@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from node.acl_tokens import AccessControl, AgentTokens, tokens_of
 from node.agent.agent import LocalAgent
 from node.agent.options import AgentOptions
 from node.agent.renaming import Certificate
@@ -33,7 +34,6 @@ from node.reload import Changes
 from node.tasks import Tasks
 from node.tls.https import grpc_context, grpc_key_pair, https_context, https_key_pair
 from node.tls.node_warnings import Condition
-from node.tokens import AccessControl, AgentTokens, tokens_of
 from node.version import LICTOR_VERSION
 from node.xds.envoy_health_checks import Checks
 from node.xds.lazy_listener import Inner, LazyXdsListener

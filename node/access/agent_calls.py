@@ -17,11 +17,11 @@ from node import verbs as v
 from node.access.commands import Ask, needs_of
 from node.access.needs import ANY, Need, first_lacking, lacks
 from node.access.readable import keys_seen
+from node.acl_tokens import Tokens, key_of
 from node.errors import Refused
 from node.external.verbs import OF_AN_AGENT, ListExternal
 from node.mesh import reports as mesh
 from node.protocol import TOKEN_QUERIES
-from node.tokens import Tokens, key_of
 from raftstate.acl import DENY, READ, WRITE, Authorizer, compile_rules, node_rules, parse_rules
 from raftstate.model.catalog import serves_gateway
 from raftstate.state import commands as c

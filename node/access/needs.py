@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from node.tokens import Bearer, is_anonymous
+from node.acl_tokens import Bearer, is_anonymous
 from raftstate.acl import READ, WRITE, Authorizer
 from raftstate.acl.rules import INTENTION, WHOLE, word
 

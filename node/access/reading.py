@@ -14,10 +14,10 @@ import msgspec
 from node import verbs as v
 from node.access.needs import Need, first_lacking, lacks
 from node.access.readable import rule_of
+from node.acl_tokens import Bearer
 from node.backend import Contact, QueryResult, ReadMode, Reads
 from node.errors import Refused
 from node.mesh.reports import TRY
-from node.tokens import Bearer
 from raftstate.acl import DENY_ALL, READ, WRITE
 from raftstate.chain import BadEntry, compile_plan
 from raftstate.model.catalog import Node

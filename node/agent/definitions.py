@@ -144,7 +144,7 @@ class CheckDefinition(Wire, frozen=True):
         return failure or malformed
 
     def problem(self, *, scripts_enabled: bool) -> str:
-        """Return why this check cannot be run, or an empty text."""
+        """Return why this check cannot be run, or an empty string."""
         kinds = self._type_fields()
         if len(kinds) > 1 and "TTL" in kinds:
             return "Interval and TTL cannot both be specified"
@@ -315,7 +315,7 @@ class ServiceDefinition(Wire, frozen=True):
 
 
 def _meta_problem(meta: dict[str, str]) -> str:
-    """Return what is wrong with a service's metadata, in Consul's words, or an empty text."""
+    """Return what is wrong with a service's metadata, in Consul's words, or an empty string."""
     for key, value in meta.items():
         pair = f"Couldn't load metadata pair ({key[:128]!r}, {value[:128]!r})"
         if not re.fullmatch(r"[a-zA-Z0-9_-]+", key):

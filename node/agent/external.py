@@ -21,7 +21,7 @@ from node.agent.definitions import CheckDefinition
 from node.agent.options import AgentOptions
 from node.backend import Backend
 from node.errors import NodeError
-from node.external.sharing import CHECKS, INWARD, NODE_HEALTH, PING
+from node.external.sharing import CHECKS, INTERNAL_ADDRESSES, NODE_HEALTH, PING
 from node.external.verbs import AskAssignedChecks, AssignedCheck, AssignedChecks, RemoveInstance, TellResult
 from node.input.consul_json import BadJson, convert
 from node.tasks import Tasks
@@ -46,7 +46,7 @@ def offered(options: AgentOptions) -> str:
     """Return the agent's external check capabilities, for its node metadata."""
     if options.external_checks == "off":
         return ""
-    offers = [CHECKS, PING if may_ping() else "", INWARD if options.external_checks == "local" else ""]
+    offers = [CHECKS, PING if may_ping() else "", INTERNAL_ADDRESSES if options.external_checks == "local" else ""]
     return ",".join(filter(None, offers))
 
 

@@ -19,13 +19,13 @@ from types import ModuleType
 
 import msgspec
 
+from node.acl_tokens import caller_token, calling_with
 from node.agent.observable import Observable
 from node.agent.views import HeldViews, View, Views
 from node.backend import Backend
 from node.errors import Busy, NodeError, Refused
 from node.host.files import file_name, write_private
 from node.tasks import Tasks, set_in_time
-from node.tokens import caller_token, calling_with
 from raftstate.clock import utc_now
 from raftstate.model.certificates import CARoots, Leaf
 from raftstate.model.identity import SpiffeId, is_portable

@@ -10,6 +10,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from node.acl_tokens import caller_token
 from node.agent.checks.manager import CheckManager
 from node.agent.checks.ttl_states import TtlStates
 from node.agent.definitions import (
@@ -27,7 +28,6 @@ from node.agent.sync import AntiEntropy
 from node.errors import NodeError, Refused
 from node.host.free_ports import is_free
 from node.server_names import SERVER_SERVICE
-from node.tokens import caller_token
 from raftstate.model.catalog import CRITICAL, SIDECAR_SUFFIX, STATUSES, Weights
 
 log = logging.getLogger("lictor.agent")

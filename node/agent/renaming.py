@@ -11,10 +11,10 @@ import random
 from collections.abc import Callable
 from typing import Protocol
 
+from node.acl_tokens import calling_with
 from node.backend import Backend
 from node.errors import NodeError
 from node.tasks import Tasks
-from node.tokens import calling_with
 from raftstate.state.commands import RenameNode
 
 log = logging.getLogger("lictor.agent.sync")

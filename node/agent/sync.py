@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from node.acl_tokens import calling_with
 from node.agent.catalog_rows import node_and_services, plain, same_node, under_name, without_output
 from node.agent.local import NODE_ITEM, Item, LocalState
 from node.agent.renaming import Renaming
@@ -25,7 +26,6 @@ from node.agent.views import HeldViews, View, Views
 from node.backend import Applied, Backend
 from node.errors import BadRequest, NodeError, Refused
 from node.tasks import Tasks
-from node.tokens import calling_with
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node
 from raftstate.state import commands
 from raftstate.state.refusal import CONFLICT

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 
 from node import protocol
+from node.acl_tokens import caller_token
 from node.backend import (
     APPLY_TIMEOUT_S,
     QUERY_TIMEOUT_S,
@@ -48,7 +49,6 @@ from node.reads.replies import SIGN_TIMEOUT_S, as_applied, as_result
 from node.reads.views import Rows, as_delta, merge
 from node.rpc.client import ClientConnection
 from node.simulated_partitions import FaultFilter
-from node.tokens import caller_token
 from node.verbs import AskServers, Block, ReachLevel, RotateRoot, WriteAcl, WriteBatch, ask, decode_verb
 from raftstate.model.levels import Needed
 from raftstate.model.wire import to_msgpack

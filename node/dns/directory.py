@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from node.acl_tokens import AccessControl
 from node.agent.views import View, Views
 from node.backend import Backend, Reads
 from node.dns.instances import Instances, Target, target_of
@@ -15,7 +16,6 @@ from node.errors import NodeError, Refused
 from node.queries.gateways import entries_of, gateways_to
 from node.queries.locality import location_of_node
 from node.queries.prepared_queries import NOWHERE, backend_for, considered, instances, location_near, resolved
-from node.tokens import AccessControl
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
 

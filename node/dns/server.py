@@ -10,6 +10,7 @@ from typing import Any
 
 from dnslib import QTYPE, RCODE, DNSError, DNSHeader, DNSRecord
 
+from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.backend import Backend
 from node.config import DnsSettings
@@ -21,7 +22,6 @@ from node.dns.response_cache import ResponseCache, begin
 from node.errors import NodeError
 from node.host.inherited_listeners import LISTENERS, is_plain_ip, listen_args
 from node.tasks import Tasks
-from node.tokens import AccessControl
 from raftstate.loop_load import LOOP
 from raftstate.metrics import counter, timing
 

@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 from raftstate.model.internal_address import internal_address_kind
 
 OFFER_META = "lictor-external-checks"
-"""The node metadata key that lists an agent's capabilities: any of `CHECKS`, `PING` and `INWARD`."""
-CHECKS, PING, INWARD = "checks", "ping", "local"
+"""The node metadata key that lists an agent's capabilities: any of `CHECKS`, `PING` and `INTERNAL_ADDRESSES`."""
+CHECKS, PING, INTERNAL_ADDRESSES = "checks", "ping", "local"
 """Capabilities: checking external nodes, sending ICMP, and checking loopback and link-local addresses."""
 EXTERNAL_NODE, EXTERNAL_PROBE = "external-node", "external-probe"
 """Node metadata keys that, when ``true``, mark an external node and a node to be pinged."""
@@ -90,7 +90,7 @@ def is_runnable(definition: Mapping[str, Any]) -> bool:
 
 
 def needs_of(definition: Mapping[str, Any]) -> frozenset[str]:
-    """Return the capabilities that a check needs besides `CHECKS`: `INWARD` for a literal internal address."""
+    """Return the capabilities that a check needs besides `CHECKS`, which depend on its target."""
     return _needs_of_target(str(next((definition[name] for name in _TYPE_FIELDS if definition.get(name)), "")))
 
 
@@ -104,10 +104,10 @@ def _needs_of_target(target: str) -> frozenset[str]:
 
 @lru_cache(maxsize=16384)
 def needs_of_host(host: str) -> frozenset[str]:
-    """Return `INWARD` if the host is a literal internal address."""
+    """Return `INTERNAL_ADDRESSES` if the host is a literal internal address."""
     host = host.strip("[] ")
     try:
         is_internal = bool(internal_address_kind(host))
     except ValueError:
         is_internal = host.lower().rstrip(".") in ("", "localhost")
-    return frozenset((INWARD,)) if is_internal else frozenset()
+    return frozenset((INTERNAL_ADDRESSES,)) if is_internal else frozenset()

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
+from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.backend import Backend
 from node.http.acl.middleware import make_enforcer
@@ -15,7 +16,6 @@ from node.http.endpoints.table import all_routes, routes_by_name
 from node.http.front.guards import FrontOptions
 from node.http.front.runner import FrontRunner
 from node.http.middleware import guard
-from node.tokens import AccessControl
 
 
 def create_app(

@@ -10,13 +10,13 @@ from aiohttp import web
 
 from node.access.needs import Need
 from node.access.reading import Reader
+from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.local import LocalCheck, LocalService
 from node.backend import Backend, Reads
 from node.http.request_log import RequestLog
 from node.mesh.view import MeshView
 from node.reload import Changes
-from node.tokens import AccessControl
 from node.version import LICTOR_VERSION
 from raftstate.acl import READ, WRITE
 from raftstate.model.catalog import Check

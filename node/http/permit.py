@@ -5,8 +5,8 @@ from __future__ import annotations
 from aiohttp import web
 
 from node.access.needs import ANY, Need, first_lacking, lacks
+from node.acl_tokens import Bearer
 from node.errors import Refused
-from node.tokens import Bearer
 from raftstate.acl import READ
 
 BEARER = web.RequestKey("lictor.acl.bearer", Bearer)

@@ -8,11 +8,11 @@ from aiohttp import web
 
 from node.access.commands import Ask, needs_of, txn_needs
 from node.access.needs import Need, first_lacking, is_hidden, lacks
+from node.acl_tokens import Bearer
 from node.errors import Refused
 from node.http.context import Context
 from node.http.permit import BEARER, COVERED, permit
 from node.reads.views import canonical
-from node.tokens import Bearer
 from raftstate.state import commands as c
 
 

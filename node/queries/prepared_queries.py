@@ -8,10 +8,10 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from node.access.reading import ReadableBackend, Reader
+from node.acl_tokens import AccessControl, Bearer
 from node.backend import QueryResult, ReadMode, Reads
 from node.errors import Refused
 from node.queries.locality import Location, distance, location_of_instance, location_of_node
-from node.tokens import AccessControl, Bearer
 from raftstate.model.catalog import CRITICAL, PASSING, CatalogNode, InstanceHealth, Node
 from raftstate.model.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.model.query_template import BadTemplate, render

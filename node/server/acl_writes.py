@@ -18,11 +18,11 @@ from msgspec.structs import replace
 
 from node.access.commands import Ask, needs_of
 from node.access.needs import first_lacking, lacks
+from node.acl_tokens import Tokens, hash_of
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
 from node.host.text_files import NotText, read_text
 from node.server.token_secrets import TokenSecrets, method_name, query_name
-from node.tokens import Tokens, hash_of
 from node.verbs import OpenSecrets, Outcome, WriteAcl, ask
 from raftstate.acl import WRITE
 from raftstate.state import commands as c

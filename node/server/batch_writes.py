@@ -12,10 +12,10 @@ import msgspec
 
 from node.access.commands import Ask, needs_of
 from node.access.needs import first_lacking, lacks
+from node.acl_tokens import Tokens
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
 from node.server.acl_writes import outcome, value_of
-from node.tokens import Tokens
 from node.verbs import Outcome, WriteBatch, ask
 from raftstate.state import commands as c
 

@@ -21,6 +21,7 @@ from typing import Any
 
 import msgspec
 
+from node.acl_tokens import NOT_FOUND, hash_of
 from node.backend import Backend
 from node.errors import BadRequest, Refused
 from node.login.binding import Bindings, bind, check_rule
@@ -28,7 +29,6 @@ from node.login.checks import check_method
 from node.login.claims import identity_of
 from node.login.provider import Provider
 from node.server.token_secrets import TokenSecrets, method_name
-from node.tokens import NOT_FOUND, hash_of
 from node.verbs import Login, LoginCallback, LoginUrl, Logout, NewToken
 from raftstate.clock import utc_now
 from raftstate.model.acl import Policy, Role, Token

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from node.access.agent_calls import AgentCalls
+from node.acl_tokens import first_token_of, tokens_of
 from node.acme.orders import CertificateOrders
 from node.ca.authority import Authority
 from node.config import SERVER, ClusterConfig, NodeConfig
@@ -66,7 +67,6 @@ from node.tls.contexts import (
 from node.tls.expiry import read_certificates
 from node.tls.node_warnings import Condition
 from node.tls.renewal import CertificateRenewal
-from node.tokens import first_token_of, tokens_of
 from node.verbs import (
     AskLevel,
     AskNodeCa,

@@ -19,6 +19,7 @@ import grpc
 import msgspec
 
 from node.access.needs import first_lacking, lacks
+from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition, ServiceDefinition
 from node.agent.sidecars import ENVOY_HOLDER, SidecarFeed
@@ -28,7 +29,6 @@ from node.errors import NodeError, Refused
 from node.http.acl.registration_needs import registration_needs
 from node.input.consul_json import BadJson, loads
 from node.tasks import set_in_time
-from node.tokens import AccessControl
 from node.version import unsupported_envoy
 from node.xds import messages, types
 from node.xds.delta import SubscriptionLimitError

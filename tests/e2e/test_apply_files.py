@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from cli.main import main
+from node.acl_tokens import AccessControl, AgentTokens, Tokens
 from node.errors import Refused
 from node.server.batch_writes import write_batch
-from node.tokens import AccessControl, AgentTokens, Tokens
 from raftstate.model.acl import Policy
 from raftstate.state import commands as c
 from tests.support.acl import ROOT, ask, guarded, token_with

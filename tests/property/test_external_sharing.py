@@ -6,10 +6,10 @@ import random
 
 import pytest
 
-from node.external.sharing import CHECKERS_MAX, CHECKS, INWARD, PING, Checker, Sharing
+from node.external.sharing import CHECKERS_MAX, CHECKS, INTERNAL_ADDRESSES, PING, Checker, Sharing
 
-OFFERS = [frozenset(one) for one in ((), (CHECKS,), (CHECKS, PING), (CHECKS, PING, INWARD))]
-NEEDS = [frozenset(one) for one in ((), (PING,), (INWARD,))]
+OFFERS = [frozenset(one) for one in ((), (CHECKS,), (CHECKS, PING), (CHECKS, PING, INTERNAL_ADDRESSES))]
+NEEDS = [frozenset(one) for one in ((), (PING,), (INTERNAL_ADDRESSES,))]
 
 
 def cluster(rng: random.Random) -> list[Checker]:

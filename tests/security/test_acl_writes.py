@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from node.acl_tokens import Tokens, hash_of
 from node.errors import BadRequest, Refused
 from node.server.acl_writes import RESET_FILE, AclCommand, AclWrites, encode_write, write_acl
-from node.tokens import Tokens, hash_of
 from node.verbs import WriteAcl, ask, decode_verb
 from raftstate.acl import WRITE
 from raftstate.model.acl import MANAGEMENT_ID, Bootstrap, Policy, Role, Token

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from node.tokens import AccessControl, AgentTokens, Tokens, hash_of
+from node.acl_tokens import AccessControl, AgentTokens, Tokens, hash_of
 from raftstate.model.acl import ServiceIdentity
 from raftstate.state.commands import DeleteToken
 from tests.support.acl import ROOT, ask, guarded, token_with

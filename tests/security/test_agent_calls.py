@@ -11,12 +11,12 @@ from typing import Any
 import msgspec
 import pytest
 
+from node.acl_tokens import calling_with
 from node.backend import Backend
 from node.errors import NodeError, Refused
 from node.protocol import APPLY, HEARTBEAT, QUERY, SUBSCRIBE, SubscribeRequest, encode
 from node.server.agent_reports import LaggingNodes
 from node.server.token_requirement import KEY
-from node.tokens import calling_with
 from raftstate.model.catalog import Check, Node, ServiceInstance
 from raftstate.model.intention import Intention
 from raftstate.model.kv import KVEntry, Session

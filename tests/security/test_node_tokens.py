@@ -10,11 +10,11 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from node.acl_tokens import load_secret
 from node.config_file import parse_config
 from node.errors import PkiError
 from node.main import NodeProcess
 from node.tls import certificates as pki
-from node.tokens import load_secret
 from raftstate.model.acl import MANAGEMENT_ID, Token
 from raftstate.state.commands import DeleteToken, UpsertToken
 from tests.support.ports import free_ports

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from node.tokens import AccessControl, AgentTokens, Tokens, hash_of
+from node.acl_tokens import AccessControl, AgentTokens, Tokens, hash_of
 from raftstate.model.acl import Policy, Token
 from raftstate.state import commands as c
 from tests.support.http_api import Node, SigningBackend, TestCa, serving

@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.options import AgentOptions
 from node.errors import BadRequest
@@ -24,7 +25,6 @@ from node.http.app import create_app, make_runner
 from node.http.context import HttpOptions
 from node.http.front.guards import FrontOptions
 from node.http.front.runner import FrontRunner
-from node.tokens import AccessControl
 from raftstate.model.certificates import CARoot
 from raftstate.model.identity import SpiffeId
 from raftstate.state import commands

@@ -11,9 +11,9 @@ from collections.abc import Callable, Container
 import msgspec
 
 from node.access.needs import Need, first_lacking
+from node.acl_tokens import AccessControl, Bearer
 from node.agent.cache.files import CacheFiles
 from node.tasks import Tasks
-from node.tokens import AccessControl, Bearer
 from raftstate.model.acl import ANONYMOUS_ID, Grants
 
 FOLDER = "tokens"
@@ -75,7 +75,7 @@ class SidecarTokens:
         self._files.put(FOLDER, sidecar_id, None)
 
     def error(self, sidecar_id: str, hashed: str) -> str:
-        """Return why a sidecar's token was rejected, to the holder of that token; else an empty text."""
+        """Return why a sidecar's token was rejected, to the holder of that token; else an empty string."""
         token = self._tokens.get(sidecar_id)
         return self._errors.get(sidecar_id, "") if token is not None and token.secret_hash == hashed else ""
 

@@ -13,6 +13,7 @@ from aiohttp.typedefs import Middleware
 
 from node.access.needs import first_lacking, lacks
 from node.access.reading import NOBODY, Reader
+from node.acl_tokens import AccessControl, Bearer, bearer_token, caller_token, is_anonymous
 from node.errors import Refused
 from node.http.acl.anonymous import mask_filtering
 from node.http.acl.limited import limited
@@ -21,7 +22,6 @@ from node.http.context import GIVEN, OPEN, Context, Route
 from node.http.errors import HttpError
 from node.http.middleware import foreign
 from node.http.permit import BEARER, COVERED, NEEDS, WATCHED, permit
-from node.tokens import AccessControl, Bearer, bearer_token, caller_token, is_anonymous
 from raftstate.acl import DENY
 
 log = logging.getLogger("lictor.acl")

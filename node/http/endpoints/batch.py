@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
+from node.acl_tokens import caller_token
 from node.certificate_keys import with_sealed_keys
 from node.http.context import COMMAND, Context, Routes
 from node.http.endpoints.acl.families import DISABLED, policy_names
@@ -25,7 +26,6 @@ from node.http.respond import json_response
 from node.http.write_permissions import permit_command
 from node.http.writing import body_as, request_id
 from node.server.batch_writes import write_batch
-from node.tokens import caller_token
 from raftstate.chain.parts import unserved_in
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire

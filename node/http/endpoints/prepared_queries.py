@@ -7,6 +7,7 @@ from typing import TypedDict, cast
 from aiohttp import web
 from msgspec import field
 
+from node.acl_tokens import Bearer
 from node.backend import ReadMode, Reads
 from node.http.acl.middleware import request_token
 from node.http.body import ReadBack
@@ -33,7 +34,6 @@ from node.queries.prepared_queries import (
 )
 from node.server.acl_writes import open_secrets, write_acl
 from node.server.token_secrets import query_name
-from node.tokens import Bearer
 from raftstate.acl import WRITE
 from raftstate.model.clean import Name
 from raftstate.model.durations import parse_duration_s

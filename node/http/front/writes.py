@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 
 from node.access.commands import always_permits
+from node.acl_tokens import AccessControl, bearer_token
 from node.backend import Applied
 from node.errors import NodeError
 from node.http.context import Context
@@ -33,7 +34,6 @@ from node.http.respond import JSON_TYPE
 from node.http.writing import REQUEST_ID_HEADER
 from node.input.consul_json import BadJson
 from node.tasks import set_in_time
-from node.tokens import AccessControl, bearer_token
 from raftstate.loop_load import LOOP
 from raftstate.model.input_warnings import WarningsTo
 from raftstate.model.wire import to_json

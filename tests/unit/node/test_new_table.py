@@ -15,9 +15,9 @@ from cli.main import main
 from node.access.commands import needs_of
 from node.access.needs import Need
 from node.access.reading import ReadableBackend, Reader
+from node.acl_tokens import Bearer
 from node.errors import Refused
 from node.levels import needed_by_encoded
-from node.tokens import Bearer
 from raftstate.acl import DENY, WRITE, compile_rules, parse_rules
 from raftstate.model.levels import Needed
 from raftstate.state import commands as c

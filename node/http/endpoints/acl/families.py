@@ -8,6 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from aiohttp import web
 
+from node.acl_tokens import ANONYMOUS_NAME
 from node.http.acl.middleware import request_token
 from node.http.context import Context, Handler, Routes
 from node.http.errors import BadRequest, HttpError, NotFound
@@ -17,7 +18,6 @@ from node.http.reading import query_response, read
 from node.http.respond import json_response
 from node.http.writing import body_as, request_id
 from node.server.acl_writes import AclCommand, open_secrets, write_acl
-from node.tokens import ANONYMOUS_NAME
 from raftstate.acl import WRITE
 from raftstate.model.acl import ANONYMOUS_ID, Policy, Role
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from node.acl_tokens import calling_with
 from node.http.acl.middleware import request_token
 from node.http.context import OPEN_WHOLE, Context, Routes
 from node.http.endpoints.acl.families import when_enabled
@@ -11,7 +12,6 @@ from node.http.endpoints.acl.tokens import show_token
 from node.http.respond import json_response
 from node.http.responses.acl import AuthUrlRow, TokenRow
 from node.http.writing import body_as
-from node.tokens import calling_with
 from node.verbs import Login, LoginCallback, LoginUrl, Logout, NewToken, Verb, ask
 from raftstate.model.wire import Wire
 

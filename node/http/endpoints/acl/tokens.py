@@ -12,6 +12,7 @@ from typing import Never
 import msgspec
 from aiohttp import web
 
+from node.acl_tokens import NOT_FOUND, calling_with, hash_of
 from node.http.acl.middleware import request_token
 from node.http.context import ACL_READ, ACL_WRITE, OPEN, OPEN_WHOLE, Context, Routes
 from node.http.endpoints.acl.families import (
@@ -39,7 +40,6 @@ from node.http.reading import query_response, read
 from node.http.respond import in_parts, json_list, json_response
 from node.http.responses.acl import Replication, TokenRow
 from node.http.writing import body_as
-from node.tokens import NOT_FOUND, calling_with, hash_of
 from raftstate.clock import utc_now
 from raftstate.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, Bootstrap, Grants, Policy, Role, Token, expired
 from raftstate.model.durations import given_duration_s

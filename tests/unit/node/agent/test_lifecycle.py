@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from node.acl_tokens import AgentTokens
 from node.errors import NoLeader, PkiError
 from node.host.files import Unreadable
 from node.http.context import HttpOptions
-from node.tokens import AgentTokens
 from raftstate.model.catalog import Check, Node, ServiceInstance
 from raftstate.state import commands
 from tests.support.http_api import SigningBackend, TestCa, eventually, serving

@@ -11,9 +11,9 @@ from typing import Any
 import aiohttp
 import pytest
 
+from node.acl_tokens import AccessControl, AgentTokens, Tokens, hash_of
 from node.errors import NoLeader, Refused
 from node.http.context import CONTEXT
-from node.tokens import AccessControl, AgentTokens, Tokens, hash_of
 from raftstate.model.acl import Token
 from raftstate.state import commands
 from tests.support.acl import ROOT, ask, guarded, token_with

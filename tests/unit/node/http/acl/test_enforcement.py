@@ -13,10 +13,10 @@ import aiohttp
 import pytest
 from dnslib import RCODE, DNSRecord
 
+from node.acl_tokens import AccessControl, AgentTokens, Tokens, hash_of
 from node.dns.server import DnsServer
 from node.errors import NoLeader
 from node.http.endpoints.table import routes_by_name
-from node.tokens import AccessControl, AgentTokens, Tokens, hash_of
 from raftstate.model.acl import ANONYMOUS_ID
 from raftstate.state import commands as c
 from tests.support.acl import ROOT, ask, guarded, token_with

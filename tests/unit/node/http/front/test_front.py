@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from node.acl_tokens import hash_of
 from node.http.front.heads import BODY_BYTES_MAX
-from node.tokens import hash_of
 from raftstate.model.acl import Policy, Token
 from raftstate.state.commands import DeleteToken, UpsertPolicy
 from tests.support.acl import ROOT, guarded, token_with
