@@ -263,7 +263,7 @@ def _checked(token: str, what: str) -> str:
 
 
 def basic_auth() -> str:
-    """Return the value of an ``Authorization`` header for ``CONSUL_HTTP_AUTH`` (USER:PASSWORD), or an empty string."""
+    """Return the value of an ``Authorization`` header for ``CONSUL_HTTP_AUTH`` (USER:PASSWORD); empty if unset."""
     _, pair = _variable("HTTP_AUTH")
     if not pair:
         return ""

@@ -103,18 +103,18 @@ def _held_name(held: Any, service_id: str) -> tuple[str, ...]:
 
 
 async def _checks_needs(
-    checks: Iterable[Check], held: Any, ask: Ask, beside: ServiceInstance | None = None
+    checks: Iterable[Check], held: Any, ask: Ask, instance: ServiceInstance | None = None
 ) -> list[Need]:
     """Return the permissions for registering checks on one node.
 
     A service check needs the service's permission and a node check needs the node's. The same applies to any check
-    that it replaces. ``beside``: an instance that is registered together with the checks.
+    that it replaces. ``instance`` is registered together with the checks.
     """
     needs: dict[Need, None] = {}
     for check in checks:
         names = _held_name(held, check.service_id) if check.service_id else ()
-        if beside is not None and beside.id == check.service_id:
-            names = (beside.service,)
+        if instance is not None and instance.id == check.service_id:
+            names = (instance.service,)
         replaced = (await _known_check(check.node, check.check_id, ask) if held else None) or {"ServiceName": None}
         given, replaced_name = service_write(check.service_id), replaced["ServiceName"]
         needs |= {service_write(name).known_as(given): None for name in names}

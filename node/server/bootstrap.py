@@ -129,7 +129,7 @@ def _found(
     if own.stage == FOUNDED:
         if len(founded) == len(others):
             return Step("start")
-        return Step("wait", f"{', '.join(sorted(set(others) - set(founded)))} must copy the initial log entries")
+        return Step("wait", f"{', '.join(sorted(set(others) - set(founded)))} must replicate the initial Raft log")
     if founded:
         return Step("adopt", by=founded[0])
     if name == min(founders):

@@ -169,7 +169,7 @@ class LeaderDuties:
             await self._propose(BootstrapACL(self._first_token))
         now = asyncio.get_running_loop().time()
         self._roster.forget()
-        self._roster.look(self._store, now)
+        self._roster.refresh(self._store, now)
         self._nodes.begin(self._roster.living, now)
         self._ticked_at = now
         self.session_deadlines.begin((), now)
@@ -180,7 +180,7 @@ class LeaderDuties:
 
     def _tick(self, now: float) -> None:
         roster = self._roster
-        if roster.look(self._store, now):
+        if roster.refresh(self._store, now):
             self._nodes.keep_only(roster.living, now)
         if now - self._ticked_at > STALL_S:
             # This process was paused, so heartbeats from that time are still unread in the sockets.

@@ -25,10 +25,10 @@ class Roster:
         self._again_at = 0.0
 
     def forget(self) -> None:
-        """Force the next `look` to read the catalog."""
+        """Force the next `refresh` to read the catalog."""
         self._read, self._again_at = None, 0.0
 
-    def look(self, store: Store, now: float) -> bool:
+    def refresh(self, store: Store, now: float) -> bool:
         """Read the catalog if it has changed and the last read is old enough; return whether it was read."""
         read = (store, store.changed_at(("nodes",)), store.changed_at(("checks",)))
         if now < self._again_at or (self._read is not None and self._read[0] is store and self._read == read):

@@ -59,12 +59,12 @@ class SidecarStreams:
 
     @asynccontextmanager
     async def hold(
-        self, definition: ServiceDefinition, pid: str = "", *, answers: bool = False, replaces: str = ""
+        self, definition: ServiceDefinition, pid: str = "", *, acks: bool = False, replaces: str = ""
     ) -> AsyncIterator[SidecarFeed]:
         """Register a sidecar and hold its configuration stream.
 
-        Its check is passing inside the context, and critical as soon as the context exits. With ``answers``, the
-        sidecar acknowledges each line (:meth:`answered`), and its check is critical while it does not. ``replaces``
+        Its check is passing inside the context, and critical as soon as the context exits. With ``acks``, the
+        sidecar acknowledges each line (:meth:`on_ack`), and its check is critical while it does not. ``replaces``
         is the process being replaced, whose stream is closed. The stream of a draining process is closed too. Raises
         StreamHeld, BadDefinition, UnknownTarget, Refused.
         """
@@ -92,7 +92,7 @@ class SidecarStreams:
         try:
             await self._register(definition, brought)
             self.health.opened(sidecar_id)
-            if answers:
+            if acks:
                 self.traffic.subscribe(sidecar)
                 watching = self._tasks.spawn(self.health.watch_silence(sidecar))
             yield sidecar.feed
@@ -137,7 +137,7 @@ class SidecarStreams:
             if service_id in (one.id, one.instance) and one.holder.pid != pid:
                 raise StreamHeld(f"{service_id} stays registered: another sidecar has taken over ({one.holder})")
 
-    def answered(self, sidecar_id: str, pid: str, ack: SidecarAck = SidecarAck()) -> bool:  # noqa: B008 - frozen
+    def on_ack(self, sidecar_id: str, pid: str, ack: SidecarAck = SidecarAck()) -> bool:  # noqa: B008 - frozen
         """Process a sidecar's acknowledgement. Return whether it came from the process that holds the stream."""
         sidecar = self._connected.get(sidecar_id)
         if sidecar is None or sidecar.holder.pid != pid:

@@ -124,14 +124,14 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest(f"the ID in the body ({definition.id!r}) does not match the ID in the path ({sidecar_id!r})")
     definition = msgspec.structs.replace(definition, id=sidecar_id)
     permit(request, *registration_needs(ctx.agent, definition))
-    answers = request.headers.get(ANSWERS_HEADER, "") == "1"
+    acks = request.headers.get(ANSWERS_HEADER, "") == "1"
     replaces = request.headers.get(REPLACES_HEADER, "")[:20]
     streams = ctx.agent.streams
     is_replaced = request.headers.get(REPLACED_HEADER, "") == "1"
     if is_replaced:
         holding = streams.lend(sidecar_id)
     else:
-        holding = streams.hold(definition, _pid(request), answers=answers, replaces=replaces)
+        holding = streams.hold(definition, _pid(request), acks=acks, replaces=replaces)
     async with holding as feed:
         feed.accepts = _accepts(request)
         feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
@@ -157,7 +157,7 @@ async def answer(ctx: Context, request: web.Request) -> web.StreamResponse:
     """
     sidecar_id = request.match_info["id"]
     said = await body_as(ctx, request, SidecarAck, optional=True)
-    if not ctx.agent.streams.answered(sidecar_id, _pid(request), said):
+    if not ctx.agent.streams.on_ack(sidecar_id, _pid(request), said):
         raise NotFound(f"this process does not hold the configuration stream of sidecar {sidecar_id!r}")
     return empty()
 

@@ -12,7 +12,7 @@ from raftstate.model.catalog import SIDECAR_SUFFIX
 
 routes = Routes("agent connect")
 AUTOMATIC_PORTS = range(20000, 23000)
-"""Where sidecars look for a free port when none is specified."""
+"""The ports from which a sidecar picks a free one if none is specified."""
 
 
 @routes.add("GET", "/v1/agent/connect/startup/{service:.*}", access=to_write("service"), response=SidecarStartup)

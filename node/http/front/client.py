@@ -31,7 +31,7 @@ class Client(Protocol):
         """Send the response to the current request, then continue with the next request."""
 
     def log_shared(self, head: Head, response: bytes) -> None:
-        """Log a request whose response was made for another one with the same head."""
+        """Log a request that shares the response of an identical one."""
 
     def again(self, head: Head) -> None:
         """Run the handler of a parked request that has timed out."""

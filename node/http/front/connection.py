@@ -192,7 +192,7 @@ class Connection(asyncio.Protocol):
             listener.body_deadlines.end(self)
         body = bytes(received[head.size : end]) if head.body_size else b""
         self._received = received[end:] if end < len(received) else b""
-        if head.memo is not None and (response := repeats.again(head.memo, listener.ask)) is not None:
+        if head.memo is not None and (response := repeats.cached_response(head.memo, listener.ask)) is not None:
             self.log_shared(head, response)
             self._send(response, ends=False)
             return True
@@ -244,7 +244,7 @@ class Connection(asyncio.Protocol):
             response = await listener.handle(head, listener.request(head, body, self))
             made = encode(response, closing=listener.closing)
             if listener.repeats:
-                repeats.keep(head, body, cast(web.Response, response), guarded=not listener.plain)
+                repeats.store(head, body, cast(web.Response, response), guarded=not listener.plain)
         except Parked:
             raise
         except web.HTTPException as error:

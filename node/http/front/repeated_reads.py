@@ -59,7 +59,7 @@ MARKS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Policy", "Con
 """Headers that show how ACLs or compression changed a response."""
 
 
-def keep(head: Head, body: Body, response: web.Response, *, guarded: bool) -> None:
+def store(head: Head, body: Body, response: web.Response, *, guarded: bool) -> None:
     """Cache a response whose handler recorded its query. ``guarded``: ACLs are enabled."""
     made = response.body
     if body.noted is None or (guarded and body.holds is None):
@@ -72,7 +72,7 @@ def keep(head: Head, body: Body, response: web.Response, *, guarded: bool) -> No
 _SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
 
 
-def again(memo: Memo, ask: Ask) -> bytes | None:
+def cached_response(memo: Memo, ask: Ask) -> bytes | None:
     """Return the cached response, or None if its rows or the token's permissions changed, or the query must wait."""
     try:
         if memo.holds is not None and not memo.holds():

@@ -20,7 +20,7 @@ def test_it_follows_the_catalog_and_rests_while_that_rests(monkeypatch: pytest.M
     log, roster, now = Log(), Roster(), 0.0
 
     def look() -> tuple[bool, set[str], set[str]]:
-        return roster.look(log.machine.store, now), roster.living, roster.critical
+        return roster.refresh(log.machine.store, now), roster.living, roster.critical
 
     assert look() == (True, set(), set())
     for name in ("n1", "n2", "external"):
@@ -43,10 +43,10 @@ def test_while_all_changes_all_the_time_it_reads_now_and_then(monkeypatch: pytes
     monkeypatch.setattr(module, "PAUSE_FACTOR", 1e9)
     log, roster = Log(), Roster()
     log.do(c.RegisterNode(Node("n1", "10.0.0.1")))
-    assert roster.look(log.machine.store, 0.0)
+    assert roster.refresh(log.machine.store, 0.0)
     log.do(alive("n1"))
-    assert not roster.look(log.machine.store, 0.5)
-    assert roster.look(log.machine.store, module.PAUSE_S_MAX)
+    assert not roster.refresh(log.machine.store, 0.5)
+    assert roster.refresh(log.machine.store, module.PAUSE_S_MAX)
     assert roster.living == {"n1"}
 
 
@@ -56,6 +56,6 @@ def test_a_state_that_was_replaced_is_read_anew(monkeypatch: pytest.MonkeyPatch)
     for log, name in ((one, "a"), (other, "b")):
         log.do(c.RegisterNode(Node(name, "10.0.0.1")))
         log.do(alive(name))
-    assert roster.look(one.machine.store, 0.0)
-    assert roster.look(other.machine.store, 0.0)
+    assert roster.refresh(one.machine.store, 0.0)
+    assert roster.refresh(other.machine.store, 0.0)
     assert roster.living == {"b"}
