@@ -196,7 +196,7 @@ class XdsServer:
         while True:
             before = self._agent.streams.traffic.mode(sidecar_id)
             answer = SidecarAck(traffic=calls.report(), version=stream.applied(), unknown_keys=calls.unknown_keys())
-            self._agent.streams.answered(sidecar_id, ENVOY_HOLDER, answer)
+            self._agent.streams.on_ack(sidecar_id, ENVOY_HOLDER, answer)
             if self._agent.streams.traffic.mode(sidecar_id) != before:
                 stream.report_again()
             await asyncio.sleep(COUNTED_EVERY_S)
