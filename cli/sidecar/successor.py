@@ -35,7 +35,7 @@ class Predecessor:
     def __init__(self, pid: str, link: socket.socket) -> None:
         self.pid = pid
         self.sockets: dict[str, socket.socket] = {}
-        """Its listening sockets."""
+        """The old process's listening sockets."""
         self._link = link
         while True:
             line, descriptors, _, _ = socket.recv_fds(link, 1024, 1)
@@ -77,7 +77,7 @@ class Successor:
         self._link = link
 
     def go(self) -> None:
-        """Let it be the main process."""
+        """Tell the new process that it is now the service's main process."""
         self._link.write(b"go\n")
         self._link.close()
 

@@ -121,7 +121,7 @@ def _intentions(token: Authorizer, params: Mapping[str, Any]) -> Seen:
 
 
 def _reference(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
-    """Filter a resolved reference. One that resolves to something hidden looks like one that matches nothing yet."""
+    """Filter a resolved reference. A hidden target is reported as if it did not exist."""
     reference = str(params.get("reference", ""))
     if "Error" in value:  # the error names services
         return {"Error": f"{reference!r} is an instance of several services: specify one as SERVICE:{reference}"}

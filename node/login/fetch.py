@@ -134,7 +134,7 @@ class Allowance:
 
     async def wait(self) -> None:
         """Wait until a fetch is allowed, and count it."""
-        while not self.take():  # noqa: ASYNC110 - time alone gives more
+        while not self.take():  # noqa: ASYNC110 - it refills over time
             await asyncio.sleep((1 - self._left) * AGAIN_S)
 
 

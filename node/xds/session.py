@@ -194,13 +194,13 @@ class Session:
 
     @property
     def settle_at(self) -> float | None:
-        """When :meth:`settle` or :meth:`responses` is due at the latest."""
+        """The deadline for the next call of :meth:`settle` or :meth:`responses`."""
         times = [since + READY_S for since in self._awaited.values()]
         times += [at for at in (self._withdrawn_endpoints.next_at(), self._again_at) if at is not None]
         return min(times, default=None)
 
     def settle(self) -> None:
-        """Remove withdrawn instances from their clusters once their calls, or all calls of the upstream, have ended.
+        """Remove former instances from their clusters once their calls, or all calls of the upstream, have ended.
 
         Also resend rejected resources, because the cause, such as a port in use, may be gone.
         """
