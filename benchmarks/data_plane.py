@@ -331,7 +331,6 @@ def main() -> None:
     parser.add_argument("--idle", type=int, default=1000, help="idle connections to hold, 0: none")
     parser.add_argument("--apart", action="store_true", help="give the proxies half of the cores to themselves")
     parser.add_argument("--report", type=Path, help="a Markdown file to put table and picture into")
-    parser.add_argument("--section", default="data-plane", help="their place in it, and the picture's name")
     options = parser.parse_args()
     rounds: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     names = options.only.split(",")
@@ -347,7 +346,7 @@ def main() -> None:
                 rounds[target.name]["KiB per idle connection"] = [max(costs)]
     print(data_plane_report.table(rounds), end="")
     if options.report:
-        data_plane_report.write(options.report, options.section, rounds, caption(options))
+        data_plane_report.write(options.report, "data-plane", rounds, caption(options))
 
 
 def caption(options: argparse.Namespace) -> str:
