@@ -19,6 +19,7 @@ defaults
     timeout connect 5s
     timeout client 60s
     timeout server 60s
+    default-server pool-purge-delay 10m
 """
 RULE = "http-request deny unless { ssl_c_s_dn(cn) web } { method GET POST } { path_beg / }"
 

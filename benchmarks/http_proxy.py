@@ -1,6 +1,6 @@
 """CPU per HTTP request of real ``lictor`` processes and of HAProxy, interleaved in one run.
 
-    python -m benchmarks.http_proxy [--seconds 2] [--rounds 5] [--mix typical|heavy] [--only pair,gateway,http2,tls]
+    python -m benchmarks.http_proxy [--seconds 3] [--rounds 5] [--mix typical|heavy] [--only pair,gateway,http2,tls]
 
     pair      a client's sidecar and the service's sidecar, HTTP/1.1
     gateway   a gateway that terminates TLS and the service's sidecar, HTTP/1.1 clients
@@ -26,19 +26,24 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks import data_plane, gateway, traffic, traffic_http2
+from benchmarks.cpu_time import cpu_s
 from benchmarks.data_plane import HTTP, Target, free_port, wait_for
 from benchmarks.data_plane_lictor import ROOT
 from cli.client import Api
 from tests.support.certs import TestCA
 
 PROFILE_S = 8
+SAMPLE_S = 0.1
 
 
 class Product(NamedTuple):
@@ -47,6 +52,22 @@ class Product(NamedTuple):
     name: str
     pair: Target
     gateway: Target
+    app_port: int
+
+
+class Sample(NamedTuple):
+    """The state at one moment."""
+
+    at: float
+    requests: int
+    """Counted by the service."""
+    cpu_s: float
+
+
+def _sample(app: HTTPConnection, pids: list[int]) -> Sample:
+    app.request("GET", "/status")
+    counters = app.getresponse().read().splitlines()[2]
+    return Sample(time.monotonic(), int(counters.split()[2]), cpu_s(pids))
 
 
 class Case(NamedTuple):
@@ -60,11 +81,25 @@ class Case(NamedTuple):
         return product.gateway if self.by_gateway else product.pair
 
     def run(self, product: Product, seconds: float, mix: str) -> tuple[float, float]:
-        """Return requests per second, and the CPU time per request in µs."""
+        """Return requests per second, and the CPU time per request in µs, in the steady part of a round.
+
+        The start and the end are left out: there the client opens and aborts its connections, and HAProxy needs a
+        handshake with its peer for each of them.
+        """
         target = self.target(product)
-        before = target.cpu_s()
-        result = self.client(f"{'https' if self.by_gateway else 'http'}://127.0.0.1:{target.port}/", seconds, mix)
-        return result.rate, (target.cpu_s() - before) / result.requests * 1e6
+        url, pids = f"{'https' if self.by_gateway else 'http'}://127.0.0.1:{target.port}/", target.pids()
+        with ThreadPoolExecutor(1) as pool, contextlib.closing(HTTPConnection("127.0.0.1", product.app_port)) as app:
+            samples = [_sample(app, pids)]
+            client = pool.submit(self.client, url, seconds, mix)
+            while wait([client], SAMPLE_S).not_done:
+                samples.append(_sample(app, pids))
+        total, before = client.result().requests, samples[0].requests
+        steady = [one for at, one in enumerate(samples) if 0.2 < (one.requests - before - at) / total < 0.95]
+        if len(steady) < 2:
+            raise SystemExit(f"{product.name} served too few requests; use more --seconds")
+        first, last = steady[0], steady[-1]
+        requests = last.requests - first.requests - (len(steady) - 1)  # each sample is a request too
+        return requests / (last.at - first.at), (last.cpu_s - first.cpu_s) / requests * 1e6
 
 
 CASES = {
@@ -124,7 +159,7 @@ def lictor(stack: contextlib.ExitStack, name: str, checkout: Path, app_port: int
     backend = start(sidecar.format(free_port()), "backend", "-service-addr", f"127.0.0.1:{app_port}")
     web = start("connect proxy -service web -upstream", f"backend:{upstream}")
     edge = start("gateway edge -bind-address 127.0.0.1")
-    return Product(name, Target(name, upstream, [web, backend]), Target(name, listener, [edge, backend]))
+    return Product(name, Target(name, upstream, [web, backend]), Target(name, listener, [edge, backend]), app_port)
 
 
 def haproxy(stack: contextlib.ExitStack, directory: Path, app_port: int) -> Product:
@@ -133,7 +168,7 @@ def haproxy(stack: contextlib.ExitStack, directory: Path, app_port: int) -> Prod
     pair, edge = data_plane.haproxy(directory, ca, app_port, protocol=HTTP), gateway.haproxy(directory, ca, app_port)
     for process in (*pair.processes, *edge.processes, *edge.beside):
         stack.callback(_stop, process)
-    return Product("HAProxy", pair, Target(edge.name, edge.port, [*edge.processes, *edge.beside]))
+    return Product("HAProxy", pair, Target(edge.name, edge.port, [*edge.processes, *edge.beside]), app_port)
 
 
 @contextlib.contextmanager
@@ -168,7 +203,7 @@ def report(cases: Sequence[Case], products: Sequence[Product], options: argparse
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=int, default=2)
+    parser.add_argument("--seconds", type=int, default=3)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--mix", choices=traffic.MIXES, default="typical")
     parser.add_argument("--only", default=",".join(CASES))
@@ -188,7 +223,7 @@ def main() -> None:
             data_plane.wait_for_response(f"http://127.0.0.1:{product.pair.port}/")
             data_plane.wait_for_response(f"https://127.0.0.1:{product.gateway.port}/")
             for case in cases:
-                case.run(product, 1, options.mix)  # fills the connection pools
+                case.run(product, options.seconds, options.mix)  # warms up
         report(cases, products, options)
         if options.perf:
             with _recording(options.perf, cases[0].target(products[1])):

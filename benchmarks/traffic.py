@@ -31,6 +31,7 @@ NGINX_LOCATIONS = f"""
     default_type application/json; add_header X-Request-Id $request_id; add_header Cache-Control "private, max-age=0";
     location /api/ {{ return 200 '{_BODY}'; }}
     location /stream/ {{ ssi on; ssi_types *; return 200 '{_BODY}'; }}
+    location = /status {{ stub_status; }}
     location = / {{ return 200 "ok\\n"; }}
 """
 """Serves the traffic in a ``server`` block. With SSI on, nginx does not know the length and sends chunks."""
