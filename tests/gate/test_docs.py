@@ -18,7 +18,6 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 DOCS = ROOT / "docs"
 GENERATED = (DOCS / "reference/commands.md", DOCS / "reference/metrics.md")
-NOT_YET_REWRITTEN = (DOCS / "performance.md",)
 FENCE = re.compile(r"^(```|~~~).*?^\1$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"!?\[[^\]]*\]\(([^)\s]+)\)")
 CODE_SPAN = re.compile(r"`([^`\n]+)`")
@@ -168,7 +167,7 @@ STANDARD_TERMS = {
 
 @pytest.mark.parametrize(
     "page",
-    [*(page for page in PAGES if page not in GENERATED + NOT_YET_REWRITTEN), ROOT / "cluster.toml"],
+    [*(page for page in PAGES if page not in GENERATED), ROOT / "cluster.toml"],
     ids=lambda page: str(page.relative_to(ROOT)),
 )
 def test_pages_use_standard_terms(page: Path) -> None:
