@@ -1,11 +1,12 @@
 """CPU per HTTP request of real ``lictor`` processes and of HAProxy, interleaved in one run.
 
-    python -m benchmarks.http_proxy [--seconds 3] [--rounds 5] [--mix typical|heavy] [--only pair,gateway,http2,tls]
+    python -m benchmarks.http_proxy [--seconds 3] [--rounds 5] [--mix typical|heavy] [--only pair,gateway,…]
 
     pair      a client's sidecar and the service's sidecar, HTTP/1.1
     gateway   a gateway that terminates TLS and the service's sidecar, HTTP/1.1 clients
     http2     the same with HTTP/2 clients
     tls       the same with a new TLS connection for each request
+    resumed   the same with new connections that resume a TLS session
 
 Both products use one thread per proxy and mTLS between the proxies, and authorize each request by the caller's
 identity, the method and the path. The service is an nginx that speaks HTTP/1.1. The CPU time is that of both proxies,
@@ -106,7 +107,8 @@ CASES = {
     "pair": Case("sidecar pair, HTTP/1.1", False, traffic.wrk),
     "gateway": Case("gateway and sidecar, HTTP/1.1 clients", True, traffic.wrk),
     "http2": Case("gateway and sidecar, HTTP/2 clients", True, traffic_http2.load),
-    "tls": Case("gateway and sidecar, new TLS connections", True, partial(traffic.wrk, close=True)),
+    "tls": Case("gateway and sidecar, new TLS connections", True, traffic.handshakes),
+    "resumed": Case("gateway and sidecar, resumed TLS connections", True, partial(traffic.wrk, close=True)),
 }
 
 

@@ -14,12 +14,17 @@ import functools
 import json
 import random
 import re
+import socket
+import ssl
 import subprocess
 import sys
 import tempfile
+import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 MIXES = ("typical", "heavy")
 REQUESTS = 8192
@@ -138,7 +143,10 @@ def _wrk_files(mix: str, *, close: bool) -> tempfile.TemporaryDirectory[str]:
 def wrk(
     url: str, seconds: float, mix: str = "typical", *, close: bool = False, connections: int = CONNECTIONS
 ) -> Result:
-    """Send a mix over HTTP/1.1. With ``close`` each request has a new connection. Exits unless all get a 2xx."""
+    """Send a mix over HTTP/1.1. Exits unless all requests get a 2xx.
+
+    With ``close`` each request has a new connection, which resumes the TLS session of an earlier one.
+    """
     files = _wrk_files(mix, close=close).name
     command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds:g}s", "--latency", "--timeout", "10s"]
     command += ["-s", f"{files}/script.lua", url, "--", f"{files}/requests"]
@@ -149,3 +157,27 @@ def wrk(
     if errors := re.search(r"Socket errors:.*", output):
         print("   ", errors[0], file=sys.stderr)
     return Result(float(found[4]), int(found[3]), float(found[1]) * {"us": 1, "ms": 1e3, "s": 1e6}[found[2]])
+
+
+def handshakes(url: str, seconds: float, mix: str = "typical") -> Result:
+    """Send each request on a new connection with a full TLS handshake, from a few threads."""
+    threads, port, wires = 4, urlsplit(url).port, requests(mix)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    began = time.monotonic()
+
+    def send(first: int) -> int:
+        count = 0
+        while time.monotonic() < began + seconds:
+            with context.wrap_socket(socket.create_connection(("127.0.0.1", port), 30)) as connection:
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                connection.sendall(wires[(first + count * threads) % len(wires)].http1(close=True))
+                response = b"".join(iter(functools.partial(connection.recv, 65536), b""))
+            if not response.startswith(b"HTTP/1.1 200 "):
+                raise SystemExit(f"{url} responded with {response[:200]!r}")
+            count += 1
+        return count
+
+    with ThreadPoolExecutor(threads) as pool:
+        total = sum(pool.map(send, range(threads)))
+    return Result(total / (time.monotonic() - began), total)
