@@ -61,6 +61,12 @@ class _Peer:
         self.foreign_until = 0.0
 
 
+def _close_unclaimed(dial: asyncio.Task[MuxSession | ForeignChannel | ConnectFailed]) -> None:
+    """Close a connection to a peer without mux, which only the cancelled call that dialed it could have used."""
+    if not dial.cancelled() and dial.exception() is None and isinstance(result := dial.result(), ForeignChannel):
+        result.abort()
+
+
 class SessionPool:
     """All outbound sessions of this sidecar."""
 
@@ -182,7 +188,12 @@ class SessionPool:
             else:
                 task, mine = peer.dialing, False
             # Shared with other calls, so it is not cancelled with this one.
-            await asyncio.wait([task])
+            try:
+                await asyncio.wait([task])
+            except asyncio.CancelledError:
+                if mine:
+                    task.add_done_callback(_close_unclaimed)
+                raise
             if task.cancelled():
                 raise ConnectFailed("closed", "the sidecar is closing")
             result = task.result()

@@ -10,6 +10,7 @@ The methods that handle a failure return the client's reply, or None if the requ
 
 from __future__ import annotations
 
+from asyncio import Task
 from time import monotonic
 from typing import Final
 
@@ -59,8 +60,9 @@ class Attempts:
         self._may_repeat_instance = False
         self._failure = ""
         self._has_slot = False
-        self._connecting = 0
-        """The number of the attempt that is waiting for its connection, if one is."""
+        self.dial: Task[None] | None = None
+        """Establishes the connection that the current attempt waits for; cancelled if the attempt ends first."""
+        self._connecting = False
         self._closed = False
         router.limits.in_flight += 1
 
@@ -114,20 +116,28 @@ class Attempts:
         return self._unavailable(self._failure or self._picker.why_none())
 
     def wait_for_connection(self) -> LocalReply | None:
-        """Count the request as pending until :meth:`connected`, or reject it."""
+        """Count the request as pending until it is :meth:`connected` or the attempt ends, or reject it."""
         limits = self._router.limits
         if not limits.may_wait:
             return self._router.overflow(f"has {limits.pending} requests waiting for a connection")
         limits.pending += 1
-        self._connecting = self.number
+        self._connecting = True
         return None
 
     def connected(self, number: int) -> bool:
         """End the wait of attempt ``number``, however it went; return whether that attempt is still current."""
+        if number != self.number or not self._connecting:
+            return False
+        self.dial = None
+        self._stop_waiting()
+        return True
+
+    def _stop_waiting(self) -> None:
+        self._connecting = False
         self._router.limits.pending -= 1
-        if number == self._connecting:
-            self._connecting = 0
-        return number == self.number and self.instance is not None
+        dial, self.dial = self.dial, None
+        if dial is not None:
+            dial.cancel()
 
     # Outcomes. ``replayable``: whether everything that was sent can be sent again.
 
@@ -154,7 +164,7 @@ class Attempts:
         if self.instance is None or expired == timeouts.IDLE:
             return False
         failure = "did not respond in time"
-        if self._connecting != self.number:
+        if not self._connecting:
             self._cluster.report_no_response(self.instance, failure)
         self._fail(failure, may_repeat_instance=True)
         return self.repeatable and self._may_retry(replayable) and self._take_retry()
@@ -240,6 +250,8 @@ class Attempts:
     # The end
 
     def _release_instance(self) -> None:
+        if self._connecting:
+            self._stop_waiting()
         instance, self.instance = self.instance, None
         if instance is not None:
             instance.active -= 1

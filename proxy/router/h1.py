@@ -103,7 +103,7 @@ class RoutedHttp1Connection(Http1Connection):
             self._reply(reply)
         else:
             self._connecting = True
-            self._manager.tasks.spawn(self._dial(message, attempts, instance, attempts.number))
+            attempts.dial = self._manager.tasks.spawn(self._dial(message, attempts, instance, attempts.number))
 
     async def _dial(self, message: Message, attempts: Attempts, instance: Instance, number: int) -> None:
         server: UpstreamConnection | None = None

@@ -94,7 +94,7 @@ class RoutedHttp2Connection(Http2Connection):
             self._reply(exchange, reply)
         else:
             self._update_timeouts(exchange)
-            self._manager.tasks.spawn(self._dial(exchange, attempts, instance, attempts.number))
+            attempts.dial = self._manager.tasks.spawn(self._dial(exchange, attempts, instance, attempts.number))
 
     async def _dial(self, exchange: RoutedExchange, attempts: Attempts, instance: Instance, number: int) -> None:
         try:

@@ -1,0 +1,48 @@
+"""Requests that end while their connection is being established."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Iterator
+
+import pytest
+from msgspec.structs import replace
+
+from tests.support.sidecars import until
+from tests.unit.proxy.filters.stage import INGRESS, SIDECAR, Stage, every_role_and_version, stage
+
+ONE_PENDING = {"limits": {"max_pending_requests": 1}, "connect_timeout_ms": 60_000}
+
+
+@pytest.fixture
+def silent_port() -> Iterator[int]:
+    """A port that accepts connections and never completes a handshake."""
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        yield silent.getsockname()[1]
+
+
+async def route_to(s: Stage, port: int, config: dict[str, object]) -> None:
+    (spec,) = s.caller.sidecar.config.upstreams
+    targets = {id: tuple(replace(one, port=port) for one in endpoints) for id, endpoints in spec.targets.items()}
+    await s.caller.push(upstreams=(replace(spec, targets=targets, config=config),))
+
+
+@every_role_and_version
+async def test_a_request_that_timed_out_is_no_longer_pending(case, silent_port) -> None:
+    async with stage(case) as s:
+        await route_to(s, silent_port, {**ONE_PENDING, "request_timeout_ms": 20})
+        assert [(await s.request()).status for _ in range(2)] == [504, 504]
+
+
+@pytest.mark.parametrize("case", [(SIDECAR, "http2", "http2"), (INGRESS, "http2", "http")])
+async def test_a_request_whose_client_is_gone_leaves_nothing_waiting(case, silent_port) -> None:
+    async with stage(case) as s:
+        await route_to(s, silent_port, ONE_PENDING)
+        (upstream,) = s.caller.sidecar.upstreams.by_name.values()
+        request = asyncio.create_task(s.request())
+        await until(lambda: upstream._http is not None and len(upstream._http.tasks) == 1)
+        request.cancel()
+        await until(lambda: len(upstream._http.tasks) == 0)
+        await route_to(s, silent_port, {**ONE_PENDING, "request_timeout_ms": 20})
+        assert (await s.request()).status == 504
