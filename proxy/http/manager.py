@@ -60,7 +60,7 @@ class ConnectionManager:
         self, options: HttpOptions, pipeline: Pipeline = NO_FILTERS, memory: MemoryBudget | None = None
     ) -> None:
         self.options = options
-        """A change applies to new connections."""
+        """A change applies to new connections; request and dial timeouts also apply to new requests on open ones."""
         self.pipeline = pipeline
         """A change applies to new requests."""
         self.memory = memory or MemoryBudget()

@@ -38,7 +38,7 @@ class AppHttp1Connection(Http1Connection):
         return self._client_ended and exchange is not None and exchange.started <= since and not exchange.status
 
     def _route(self, message: Message, exchange: Exchange) -> None:
-        exchange.timeouts = app_timeouts(self._options, exchange.started)
+        exchange.timeouts = app_timeouts(self._manager.options, exchange.started)
         self._launch(message, exchange)
 
     def _connect(self, message: Message) -> None:
@@ -67,7 +67,7 @@ class AppHttp1Connection(Http1Connection):
         server = UpstreamConnection(self, self._options, self._manager.memory)
         problem = detail = ""
         try:
-            async with asyncio.timeout(self._options.dial_timeout_s or None):
+            async with asyncio.timeout(self._manager.options.dial_timeout_s or None):
                 server.channel = await self._caller.dial(server)
         except TimeoutError:
             problem = "did not accept the connection in time"

@@ -57,7 +57,7 @@ class AppHttp2Connection(Http2Connection):
         app.attach(channel)
 
     def _route(self, exchange: StreamExchange) -> None:
-        exchange.timeouts = app_timeouts(self._options, self.now)
+        exchange.timeouts = app_timeouts(self._manager.options, self.now)
         if not exchange.no_body:
             exchange.replay = ReplayBuffer(REPLAY_BYTES)
         self._dispatch(exchange)
@@ -125,7 +125,7 @@ class AppHttp2Connection(Http2Connection):
         app = self._new_app()
         problem = ""
         try:
-            async with asyncio.timeout(self._options.dial_timeout_s or None):
+            async with asyncio.timeout(self._manager.options.dial_timeout_s or None):
                 app.endpoint.channel = await self._caller.dial(app.endpoint)
         except TimeoutError:
             problem = "did not accept the connection in time"
