@@ -40,7 +40,10 @@ DEMANDS_MAX: Final = 200
 ASKED_MIN: Final = 1 / 64
 """Demand below this fraction of a limit is not reported: 64 proxies with as much would be needed to reach the limit.
 """
+VALUES_MAX: Final = 8
+"""Maximum number of distinct values of a header that a limit counts by. A request with more is rejected."""
 _ROUNDING: Final = 1e-6
+_TOO_MANY_VALUES: Final = LocalReply(400, RATE_LIMIT, f"a rate-limited header has more than {VALUES_MAX} values")
 
 
 def for_conditions(request: Request) -> DecodedRequest:
@@ -50,6 +53,11 @@ def for_conditions(request: Request) -> DecodedRequest:
     """
     target = request.target if request.ambiguity else request.forward_target
     return DecodedRequest(RequestView(request.method.encode("latin-1"), target.encode("latin-1"), request.headers))
+
+
+def _key_of(value: bytes) -> str:
+    """Return the bucket key for a value: its hash, because it may be secret and arbitrarily long."""
+    return blake2b(value, digest_size=12).hexdigest() if value else ""
 
 
 class _Bucket:
@@ -83,22 +91,22 @@ class _Limit:
         """By bucket key: this proxy's share of the limit, if less than all of it."""
         self._header = limit.header.lower().encode()
 
-    def key(self, request: Request, caller: str, client: str) -> str:
-        """Return the bucket key for a request."""
+    def keys(self, request: Request, caller: str, client: str) -> list[str]:
+        """Return the keys of a request's buckets. An app may read any value of a repeated header, so each counts."""
         per = self._limit.per
         if not per:
-            return ""
+            return [""]
         if per == CALLER:
-            return caller
+            return [caller]
         if per == CLIENT:
-            return client or caller
+            return [client or caller]
         if per == CLAIM:
             said = claim_at(request.claims, self._limit.claim)
-            value = msgspec.json.encode(said) if said is not None else b""
-        else:
-            value = b"\n".join(request.values(self._header))
-        # Hash the value, because it may be secret and arbitrarily long.
-        return blake2b(value, digest_size=12).hexdigest() if value else ""
+            return [_key_of(msgspec.json.encode(said)) if said is not None else ""]
+        values = request.values(self._header)
+        if len(values) > 1:
+            return [_key_of(value) for value in set(values)]
+        return [_key_of(values[0]) if values else ""]
 
     def bucket(self, key: str, now: float) -> _Bucket:
         """Return the up-to-date bucket for a key."""
@@ -193,10 +201,13 @@ class RequestLimiter:
         longest_wait_s = 0.0
         for first_only, limits in self._entries:
             for limit in _matching(limits, readings, first_only):
-                key = limit.key(request, caller, client)
-                bucket = limit.bucket(key, now)
-                bucket.asked += 1
-                counted.append((limit, bucket, key))
+                keys = limit.keys(request, caller, client)
+                if len(keys) > VALUES_MAX:
+                    return _TOO_MANY_VALUES
+                for key in keys:
+                    bucket = limit.bucket(key, now)
+                    bucket.asked += 1
+                    counted.append((limit, bucket, key))
         for limit, bucket, key in counted:
             over = bucket.used + 1.0 - limit.burst
             if over > _ROUNDING:

@@ -137,3 +137,18 @@ async def test_http2_and_grpc_requests_beyond_the_limit() -> None:
         assert answers[grpc]["grpc-message"].startswith("0.01 requests a second")
         assert len(s.apps[0].of(h2.events.RequestReceived)) == 1
         await asyncio.sleep(0)
+
+
+def test_every_value_of_a_repeated_header_counts() -> None:
+    one = limiter(RequestLimit(1, per="header", header="x-key"))
+
+    def status(*fields: tuple[bytes, bytes]) -> int:
+        reply = one.check(Request("GET", "/", headers_of(fields)), "web", 0.0)
+        return 200 if reply is None else reply.status
+
+    assert status((b"x-key", b"a"), (b"x-key", b"b"), (b"x-key", b"a")) == 200
+    assert status((b"x-key", b"b")) == 429
+    assert status((b"x-key", b"a"), (b"x-key", b"1")) == 429
+    assert status((b"x_key", b"2"), (b"x-key", b"a")) == 429
+    assert status(*[(b"x-key", b"%d" % number) for number in range(9)]) == 400
+    assert status(*[(b"x-key", b"%d" % number) for number in range(8)]) == 200
