@@ -69,7 +69,7 @@ async def test_large_messages_pass_both_ways_beside_small_ones_and_a_stalled_str
         stalled = channel.stream_stream(BOTH)()
 
         async def flood() -> None:
-            for _ in range(200):  # nobody reads the answers: its windows fill up, and only its own
+            for _ in range(2000):  # more than all windows can grow to; nobody reads, so only its own fill up
                 await stalled.write(b"x" * 50_000)
 
         flooding = asyncio.create_task(flood())

@@ -135,7 +135,7 @@ async def test_an_unknown_node_and_a_missing_certificate_are_clear_errors(tmp_pa
     config = config_of(tmp_path)
     TlsFiles(config.tls_dir).key("client-1").unlink()
     for node, text in (
-        ("nobody", "it has server-1, client-1"),
+        ("nobody", "server-1, client-1"),
         ("client-1", "lictor tls cert create -node client-1"),
     ):
         process = await spawn(config, node)

@@ -128,7 +128,7 @@ def test_servers_are_added_removed_moved_and_cleaned_up_while_it_runs(tmp_path: 
         assert (
             api.put("/v1/operator/autopilot/configuration", stale, {"cas": str(found["ModifyIndex"])}).json() is False
         )
-        with pytest.raises(CliError, match="ServerStabilizationTime can only be '0s'"):
+        with pytest.raises(CliError, match='ServerStabilizationTime can only be "0s"'):
             api.put("/v1/operator/autopilot/configuration", {**stale, "ServerStabilizationTime": "10s"})
         assert len(api.get("/v1/kv/k/", {"keys": ""}).json()) == 51
 

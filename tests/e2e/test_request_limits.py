@@ -108,7 +108,7 @@ def test_faults_and_copies_are_named_where_people_look(lictor: Mesh) -> None:
             assert get(f"http://{at}/")[0] == 200
             troubles = api.get("/v1/mesh/status").json()["Troubles"]
             found = [one["Text"] for one in troubles if one["Cause"] == "tested"]
-            return bool(found) and "shop-next answered" in found[0] and "100 % with the same status" in found[0]
+            return bool(found) and "shop-next responded" in found[0] and "100 % with the same status" in found[0]
 
         assert wait_until(compared, PATIENCE_S), api.get("/v1/mesh/status").json()
         why = api.get("/v1/mesh/why", {"source": "web", "destination": "shop"}).json()
