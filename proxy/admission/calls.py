@@ -11,6 +11,8 @@ import logging
 import time
 
 from proxy.admission.call import Call, LiveCalls
+from proxy.admission.external_call import ExternalHttpCall
+from proxy.admission.external_http import ExternalHttp
 from proxy.admission.http import AppHttp
 from proxy.admission.service import AppService
 from proxy.authz import Decision
@@ -54,8 +56,11 @@ class InboundCalls:
         return self.service.http
 
     def tick(self, now: float) -> None:
-        """Reject the calls whose connect timeout has expired. Called every second."""
+        """Reject the calls whose connect timeout has expired, and sweep the pools. Called every second."""
         self.live.tick(now)
+        http = self.service.http_if_used
+        if isinstance(http, ExternalHttp):
+            http.tick(now)
 
     def drain(self) -> None:
         """Stop admitting calls. HTTP connections close after the request in flight."""
@@ -67,9 +72,16 @@ class InboundCalls:
         """Drop the remaining connections to the app."""
         if self._last_calls is not None:
             self._last_calls.cancel()
+        self.close_pools()
         for app in list(self.service.apps):
             app.abort()
             app.transport.abort()  # a graceful close could wait forever for an app that does not read
+
+    def close_pools(self) -> None:
+        """Drop the pooled connections of an external service."""
+        http = self.service.http_if_used
+        if isinstance(http, ExternalHttp):
+            http.cluster.close()
 
     # Admission
 
@@ -91,9 +103,12 @@ class InboundCalls:
             code, text = refusal
             stream.refuse(code, text)
             return
-        call = Call(
-            service, self.live, stream, identity, service.authorizer.authorize(identity), session.certificate_sha256
-        )
+        decision = service.authorizer.authorize(identity)
+        call: Call
+        if service.is_external and service.authorizer.needs_http(decision):
+            call = ExternalHttpCall(service, self.live, stream, identity, decision, session.certificate_sha256)
+        else:
+            call = Call(service, self.live, stream, identity, decision, session.certificate_sha256)
         stream.owner = call
         call.start()
 

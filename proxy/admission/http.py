@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from proxy.http.client import Client
+from proxy.http.h1.downstream import Http1Connection
 from proxy.http.h2.protocol_detector import ProtocolDetector
 from proxy.http.manager import ConnectionManager
+from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel, Early
 from proxy.router.app_client import AppClient
 from proxy.router.h1_app import AppHttp1Connection
@@ -20,31 +23,44 @@ class AppHttp:
         self._detecting: dict[Channel, Callable[[Exception | None], None]] = {}
         """Connections whose version is not known yet, with their cleanup callbacks."""
 
+    def configure(self, options: HttpOptions) -> None:
+        """Apply new options."""
+        self.manager.options = options
+
     def serve(self, client: AppClient, app: Channel, app_early: Early) -> None:
         """Serve a client. ``app`` is an existing connection to the app, and ``app_early`` is its current peer."""
-        channel = client.channel
 
         def begin(http2: bool) -> None:
-            del self._detecting[channel]
             connection = (
                 AppHttp2Connection(self.manager, client) if http2 else AppHttp1Connection(self.manager, client)
             )
             connection.adopt(app)
             app_early.release(app.peer)
 
+        self._detect(client, begin, app)
+
+    def _detect(self, client: Client, begin: Callable[[bool], None], app: Channel | None = None) -> None:
+        """Call ``begin`` with whether the client speaks HTTP/2. ``app`` is aborted if the client is lost first."""
+        channel = client.channel
+
+        def detected(http2: bool) -> None:
+            del self._detecting[channel]
+            begin(http2)
+
         def end(error: Exception | None) -> None:
             if self._detecting.pop(channel, None) is not None:
-                app.abort(error)
+                if app is not None:
+                    app.abort(error)
                 if client.on_close is not None:
                     client.on_close()
 
         self._detecting[channel] = end
-        ProtocolDetector(channel, begin, end)
+        ProtocolDetector(channel, detected, end)
 
     def abandoned(self, since: float) -> Iterator[str]:
         """Yield the calling service of each request from before ``since`` whose caller has given up on it."""
         for connection in self.manager.connections:
-            if isinstance(connection, AppHttp1Connection) and connection.abandoned(since):
+            if isinstance(connection, Http1Connection) and connection.abandoned(since):
                 yield connection.client.identity.service
 
     def drain(self) -> None:

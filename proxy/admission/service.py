@@ -7,9 +7,11 @@ import time
 from typing import Final
 
 from proxy.admission.authorizer import Authorizer
+from proxy.admission.external_http import ExternalHttp
 from proxy.admission.http import AppHttp
 from proxy.admission.traffic import InboundTraffic
 from proxy.clusters.app_channel import AppChannel
+from proxy.clusters.external.connector import ExternalConnector
 from proxy.clusters.local_app import ServiceCluster
 from proxy.config.configuration import Configuration
 from proxy.filters.chain import build_pipeline
@@ -44,6 +46,7 @@ class AppService:
         self.traffic = InboundTraffic(config, metrics)
         self.authorizer = Authorizer(config, self.traffic.callers, metrics)
         self.cluster = cluster
+        self.is_external = not cluster.in_mesh
         self.apps: set[AppChannel] = set()
         """Open connections to the cluster. Some outlive their calls until the app closes its side."""
         self.memory = MemoryBudget()
@@ -52,6 +55,7 @@ class AppService:
         self.mirrors: Mirrors | None = None
         self.http_if_used: AppHttp | None = None
         self._config = config
+        self._metrics = metrics
 
     def setting(self, name: str, default: float) -> float:
         """Return a positive number from the registration or service-defaults, else the default."""
@@ -86,7 +90,12 @@ class AppService:
         """The service's HTTP connections, set up on first use."""
         http = self.http_if_used
         if http is None:
-            http = self.http_if_used = AppHttp(ConnectionManager(HttpOptions(), memory=self.memory))
+            manager, cluster = ConnectionManager(HttpOptions(), memory=self.memory), self.cluster
+            if isinstance(cluster, ExternalConnector):
+                http = ExternalHttp(manager, cluster, self.tasks, self._metrics)
+            else:
+                http = AppHttp(manager)
+            self.http_if_used = http
             self.configure_http()
         return http
 
@@ -103,13 +112,14 @@ class AppService:
         if self.http_if_used is None:
             return
         manager, service = self.http_if_used.manager, me.service if me is not None else ""
-        manager.options = HttpOptions(
+        options = HttpOptions(
             service=service,
             head_bytes_max=HEAD_BYTES_MAX + BYTES_ADDED,
             header_count_max=REQUEST_FIELDS_MAX + FIELDS_ADDED,
             response_timeout_s=self.setting("local_request_timeout_ms", 0.0) / 1000,
             dial_timeout_s=self.connect_timeout_s,
         )
+        self.http_if_used.configure(options)
         context = FilterContext(
             service,
             me,

@@ -91,6 +91,10 @@ class ForeignChannel(PeerChannel):
             self.resumable = None
         super().connection_lost(exc)
 
+    def is_stale(self) -> bool:
+        """Whether the connection was made under settings that have changed, and so takes no more requests."""
+        return False
+
     def cut(self, reason: str) -> None:
         """Close the connection and the call on it."""
         peer = self.peer

@@ -21,23 +21,6 @@ class AppChannelOwner(Protocol):
         """Called when the connection to the app has failed."""
 
 
-class EndpointLease(Protocol):
-    """Ties a connection to the endpoint that its cluster chose, for as long as that choice holds."""
-
-    secure: bool
-    """Whether the connection has TLS."""
-
-    @property
-    def authority(self) -> bytes:
-        """The ``Host`` of requests on this connection; empty: the caller's."""
-
-    def is_current(self) -> bool:
-        """Whether new requests may use the connection: its endpoint, address and TLS settings are still in use."""
-
-    def responded(self, status: int) -> None:
-        """Count a response for outlier detection."""
-
-
 class AppChannel(SocketChannel):
     """A connection to the app. It is in ``opened`` for as long as it is open."""
 
@@ -52,8 +35,6 @@ class AppChannel(SocketChannel):
         super().__init__()
         self.passing: PassiveHttpCounter | None = None
         """Counts the requests of a relayed call, as long as it may carry HTTP."""
-        self.lease: EndpointLease | None = None
-        """Set by a cluster that has a choice of endpoints."""
         self._stats = stats
         self._opened = opened
         self._owner = owner
@@ -105,8 +86,3 @@ class AppChannel(SocketChannel):
         """Drop references that form cycles, so that no garbage collection is needed to free them."""
         self._owner = self._waiter = None
         self.peer = NO_PEER
-
-
-def lease_of(channel: object) -> EndpointLease | None:
-    """Return the lease of a connection to a service, if it has one."""
-    return channel.lease if isinstance(channel, AppChannel) else None

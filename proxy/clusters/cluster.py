@@ -60,6 +60,14 @@ class Cluster:
         """
         raise NotImplementedError
 
+    def authority(self, instance: Instance) -> bytes:
+        """Return the ``Host`` that requests to the instance must have; empty: the client's."""
+        return b""
+
+    def scheme(self) -> bytes:
+        """Return the scheme that requests must have; empty: the client's."""
+        return b""
+
     # Outlier detection
 
     def report_unreachable(self, instance: Instance, reason: str) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from time import monotonic
 from typing import Final
 
+from proxy.channels.peer_channel import ForeignChannel
 from proxy.clusters.balancer import Instance, Key
 from proxy.clusters.cluster import Cluster
 from proxy.errors import StreamClosed, StreamRefused
@@ -24,8 +25,10 @@ ACCEPT_TIMEOUT_S = 10.0
 
 
 def is_retiring(channel: Channel) -> bool:
-    """Whether a channel's session takes no more streams, so that the channel is not worth keeping."""
-    return isinstance(channel, MuxStream) and channel.retiring
+    """Whether a channel is not worth keeping: its session takes no more streams, or it is stale."""
+    if isinstance(channel, MuxStream):
+        return channel.retiring
+    return isinstance(channel, ForeignChannel) and channel.is_stale()
 
 
 class Http1Source:

@@ -178,7 +178,7 @@ class Http2Pool(Http2Source):
         await self._greetings[link]
         del self._greetings[link]
         if link.closed:
-            raise ConnectFailed("lost", "it ended the connection as soon as it was made")
+            raise ConnectFailed("lost", link.failure or "it ended the connection as soon as it was made")
 
     def _new(self, key: Key, streams_before_settings: int = 0) -> Http2UpstreamConnection:
         """Return a new link; without ``streams_before_settings`` it is to be :meth:`_greeted`."""

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from proxy.admission.calls import InboundCalls
-from proxy.clusters.external.cluster import ExternalCluster
+from proxy.clusters.external.connector import ExternalConnector
 from proxy.config import configuration as sections
 from proxy.config.external import ExternalServiceConfiguration
 from proxy.limits.rate_limiter import RequestLimiter
@@ -35,13 +35,13 @@ _GATEWAY_SECTIONS = {
 
 
 class _ExternalService:
-    """The admission and the cluster of one external service."""
+    """The admission and the connector of one external service."""
 
-    def __init__(self, context: ProxyContext, spec: ExternalService, cluster: ExternalCluster) -> None:
+    def __init__(self, context: ProxyContext, spec: ExternalService, connector: ExternalConnector) -> None:
         self.spec = spec
-        self.cluster = cluster
+        self.connector = connector
         self.config = ExternalServiceConfiguration()
-        self.calls = context.new_admission(self.config, cluster)
+        self.calls = context.new_admission(self.config, connector)
 
 
 class TerminatingGatewayRole(Role):
@@ -79,12 +79,12 @@ class TerminatingGatewayRole(Role):
                 continue
             service.spec = spec
             service.calls.follow(service.config.follow(self._context.config, spec))
-            service.cluster.update(spec)
+            service.connector.update(spec)
 
     def _add(self, spec: ExternalService) -> _ExternalService:
         context = self._context
-        cluster = ExternalCluster(spec.name, context.poller, context.tasks, lambda: self._mesh_addresses)
-        service = self._services[spec.name] = _ExternalService(context, spec, cluster)
+        connector = ExternalConnector(spec.name, context.poller, context.tasks, lambda: self._mesh_addresses)
+        service = self._services[spec.name] = _ExternalService(context, spec, connector)
         service.calls.draining = self._inbound.draining
         self._inbound.external_services[spec.name.lower()] = service.calls
         return service
@@ -97,7 +97,10 @@ class TerminatingGatewayRole(Role):
 
     def tick(self, now: float, *, sweep: bool) -> None:
         for service in self._services.values():
-            service.cluster.tick(now)
+            service.connector.tick(now)
+        for service in self._removed:
+            if not service.calls.live.all:
+                service.calls.close_pools()
         self._removed = [service for service in self._removed if service.calls.live.all]
 
     def admissions(self) -> Iterable[InboundCalls]:
@@ -122,8 +125,8 @@ class TerminatingGatewayRole(Role):
                 for counts in service.calls.service.report()
             ),
             error="; ".join(
-                f"{name}: {error}" for name, one in services if (error := one.cluster.status.config_error)
+                f"{name}: {error}" for name, one in services if (error := one.connector.status.config_error)
             ),
             mirrored=self.mirrored(),
-            external=tuple(service.cluster.status.state for _, service in services),
+            external=tuple(service.connector.status.state for _, service in services),
         )

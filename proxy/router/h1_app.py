@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-from proxy.clusters.app_channel import lease_of
 from proxy.errors import ProxyError
 from proxy.http.exchange import Exchange
 from proxy.http.h1.downstream import Http1Connection
@@ -32,35 +31,18 @@ class AppHttp1Connection(Http1Connection):
         channel.peer = server
         self._server = server
 
-    def abandoned(self, since: float) -> bool:
-        """Whether a request from before ``since`` has no response although the caller has ended its side."""
-        exchange = self._exchange
-        return self._client_ended and exchange is not None and exchange.started <= since and not exchange.status
-
     def _route(self, message: Message, exchange: Exchange) -> None:
         exchange.timeouts = app_timeouts(self._manager.options, exchange.started)
         self._launch(message, exchange)
 
     def _connect(self, message: Message) -> None:
         server = self._server
-        lease = lease_of(server.channel) if server is not None else None
-        if server is not None and server.reusable and (lease is None or lease.is_current()):
+        if server is not None and server.reusable:
             self._send(message, server)
         else:
             self._drop_server()
             self._connecting = True
             self._manager.tasks.spawn(self._dial(message))
-
-    def _send(self, message: Message, server: UpstreamConnection) -> None:
-        lease, exchange = lease_of(server.channel), self._exchange
-        if lease is not None and lease.authority and message.head is not None and exchange is not None:
-            self._replay = [message.head.wire(exchange.target, exchange.headers.with_host(lease.authority))]
-        super()._send(message, server)
-
-    def _release_server(self, server: UpstreamConnection, status: int) -> None:
-        lease = lease_of(server.channel)
-        if lease is not None:
-            lease.responded(status)
 
     async def _dial(self, message: Message) -> None:
         service = self._options.service

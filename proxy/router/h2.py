@@ -102,7 +102,7 @@ class RoutedHttp2Connection(Http2Connection):
         except (ConnectFailed, OSError) as error:
             if attempts.connected(number):
                 self.now = monotonic()
-                self._continue(exchange, attempts, attempts.connect_failed(error, replayable=exchange.can_be_resent))
+                self._connect_failed(exchange, attempts, error)
                 self.flush()
             return
         if attempts.connected(number):
@@ -111,6 +111,9 @@ class RoutedHttp2Connection(Http2Connection):
             self.flush()
         else:
             exchange.source.unused(server)
+
+    def _connect_failed(self, exchange: RoutedExchange, attempts: Attempts, error: Exception) -> None:
+        self._continue(exchange, attempts, attempts.connect_failed(error, replayable=exchange.can_be_resent))
 
     def _start(self, exchange: RoutedExchange, attempts: Attempts, server: Upstream) -> None:
         if self._send(exchange, server):

@@ -6,17 +6,13 @@ import asyncio
 from time import monotonic
 from typing import Final
 
-from proxy.clusters.app_channel import lease_of
 from proxy.errors import ProxyError
 from proxy.http.errors import describe_failure
 from proxy.http.h2.downstream import GOAWAY_RETRIES_MAX, Http2Connection
 from proxy.http.h2.errors import StreamError
 from proxy.http.h2.exchange import ReplayBuffer, StreamExchange
-from proxy.http.h2.fields import FieldList
-from proxy.http.h2.request import request_fields
 from proxy.http.h2.upstream import Http2UpstreamConnection
 from proxy.http.manager import ConnectionManager
-from proxy.message.head import RequestView
 from proxy.message.local_reply import UPSTREAM_UNAVAILABLE, LocalReply
 from proxy.mux.core import MuxStream
 from proxy.net.channel import Channel
@@ -79,17 +75,7 @@ class AppHttp2Connection(Http2Connection):
         """Send a request to the app. If no connection takes it, it waits for one, or until one knows its limit."""
         awaited = self._connecting or (self.now < self._connect_after and len(self._apps) > 0)
         for app in self._apps:
-            lease = lease_of(app.endpoint.channel)
-            if lease is not None and not app.going_away and not lease.is_current():
-                app.going_away = True
-                self._unflushed.add(app)
-            elif app.takes_requests:
-                if lease is not None:
-                    headers = exchange.headers.with_host(lease.authority) if lease.authority else exchange.headers
-                    scheme = b"https" if lease.secure else exchange.scheme
-                    exchange.sent_fields = request_fields(
-                        RequestView(exchange.method, exchange.target, headers), scheme
-                    )
+            if app.takes_requests:
                 if self._send(exchange, app):
                     return
                 self._unflushed.add(app)  # its stream ids are used up
@@ -160,13 +146,6 @@ class AppHttp2Connection(Http2Connection):
         if isinstance(self._endpoint.channel, MuxStream):
             self.drain()
         self.flush()
-
-    def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
-        app = exchange.server
-        lease = lease_of(app.endpoint.channel) if isinstance(app, Http2UpstreamConnection) else None
-        if lease is not None and status >= 200:
-            lease.responded(status)
-        super().response_began(exchange, status, message, end=end)
 
     def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
         if exchange.response_received:  # the app responded nevertheless; the response goes to the client

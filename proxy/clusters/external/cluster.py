@@ -1,260 +1,118 @@
-"""The cluster of one external service: load balancing, connection attempts and TLS origination."""
+"""An external service as the cluster behind an HTTP router."""
 
 from __future__ import annotations
 
 import asyncio
-import logging
-import ssl
-from collections.abc import Coroutine, Iterator, Mapping
-from typing import Any, NamedTuple
+from functools import partial
+from time import monotonic
 
-from proxy.clusters.app_channel import AppChannel
-from proxy.clusters.balancer import Instance
-from proxy.clusters.external.addresses import Connected, HostAddresses, MeshAddresses
-from proxy.clusters.external.connection import PendingConnection
-from proxy.clusters.external.endpoints import NO_ENDPOINTS, ExternalEndpoints, authority
-from proxy.clusters.external.origination import TlsOrigination
-from proxy.clusters.external.probe import diagnose_responses, probe_host
-from proxy.clusters.external.status import ExternalStatus
-from proxy.clusters.external.tls import explain_failure
-from proxy.logs.limited_log import LimitedLog
-from proxy.net.happy_eyeballs import race
-from proxy.net.poller import Poller
+from proxy.clusters.balancer import Instance, Key
+from proxy.clusters.cluster import Cluster
+from proxy.clusters.external.channel import ExternalChannel
+from proxy.clusters.external.connector import ExternalConnector
+from proxy.clusters.external.endpoints import authority
+from proxy.errors import ConnectFailed
+from proxy.mux.flow import MemoryBudget
 from proxy.net.tasks import Tasks
-from proxy.net.tcp import Address
-from raftstate.model.address import host_port
-from raftstate.model.external import ExternalService
-from raftstate.model.sidecar import Key
+from proxy.telemetry.metrics import Metrics
 
-log = logging.getLogger("lictor.proxy.outside")
-
-NEXT_ENDPOINT_S = 0.5
-"""How long an endpoint may take to accept a connection before the next one is tried in parallel."""
-HANDSHAKE_TIMEOUT_S = 1.5
-"""How long a TLS handshake may take while other endpoints remain to be tried."""
-PROBE_TIMEOUT_S = 15.0
+SPARE_S = 5.0
+"""How long a connection that no request has used yet is kept."""
 
 
-class ExternalCluster:
-    """Connects calls to one external service."""
+class ExternalCluster(Cluster):
+    """Provides the pools with connections to an external service's endpoints.
 
-    in_mesh = False
+    The connector tries endpoints in parallel, so the one that accepts may not be the one that was asked for. Its
+    connection is then kept as a *spare*, and the endpoint is picked next.
+    """
 
-    def __init__(self, name: str, poller: Poller, tasks: Tasks, mesh_addresses: MeshAddresses) -> None:
-        self.spec = ExternalService(name)
-        self.endpoints = ExternalEndpoints(name, tasks, mesh_addresses)
-        self.tls: TlsOrigination | None = None
-        self.status = ExternalStatus(name)
-        self.poller = poller
-        self._tasks = tasks
-        self._log = LimitedLog(log)
+    def __init__(self, connector: ExternalConnector, tasks: Tasks, memory: MemoryBudget, metrics: Metrics) -> None:
+        super().__init__(connector.spec.name, tasks, memory, connector.poller)
+        self.balancer = connector.endpoints.balancer
+        self.balancers = {self.name: self.balancer}
+        self.keys = self.balancer.instances
+        self._connector, self._metrics = connector, metrics
+        self._channels: set[ExternalChannel] = set()
+        self._spares: dict[ExternalChannel, tuple[Key, float]] = {}
+        """With their endpoint and when they expire, the oldest first."""
+        self._spec = connector.spec
+        self._authorities: dict[Key, bytes] = {}
+        """Cached for ``_spec``."""
+        self._closed = False
 
-    def update(self, spec: ExternalService) -> None:
-        """Apply the service's configuration."""
-        before, self.spec = self.spec, spec
-        if (spec.tls, spec.protocol) != (before.tls, before.protocol):
-            self.tls = None
-            if spec.tls is not None:
-                self.tls = TlsOrigination(spec.name, spec.tls, spec.protocol, self._tasks, self._tls_loaded)
-            self.status.reset(tls=spec.tls is not None)
-        if spec.endpoints != before.endpoints:
-            self.endpoints.update(spec.endpoints, self.poller.now())
-            self.status.set_endpoints(spec.endpoints)
+    def authority(self, instance: Instance) -> bytes:
+        spec, key = self._connector.spec, instance.key
+        if spec is not self._spec:
+            self._spec, self._authorities = spec, {}
+        if key not in self._authorities:
+            self._authorities[key] = authority(spec, key.address, key.port)
+        return self._authorities[key]
 
-    def _tls_loaded(self) -> None:
-        self.status.set_config_error(self.tls.error if self.tls is not None else "")
+    def scheme(self) -> bytes:
+        return b"" if self._connector.tls is None else b"https"
 
-    def tick(self, now: float) -> None:
-        """Refresh DNS answers and TLS files, and probe the service when that is due. Called every second."""
-        self.endpoints.tick(now)
-        if self.tls is not None:
-            self.tls.tick()
-        if self.status.start_probe(now):
-            self._tasks.spawn(self._probe_for_status())
+    def count(self, name: str, reason: str = "") -> None:
+        self._metrics.count(name, 1, upstream=self.name, source="", destination=self.name)
 
     # Connections
 
-    def unavailable(self) -> str:
-        """Return nothing: calls are admitted, and a failed connection reports the reason."""
-        return ""
+    def is_connected(self) -> bool:
+        """Whether an open connection shows that the service is reachable."""
+        return not self._connector.status.unreachable and any(map(_is_usable, self._channels))
 
-    def connect(self, channel: AppChannel) -> None:
-        """Start connecting; ``channel`` gets the outcome."""
-        pending = PendingConnection(channel, self.poller)
-        pending.task = self._tasks.spawn(self._connect(pending))
+    async def preconnect(self) -> None:
+        """Connect to any endpoint, for the next request. Raises :class:`~proxy.errors.ConnectFailed`."""
+        self._keep_spare(*await self._open(None))
 
-    async def _connect(self, pending: PendingConnection) -> None:
+    async def connect(self, instance: Instance, *, http2: bool = False) -> ExternalChannel:
+        for channel, (key, _) in self._spares.items():
+            if key == instance.key and _is_usable(channel):
+                del self._spares[channel]
+                return channel
+        accepted, channel = await self._open(instance)
+        if accepted.key == instance.key:
+            return channel
+        self._keep_spare(accepted, channel)
+        raise ConnectFailed("overtaken", f"{instance.key.instance} does not accept connections")
+
+    async def _open(self, first: Instance | None) -> tuple[Instance, ExternalChannel]:
+        """Connect to any endpoint. The failure is not worth a retry, because all of them were tried."""
+        connector, channel = self._connector, ExternalChannel(self._channels)
         try:
-            if self.tls is not None:
-                await self.tls.context()
-            sni = await pending.read_sni(required=not self.endpoints.hosts) if self.spec.by_name else ""
-            selected = self.endpoints.match(sni) if sni else None
-            if selected is None and not self.endpoints.hosts:
-                raise OSError(self.endpoints.why_none(sni))
-            await self._connect_to(pending, selected)
+            async with asyncio.timeout(self.options.http.dial_timeout_s):
+                instance, origin = await connector.open(channel, first)
+            channel.stale_check = partial(connector.is_stale, origin)
+        except TimeoutError:
+            connector.status.failed("timed out", monotonic())
+            raise ConnectFailed("app-down", "no answer") from None
         except OSError as error:
-            self._log.warning("call", f"{self.spec.name} cannot be reached: {error}")
-            pending.fail(error)
-        except asyncio.CancelledError:  # the call has ended or timed out
-            pending.fail(ConnectionAbortedError("the call has ended"))
-            raise
-
-    async def _connect_to(self, pending: PendingConnection, selected: HostAddresses | None) -> None:
-        """Connect to the host that the caller selected, or else to any endpoint. Raises OSError."""
-        try:
-            if selected is not None:
-                await self._establish(pending, await self._dial(selected, None), None)
-            else:
-                await self._connect_to_any(pending)
-        except OSError as error:
-            self.status.failed(str(error), self.poller.now())
-            raise
-        self.status.succeeded()
-
-    async def _connect_to_any(self, pending: PendingConnection) -> None:
-        """Race TCP connections to the endpoints; if TLS fails with the winner, repeat without it."""
-        excluded: set[Key] = set()
-        while True:
-            started: list[Instance] = []
-            dialed = await race(self._attempts(excluded, started), NEXT_ENDPOINT_S, _Dialed.close)
-            instance = dialed.instance
-            assert instance is not None
-            for overtaken in started[: started.index(instance)]:
-                self.endpoints.balancer.failed(overtaken, self.poller.now())
-            excluded.add(instance.key)
-            is_last = excluded.issuperset(self.endpoints.hosts)
-            try:
-                await self._establish(pending, dialed, None if is_last else HANDSHAKE_TIMEOUT_S)
-            except OSError:
-                self.endpoints.balancer.failed(instance, self.poller.now())
-                if is_last:
-                    raise
-            else:
-                self.endpoints.balancer.succeeded(instance)
-                return
-
-    def _attempts(self, excluded: set[Key], started: list[Instance]) -> Iterator[Coroutine[Any, Any, _Dialed]]:
-        """Yield an attempt for each endpoint in the balancer's order, and append its instance to ``started``."""
-        tried = set(excluded)
-        while (instance := self.endpoints.balancer.pick(self.poller.now(), tried)) is not None:
-            tried.add(instance.key)
-            started.append(instance)
-            yield self._dial(self.endpoints.hosts[instance.key], instance)
-
-    async def _dial(self, host: HostAddresses, instance: Instance | None) -> _Dialed:
-        try:
-            return _Dialed(host, instance, await host.connect())
-        except OSError as error:
-            if instance is not None:
-                self.endpoints.balancer.failed(instance, self.poller.now())
-            raise self._explained(error, host) from None
-
-    async def _establish(self, pending: PendingConnection, dialed: _Dialed, timeout_s: float | None) -> None:
-        """Give the call its connection, after a TLS handshake if the service has TLS. Raises OSError."""
-        try:
-            async with asyncio.timeout(timeout_s):
-                if self.tls is None:
-                    pending.use_plain(dialed.connected, _Lease(self, dialed))
-                else:
-                    await self._handshake(pending, dialed, self.tls)
-        except OSError as error:
-            raise self._explained(error, dialed.host) from None
+            raise ConnectFailed("app-down", error.strerror or str(error)) from None
         finally:
-            dialed.close()  # does nothing once a transport owns the socket
+            if channel in self._channels and (self._closed or channel.stale_check is None):
+                channel.abort()  # established just as the attempt was given up
+        if self._closed:
+            raise ConnectFailed("closed", "the gateway no longer serves it")
+        return instance, channel
 
-    async def _handshake(self, pending: PendingConnection, dialed: _Dialed, tls: TlsOrigination) -> None:
-        context, sessions, host = await tls.context(), tls.sessions, dialed.host
-        name, server = tls.server_name(host.host), host_port(host.host, host.port)
-        session = sessions.session(server)
-        try:
-            established = await pending.use_tls(dialed.connected, _Lease(self, dialed), context, name, session)
-        except ssl.SSLError:
-            if session is None:
-                raise
-            sessions.forget(server)  # the server may not support resumption
-            dialed = dialed._replace(connected=await host.connect())
-            established = await pending.use_tls(dialed.connected, _Lease(self, dialed), context, name, None)
-        sessions.connected(server, established)
+    def _keep_spare(self, instance: Instance, channel: ExternalChannel) -> None:
+        self._spares[channel] = instance.key, monotonic() + SPARE_S
+        self._connector.endpoints.pick_next(instance)
 
-    def _explained(self, error: OSError, host: HostAddresses) -> OSError:
-        tls = self.tls
-        reason = explain_failure(error, tls.server_name(host.host) if tls else "", tls.settings if tls else None)
-        return OSError(f"{host_port(host.host, host.port)}: {reason}")
-
-    # Diagnostics
-
-    async def probe(self) -> None:
-        """Return if an endpoint accepts connections and, with TLS, completes a handshake. Raises OSError."""
-        tls = self.tls
-        if tls is not None:
-            await tls.context()
-        if not self.spec.endpoints:
-            raise OSError(NO_ENDPOINTS)
-        probes = (probe_host(host, tls, self.poller) for host in list(self.endpoints.hosts.values()))
-        if self.endpoints.hosts:
-            certificate = await race(probes, HANDSHAKE_TIMEOUT_S, lambda _: None)
-            if certificate is not None and tls is self.tls:
-                self.status.set_certificate(*certificate)
-
-    async def _probe_for_status(self) -> None:
-        """Learn the certificate before the first call, and notice when the service is reachable again."""
-        try:
-            async with asyncio.timeout(PROBE_TIMEOUT_S):
-                await self.probe()
-        except OSError as error:  # includes the timeout
-            self.status.failed(str(error) or "timed out", self.poller.now())
-        else:
-            self.status.succeeded()
-
-    def diagnose(self, responses: Mapping[tuple[str, int, str], int]) -> str:
-        """Return the likely misconfiguration, given one caller's responses by method, status and origin."""
-        hosts = {authority(self.spec, host.host, host.port).decode() for host in self.endpoints.hosts.values()}
-        return diagnose_responses(responses, sorted(hosts - {""}), tls=self.tls is not None)
-
-
-class _Dialed(NamedTuple):
-    """A TCP connection to an endpoint. ``instance`` is None for a host that the caller selected by SNI."""
-
-    host: HostAddresses
-    instance: Instance | None
-    connected: Connected
+    def tick(self, now: float) -> None:
+        """Close spares that no request has taken. Called every second."""
+        for channel in [channel for channel, (_, expires) in self._spares.items() if expires <= now]:
+            del self._spares[channel]
+            channel.abort()
 
     def close(self) -> None:
-        self.connected.close()
+        """Drop all connections, and make no more."""
+        self._closed = True
+        self._spares.clear()
+        for channel in list(self._channels):
+            channel.cut("the gateway no longer serves it")
+            channel.transport.abort()  # one that is closing may wait for a server that reads nothing
 
 
-class _Lease:
-    """The :class:`~proxy.clusters.app_channel.EndpointLease` of one connection to an external service."""
-
-    def __init__(self, cluster: ExternalCluster, dialed: _Dialed) -> None:
-        self._cluster, self._host, self._instance = cluster, dialed.host, dialed.instance
-        self._address: Address = dialed.connected.address
-        self._dns_answer = dialed.host.known
-        """Only a later answer retires the connection: some names resolve differently on every query."""
-        self._sessions = cluster.tls.sessions if cluster.tls is not None else None
-        """Identifies the TLS context that verified the server."""
-        self._spec: ExternalService | None = None
-        self._authority = b""
-        self.secure = cluster.tls is not None
-
-    @property
-    def authority(self) -> bytes:
-        spec = self._cluster.spec
-        if spec is not self._spec:
-            self._spec, self._authority = spec, authority(spec, self._host.host, self._host.port)
-        return self._authority
-
-    def is_current(self) -> bool:
-        cluster, instance = self._cluster, self._instance
-        if self._sessions is not (cluster.tls.sessions if cluster.tls is not None else None):
-            return False
-        if self._host.known is not self._dns_answer and self._address not in self._host.known:
-            return False
-        if instance is None:
-            return True
-        balancer, now = cluster.endpoints.balancer, cluster.poller.now()
-        return balancer.find(instance.key) is instance and not (instance.ejected_until > now and balancer.able(now))
-
-    def responded(self, status: int) -> None:
-        if self._instance is not None:
-            self._cluster.endpoints.balancer.answered(self._instance, status, self._cluster.poller.now())
+def _is_usable(channel: ExternalChannel) -> bool:
+    return not (channel.lost or channel.early_eof or channel.is_stale())

@@ -6,7 +6,7 @@ import asyncio
 import ssl
 from typing import Any, cast
 
-from proxy.clusters.app_channel import AppChannel, EndpointLease
+from proxy.channels.socket_channel import SocketChannel
 from proxy.clusters.external.addresses import Connected
 from proxy.clusters.external.tls import sni_of
 from proxy.net.channel import READ_LIMIT_BYTES
@@ -22,7 +22,7 @@ SNI_TIMEOUT_S = 0.5
 class PendingConnection(TransportProtocol):
     """Acts as the channel's transport while connecting, and buffers what the caller sends meanwhile."""
 
-    def __init__(self, app: AppChannel, poller: Poller) -> None:
+    def __init__(self, app: SocketChannel, poller: Poller) -> None:
         self._app, self._poller = app, poller
         self._buffered: list[bytes] = []
         self._size = 0
@@ -46,21 +46,18 @@ class PendingConnection(TransportProtocol):
             return ""
         return name or ""
 
-    def use_plain(self, connected: Connected, lease: EndpointLease) -> None:
+    def use_plain(self, connected: Connected) -> None:
         """Give the channel a plaintext connection. Raises OSError."""
-        self._app.lease = lease
         TcpTransport(self._poller, self).accepted(connected.sock.detach(), connected.address[1])
 
     async def use_tls(
         self,
         connected: Connected,
-        lease: EndpointLease,
         context: ssl.SSLContext,
         server_name: str,
         session: ssl.SSLSession | None,
     ) -> Any:
         """Give the channel the connection after a TLS handshake, and return the ``SSLObject``. Raises OSError."""
-        self._app.lease = lease
         tls = TlsTransport(self._poller, self, context, server=False, server_name=server_name, session=session)
         tls.accepted(connected.sock.detach(), connected.address[1])
         await tls.handshake()
@@ -69,8 +66,12 @@ class PendingConnection(TransportProtocol):
     def fail(self, error: OSError) -> None:
         """Report to the call that connecting has failed."""
         app = self._app
-        del self._app  # breaks the reference cycle
+        self.release()
         app.connect_failed(error)
+
+    def release(self) -> None:
+        """Break the reference cycle with the channel."""
+        del self._app
 
     # TransportProtocol
 

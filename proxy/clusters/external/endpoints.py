@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
-from proxy.clusters.balancer import ROUND_ROBIN, Balancer, BalancerOptions
+from proxy.clusters.balancer import ROUND_ROBIN, Balancer, BalancerOptions, Instance
 from proxy.clusters.external.addresses import HostAddresses, MeshAddresses
 from proxy.net.tasks import Tasks
 from raftstate.model.address import host_port, is_ip
@@ -46,6 +46,10 @@ class ExternalEndpoints:
         """Refresh expired DNS answers. Called every second."""
         for host in self.hosts.values():
             host.tick(now)
+
+    def pick_next(self, instance: Instance) -> None:
+        """Move an endpoint to the front of the round robin."""
+        instance.picks = max((one.picks for one in self.balancer.instances.values()), default=0.0) + 1
 
     def match(self, sni: str) -> HostAddresses | None:
         """Return the host that a caller's SNI selects: an exact match, else one below a wildcard."""

@@ -25,6 +25,11 @@ class ExternalStatus:
         self._connect_error = ""
         self._probe_at = 0.0
 
+    @property
+    def unreachable(self) -> bool:
+        """Whether the last attempt to reach an endpoint failed."""
+        return bool(self._connect_error)
+
     def reset(self, *, tls: bool) -> None:
         """Forget what was learned under the previous TLS settings."""
         self.state = ExternalState(self.state.service, self.state.endpoints, tls)

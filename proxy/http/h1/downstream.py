@@ -103,6 +103,11 @@ class Http1Connection(RequestReader):
             return True
         return message is not None and message.head is not None and bool(message.head.length) and not message.complete
 
+    def abandoned(self, since: float) -> bool:
+        """Whether a request from before ``since`` has no response although the client has ended its side."""
+        exchange = self._exchange
+        return self._client_ended and exchange is not None and exchange.started <= since and not exchange.status
+
     def bytes_moved(self) -> int:
         """Return how many bytes the client has sent and read."""
         channel = self._channel

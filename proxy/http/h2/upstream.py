@@ -62,6 +62,8 @@ class Http2UpstreamConnection(Upstream):
         """Whether the server's SETTINGS specify how many streams it takes."""
         self.idle_since = 0.0
         """When the last exchange ended, by the loop's clock; 0.0 before that."""
+        self.failure = ""
+        """The error that ended the connection, if one did."""
         self._end_reported = False
         self._refuses = False
         """The server refused a stream: no other is opened until one has ended."""
@@ -282,6 +284,7 @@ class Http2UpstreamConnection(Upstream):
     def _report_end(self, error: Exception | None) -> None:
         if not self._end_reported:
             self._end_reported = True
+            self.failure = str(error) if error is not None else ""
             self._on_settings = None
             on_end, self._on_end = self._on_end, _ignore_end  # the callback may refer to this object
             on_end(self, error)

@@ -1,4 +1,4 @@
-"""Requests on a kept-alive connection follow the endpoints of an external service, over both HTTP versions."""
+"""Requests to an external service are balanced, pooled and follow its endpoints, over both HTTP versions."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from raftstate.model.external import ExternalEndpoint, ExternalService
 from raftstate.model.request_tests import Mirror, RequestTests
 from raftstate.model.sidecar import SidecarUpstream
 from tests.support.outside import Egress, egress, serving_tls
+from tests.support.ports import free_ports
 from tests.support.sidecars import Mesh, allow, until
 
 
@@ -29,13 +30,28 @@ class Server:
         self.hosts: list[str] = []
         self.status = 200
         self.port = 0
-        self.serve = self._http1 if protocol == "http" else self._http2
+        self.connections = 0
+        self.open: set[asyncio.StreamWriter] = set()
+        self.drops = False
+        """Whether it closes the connection instead of responding."""
+        self._serve = self._http1 if protocol == "http" else self._http2
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.connections += 1
+        self.open.add(writer)
+        try:
+            await self._serve(reader, writer)
+        finally:
+            self.open.discard(writer)
+            writer.close()
 
     async def _http1(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(asyncio.IncompleteReadError):
             while True:
                 lines = (await reader.readuntil(b"\r\n\r\n")).decode().lower().splitlines()
                 self.hosts += [line.removeprefix("host: ") for line in lines if line.startswith("host:")]
+                if self.drops:
+                    return
                 writer.write(b"HTTP/1.1 %d X\r\nContent-Length: 0\r\n\r\n" % self.status)
 
     async def _http2(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -45,6 +61,8 @@ class Server:
             for event in peer.receive_data(data):
                 if isinstance(event, h2.events.RequestReceived):
                     self.hosts.append(dict(event.headers)[":authority"])
+                    if self.drops:
+                        return
                     peer.send_headers(event.stream_id, [(":status", str(self.status))], end_stream=True)
             writer.write(peer.data_to_send())
 
@@ -54,6 +72,8 @@ class Stage:
 
     def __init__(self, gateway: Egress, protocol: str) -> None:
         self.gateway, self.protocol = gateway, protocol
+        self.body = b""
+        """The body of a local reply."""
         self.one, self.two = Server(protocol), Server(protocol)
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._h2 = h2.connection.H2Connection()
@@ -63,20 +83,39 @@ class Stage:
         service = ExternalService("api", self.protocol, places, intentions=(allow("web", "api"),), tests=tests)
         await self.gateway.lead(service, route=self._streams is None)
 
-    async def request(self) -> None:
+    async def request(self, header: bytes = b"") -> int:
+        """Return the response's status. ``header``: an additional line, for HTTP/1.1."""
         reader, writer = self._streams = self._streams or await self.gateway.caller.dial()
         if self.protocol == "http":
-            writer.write(b"GET / HTTP/1.1\r\nHost: caller\r\n\r\n")
-            await reader.readuntil(b"\r\n\r\n")
-            return
+            writer.write(b"GET / HTTP/1.1\r\nHost: caller\r\n%b\r\n" % header)
+            status = int((await reader.readuntil(b"\r\n\r\n")).split()[1])
+            self.body = await reader.readline() if status == 503 else b""
+            return status
         headers = [(":method", "GET"), (":scheme", "http"), (":authority", "caller"), (":path", "/")]
         self._h2.send_headers(self._h2.get_next_available_stream_id(), headers, end_stream=True)
         while True:
             writer.write(self._h2.data_to_send())
             data = await reader.read(65536)
             assert data
-            if any(isinstance(event, h2.events.StreamEnded) for event in self._h2.receive_data(data)):
-                return
+            for event in self._h2.receive_data(data):
+                if isinstance(event, h2.events.ResponseReceived):
+                    status = int(dict(event.headers)[b":status"])
+                elif isinstance(event, h2.events.DataReceived):
+                    self.body += event.data
+                elif isinstance(event, h2.events.StreamEnded):
+                    return status
+
+    async def new_caller(self) -> None:
+        """Continue on another connection through the mesh."""
+        self.close()
+        self._streams = await self.gateway.caller.dial()
+        self._h2 = h2.connection.H2Connection()
+        self._h2.initiate_connection()
+
+    async def both_endpoints(self) -> None:
+        await self.endpoints(
+            ExternalEndpoint("one.example", self.one.port), ExternalEndpoint("two.example", self.two.port)
+        )
 
     def close(self) -> None:
         if self._streams is not None:
@@ -103,12 +142,97 @@ async def test_requests_leave_a_removed_endpoint_and_carry_the_host_of_the_new_o
     one, two = ExternalEndpoint("one.example", stage.one.port), ExternalEndpoint("two.example", stage.two.port)
     await stage.endpoints(one)
     await stage.request()
-    await stage.endpoints(one, two)
-    await stage.request()
     await stage.endpoints(two)
     await stage.request()
-    assert stage.one.hosts == [f"one.example:{one.port}"] * 2
+    assert stage.one.hosts == [f"one.example:{one.port}"]
     assert stage.two.hosts == [f"two.example:{two.port}"]
+    stage.gateway.gateway.sidecar.roles.tick(time.monotonic(), sweep=False)
+    await until(lambda: not stage.one.open)
+
+
+async def test_the_requests_of_one_connection_are_balanced(stage: Stage) -> None:
+    await stage.both_endpoints()
+    for _ in range(6):
+        await stage.request()
+    assert stage.one.hosts == [f"one.example:{stage.one.port}"] * 3
+    assert stage.two.hosts == [f"two.example:{stage.two.port}"] * 3
+    assert (stage.one.connections, stage.two.connections) == (1, 1)
+
+
+async def test_callers_share_a_connection_and_their_bytes_are_counted(stage: Stage) -> None:
+    await stage.endpoints(ExternalEndpoint("one.example", stage.one.port))
+    for _ in range(3):
+        await stage.new_caller()
+        assert await stage.request() == 200
+    assert stage.one.connections == 1
+    pairs = stage.gateway.gateway.sidecar.context.metrics.pairs
+    stats = pairs["inbound", "web", "api"]
+    assert (stats.total, stats.bytes_in > 0, stats.bytes_out > 0) == (3, True, True)
+    stage.close()
+    await until(lambda: not stats.active)
+
+
+@pytest.mark.parametrize("stage", ["http"], indirect=True)
+async def test_a_connection_with_an_ntlm_login_is_not_shared(stage: Stage) -> None:
+    await stage.endpoints(ExternalEndpoint("one.example", stage.one.port))
+    await stage.request(b"Authorization: NTLM TlRMTVNTUAAB\r\n")
+    await stage.request()
+    assert stage.one.connections == 1
+    await stage.new_caller()
+    await stage.request()
+    assert stage.one.connections == 2
+
+
+async def test_a_lost_request_is_retried_with_the_host_of_another_endpoint(stage: Stage) -> None:
+    stage.one.drops = True
+    await stage.both_endpoints()
+    assert [await stage.request(), await stage.request()] == [200, 200]
+    assert set(stage.one.hosts) == {f"one.example:{stage.one.port}"}
+    assert stage.two.hosts == [f"two.example:{stage.two.port}"] * 2
+
+
+async def test_a_request_that_every_endpoint_drops_gets_a_502(stage: Stage) -> None:
+    stage.one.drops = stage.two.drops = True
+    await stage.both_endpoints()
+    assert await stage.request() == 502
+
+
+async def test_requests_avoid_endpoints_that_refuse_connections(stage: Stage) -> None:
+    dead = [ExternalEndpoint("127.0.0.1", port) for port in free_ports(4)]
+    await stage.endpoints(ExternalEndpoint("one.example", stage.one.port), *dead)
+    assert [await stage.request() for _ in range(6)] == [200] * 6
+
+
+async def test_a_call_is_refused_while_no_endpoint_is_reachable(stage: Stage) -> None:
+    await stage.endpoints(ExternalEndpoint("one.example", stage.one.port))
+    await stage.request()
+    await stage.endpoints(ExternalEndpoint("127.0.0.1", free_ports(1)[0]))
+    await stage.new_caller()
+    with pytest.raises((AssertionError, asyncio.IncompleteReadError, ConnectionError)):
+        await stage.request()
+    (counts,) = stage.gateway.gateway.sidecar.report().traffic
+    assert counts.failed_by.endswith("Connection refused")
+
+
+async def test_a_request_on_a_kept_connection_is_told_why_no_endpoint_is_reachable(stage: Stage) -> None:
+    await stage.endpoints(ExternalEndpoint("one.example", stage.one.port))
+    caller = stage.gateway.caller
+    await caller.route("backend", stage.gateway.endpoint("api"), protocol=stage.protocol)
+    assert await stage.request() == 200
+    await stage.endpoints(ExternalEndpoint("127.0.0.1", free_ports(1)[0]))
+    assert await stage.request() == 503
+    assert b"Connection refused" in stage.body
+
+
+async def test_the_pool_of_a_removed_service_is_closed(stage: Stage) -> None:
+    await stage.endpoints(ExternalEndpoint("one.example", stage.one.port))
+    await stage.request()
+    stage.close()
+    gateway = stage.gateway.gateway
+    await until(lambda: not gateway.sidecar.live_calls())
+    await gateway.push(outside=())
+    gateway.sidecar.roles.tick(time.monotonic(), sweep=False)
+    await until(lambda: not stage.one.open)
 
 
 async def test_requests_follow_a_dns_change(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,9 +257,9 @@ async def test_an_endpoint_that_only_returns_server_errors_is_ejected(stage: Sta
     await stage.endpoints(one)
     await stage.request()
     await stage.endpoints(one, two)
-    for _ in range(7):
+    for _ in range(13):
         await stage.request()
-    assert (len(stage.one.hosts), len(stage.two.hosts)) == (5, 3)
+    assert (len(stage.one.hosts), len(stage.two.hosts)) == (5, 9)
 
 
 async def test_requests_to_an_external_service_are_mirrored(stage: Stage) -> None:

@@ -1,0 +1,73 @@
+"""One call to an external service that is served as HTTP."""
+
+from __future__ import annotations
+
+import asyncio
+
+from proxy.admission.call import Call, LiveCalls
+from proxy.admission.external_http import ExternalHttp
+from proxy.admission.service import AppService
+from proxy.authz import Decision
+from proxy.errors import ConnectFailed
+from proxy.mux.core import MuxStream
+from proxy.net.channel import Early
+from proxy.router.external import EgressClient
+from raftstate.model.identity import Identity
+
+
+class ExternalHttpCall(Call):
+    """A call without a connection of its own: its requests use the service's pools.
+
+    It is accepted only once the service is known to be reachable, so that its caller can try another gateway.
+    """
+
+    def __init__(
+        self,
+        service: AppService,
+        live: LiveCalls,
+        stream: MuxStream,
+        identity: Identity,
+        decision: Decision,
+        certificate_sha256: str,
+    ) -> None:
+        super().__init__(service, live, stream, identity, decision, certificate_sha256)
+        self.http = True
+        self._stream = stream
+        self._preconnecting: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        http = self._service.http
+        assert isinstance(http, ExternalHttp)
+        if http.cluster.is_connected():
+            self._accept(http)
+        else:
+            early = Early(self._stream)
+            self._stream.peer = early
+            self._preconnecting = self._service.tasks.spawn(self._preconnect(http, early))
+
+    async def _preconnect(self, http: ExternalHttp, early: Early) -> None:
+        try:
+            await http.cluster.preconnect()
+        except ConnectFailed as error:
+            self._preconnecting = None
+            self._app_down(str(error))
+            return
+        self._preconnecting = None
+        self._accept(http)
+        early.release(self._stream.peer)
+
+    def _accept(self, http: ExternalHttp) -> None:
+        traffic = self._service.traffic
+        self._stream.accept()
+        counters = traffic.requests_of(self.identity)
+        http.route(EgressClient(self._stream, counters, self.identity, self.end, self.stats, traffic.bad_response))
+
+    def end(self) -> None:
+        super().end()
+        task, self._preconnecting = self._preconnecting, None
+        if task is not None:
+            task.cancel()
+
+    def stream_closed(self, stream: MuxStream) -> None:
+        if self._preconnecting is not None:  # otherwise the call ends with its HTTP connection
+            self.end()

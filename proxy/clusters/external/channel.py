@@ -1,0 +1,38 @@
+"""A pooled connection to an external service."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from proxy.channels.peer_channel import ForeignChannel
+from proxy.net.channel import READ_LIMIT_BYTES
+
+
+class ExternalChannel(ForeignChannel):
+    """A connection that all callers share. It is in ``opened`` for as long as it is open."""
+
+    def __init__(self, opened: set[ExternalChannel]) -> None:
+        super().__init__()
+        self.stale_check: Callable[[], bool] | None = None
+        """Set once the connection is established."""
+        self._opened = opened
+        self._early_bytes = 0
+
+    def is_stale(self) -> bool:
+        check = self.stale_check
+        return check is None or check()
+
+    def connection_made(self, transport: Any) -> None:
+        super().connection_made(transport)
+        self._opened.add(self)
+
+    def data_received(self, data: bytes) -> None:
+        super().data_received(data)
+        if not self.joined:
+            self._early_bytes += len(data)
+            if self._early_bytes > READ_LIMIT_BYTES:
+                self.abort()
+
+    def on_closed(self) -> None:
+        self._opened.discard(self)

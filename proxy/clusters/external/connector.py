@@ -1,0 +1,277 @@
+"""Makes the connections to one external service: the choice of endpoint, parallel attempts and TLS origination."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Coroutine, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from proxy.channels.socket_channel import SocketChannel
+from proxy.clusters.app_channel import AppChannel
+from proxy.clusters.balancer import Instance
+from proxy.clusters.external.addresses import Connected, HostAddresses, MeshAddresses
+from proxy.clusters.external.connection import PendingConnection
+from proxy.clusters.external.endpoints import NO_ENDPOINTS, ExternalEndpoints, authority
+from proxy.clusters.external.origination import TlsOrigination
+from proxy.clusters.external.probe import diagnose_responses, probe_host
+from proxy.clusters.external.resumption import TlsSessions
+from proxy.clusters.external.status import ExternalStatus
+from proxy.clusters.external.tls import explain_failure
+from proxy.logs.limited_log import LimitedLog
+from proxy.net.happy_eyeballs import race
+from proxy.net.poller import Poller
+from proxy.net.tasks import Tasks
+from proxy.net.tcp import Address
+from raftstate.model.address import host_port
+from raftstate.model.external import ExternalService
+from raftstate.model.sidecar import Key
+
+log = logging.getLogger("lictor.proxy.outside")
+
+NEXT_ENDPOINT_S = 0.5
+"""How long an endpoint may take to accept a connection before the next one is tried in parallel."""
+HANDSHAKE_TIMEOUT_S = 1.5
+"""How long a TLS handshake may take while other endpoints remain to be tried."""
+PROBE_TIMEOUT_S = 15.0
+
+
+class ExternalConnector:
+    """Connects to one external service, for relayed calls and for the connection pools of HTTP."""
+
+    in_mesh = False
+
+    def __init__(self, name: str, poller: Poller, tasks: Tasks, mesh_addresses: MeshAddresses) -> None:
+        self.spec = ExternalService(name)
+        self.endpoints = ExternalEndpoints(name, tasks, mesh_addresses)
+        self.tls: TlsOrigination | None = None
+        self.status = ExternalStatus(name)
+        self.poller = poller
+        self._tasks = tasks
+        self._log = LimitedLog(log)
+
+    def update(self, spec: ExternalService) -> None:
+        """Apply the service's configuration."""
+        before, self.spec = self.spec, spec
+        if (spec.tls, spec.protocol) != (before.tls, before.protocol):
+            self.tls = None
+            if spec.tls is not None:
+                self.tls = TlsOrigination(spec.name, spec.tls, spec.protocol, self._tasks, self._tls_loaded)
+            self.status.reset(tls=spec.tls is not None)
+        if spec.endpoints != before.endpoints:
+            self.endpoints.update(spec.endpoints, self.poller.now())
+            self.status.set_endpoints(spec.endpoints)
+
+    def _tls_loaded(self) -> None:
+        self.status.set_config_error(self.tls.error if self.tls is not None else "")
+
+    def tick(self, now: float) -> None:
+        """Refresh DNS answers and TLS files, and probe the service when that is due. Called every second."""
+        self.endpoints.tick(now)
+        if self.tls is not None:
+            self.tls.tick()
+        if self.status.start_probe(now):
+            self._tasks.spawn(self._probe_for_status())
+
+    # Connections
+
+    def unavailable(self) -> str:
+        """Return nothing: calls are admitted, and a failed connection reports the reason."""
+        return ""
+
+    def connect(self, channel: AppChannel) -> None:
+        """Start connecting; ``channel`` gets the outcome."""
+        pending = PendingConnection(channel, self.poller)
+        pending.task = self._tasks.spawn(self._connect(pending))
+
+    async def _connect(self, pending: PendingConnection) -> None:
+        try:
+            if self.tls is not None:
+                await self.tls.context()
+            sni = await pending.read_sni(required=not self.endpoints.hosts) if self.spec.by_name else ""
+            selected = self.endpoints.match(sni) if sni else None
+            if selected is None and not self.endpoints.hosts:
+                raise OSError(self.endpoints.why_none(sni))
+            await self._connect_to(pending, selected)
+        except OSError as error:
+            self._log.warning("call", f"{self.spec.name} cannot be reached: {error}")
+            pending.fail(error)
+        except asyncio.CancelledError:  # the call has ended or timed out
+            pending.fail(ConnectionAbortedError("the call has ended"))
+            raise
+
+    async def open(self, channel: SocketChannel, first: Instance | None) -> tuple[Instance, Origin]:
+        """Connect ``channel`` to any endpoint, trying ``first`` before the others. Raises OSError; has no timeout."""
+        pending = PendingConnection(channel, self.poller)
+        try:
+            if self.tls is not None:
+                await self.tls.context()
+            if not self.endpoints.hosts:
+                raise OSError(self.endpoints.why_none(""))
+            sessions = self._sessions
+            dialed = await self._connect_to(pending, None, first)
+        except OSError as error:
+            self._log.warning("call", f"{self.spec.name} cannot be reached: {error}")
+            raise
+        finally:
+            pending.release()
+        assert dialed.instance is not None
+        origin = Origin(dialed.instance.key, dialed.host, dialed.connected.address, dialed.host.known, sessions)
+        return dialed.instance, origin
+
+    def is_stale(self, origin: Origin) -> bool:
+        """Whether a connection's endpoint, address or TLS settings are no longer in use."""
+        host = origin.host
+        if self.endpoints.hosts.get(origin.key) is not host or origin.sessions is not self._sessions:
+            return True
+        return host.known is not origin.dns_answer and origin.address not in host.known
+
+    @property
+    def _sessions(self) -> TlsSessions | None:
+        return self.tls.sessions if self.tls is not None else None
+
+    async def _connect_to(
+        self, pending: PendingConnection, selected: HostAddresses | None, first: Instance | None = None
+    ) -> _Dialed:
+        """Connect to the host that the caller selected, or else to any endpoint. Raises OSError."""
+        try:
+            if selected is not None:
+                dialed = await self._establish(pending, await self._dial(selected, None), None)
+            else:
+                dialed = await self._connect_to_any(pending, first)
+        except OSError as error:
+            self.status.failed(str(error), self.poller.now())
+            raise
+        self.status.succeeded()
+        return dialed
+
+    async def _connect_to_any(self, pending: PendingConnection, first: Instance | None) -> _Dialed:
+        """Race TCP connections to the endpoints; if TLS fails with the winner, repeat without it."""
+        excluded: set[Key] = set()
+        while True:
+            started: list[Instance] = []
+            dialed = await race(self._attempts(first, excluded, started), NEXT_ENDPOINT_S, _Dialed.close)
+            instance = dialed.instance
+            assert instance is not None
+            for overtaken in started[: started.index(instance)]:
+                self.endpoints.balancer.failed(overtaken, self.poller.now())
+            excluded.add(instance.key)
+            is_last = excluded.issuperset(self.endpoints.hosts)
+            try:
+                dialed = await self._establish(pending, dialed, None if is_last else HANDSHAKE_TIMEOUT_S)
+            except OSError:
+                self.endpoints.balancer.failed(instance, self.poller.now())
+                if is_last:
+                    raise
+                first = None
+            else:
+                self.endpoints.balancer.succeeded(instance)
+                return dialed
+
+    def _attempts(
+        self, first: Instance | None, excluded: set[Key], started: list[Instance]
+    ) -> Iterator[Coroutine[Any, Any, _Dialed]]:
+        """Yield an attempt for ``first``, then for each other endpoint in the balancer's order, and append its
+        instance to ``started``."""
+        tried, balancer = set(excluded), self.endpoints.balancer
+        first = balancer.find(first.key) if first is not None else None
+        while (instance := first or balancer.pick(self.poller.now(), tried)) is not None:
+            first = None
+            tried.add(instance.key)
+            started.append(instance)
+            yield self._dial(self.endpoints.hosts[instance.key], instance)
+
+    async def _dial(self, host: HostAddresses, instance: Instance | None) -> _Dialed:
+        try:
+            return _Dialed(host, instance, await host.connect())
+        except OSError as error:
+            if instance is not None:
+                self.endpoints.balancer.failed(instance, self.poller.now())
+            raise self._explained(error, host) from None
+
+    async def _establish(self, pending: PendingConnection, dialed: _Dialed, timeout_s: float | None) -> _Dialed:
+        """Give the call its connection, after a TLS handshake if the service has TLS. Raises OSError."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                if self.tls is not None:
+                    return await self._handshake(pending, dialed, self.tls)
+                pending.use_plain(dialed.connected)
+                return dialed
+        except OSError as error:
+            raise self._explained(error, dialed.host) from None
+        finally:
+            dialed.close()  # does nothing once a transport owns the socket
+
+    async def _handshake(self, pending: PendingConnection, dialed: _Dialed, tls: TlsOrigination) -> _Dialed:
+        context, sessions, host = await tls.context(), tls.sessions, dialed.host
+        name, server = tls.server_name(host.host), host_port(host.host, host.port)
+        session = sessions.session(server)
+        try:
+            established = await pending.use_tls(dialed.connected, context, name, session)
+        except ssl.SSLError:
+            if session is None:
+                raise
+            sessions.forget(server)  # the server may not support resumption
+            dialed = dialed._replace(connected=await host.connect())
+            established = await pending.use_tls(dialed.connected, context, name, None)
+        sessions.connected(server, established)
+        return dialed
+
+    def _explained(self, error: OSError, host: HostAddresses) -> OSError:
+        tls = self.tls
+        reason = explain_failure(error, tls.server_name(host.host) if tls else "", tls.settings if tls else None)
+        return OSError(f"{host_port(host.host, host.port)}: {reason}")
+
+    # Diagnostics
+
+    async def probe(self) -> None:
+        """Return if an endpoint accepts connections and, with TLS, completes a handshake. Raises OSError."""
+        tls = self.tls
+        if tls is not None:
+            await tls.context()
+        if not self.spec.endpoints:
+            raise OSError(NO_ENDPOINTS)
+        probes = (probe_host(host, tls, self.poller) for host in list(self.endpoints.hosts.values()))
+        if self.endpoints.hosts:
+            certificate = await race(probes, HANDSHAKE_TIMEOUT_S, lambda _: None)
+            if certificate is not None and tls is self.tls:
+                self.status.set_certificate(*certificate)
+
+    async def _probe_for_status(self) -> None:
+        """Learn the certificate before the first call, and notice when the service is reachable again."""
+        try:
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
+                await self.probe()
+        except OSError as error:  # includes the timeout
+            self.status.failed(str(error) or "timed out", self.poller.now())
+        else:
+            self.status.succeeded()
+
+    def diagnose(self, responses: Mapping[tuple[str, int, str], int]) -> str:
+        """Return the likely misconfiguration, given one caller's responses by method, status and origin."""
+        hosts = {authority(self.spec, host.host, host.port).decode() for host in self.endpoints.hosts.values()}
+        return diagnose_responses(responses, sorted(hosts - {""}), tls=self.tls is not None)
+
+
+class _Dialed(NamedTuple):
+    """A TCP connection to an endpoint. ``instance`` is None for a host that the caller selected by SNI."""
+
+    host: HostAddresses
+    instance: Instance | None
+    connected: Connected
+
+    def close(self) -> None:
+        self.connected.close()
+
+
+class Origin(NamedTuple):
+    """The settings under which a pooled connection was made."""
+
+    key: Key
+    host: HostAddresses
+    address: Address
+    dns_answer: list[Address]
+    """Only a later answer retires the connection: some names resolve differently on every query."""
+    sessions: TlsSessions | None
+    """Identifies the TLS context that verified the server."""
