@@ -149,6 +149,8 @@ def asked(host: Host, path: str) -> Any:
 
 def stays_healthy(host: Host, answers: Path) -> None:
     """Ask for the checks once, and then each second for `HELD_S`; calls are answered to the end."""
+    # Nomad's checks of its own agent are critical until their first run, which may come after the deployment.
+    wait_until(lambda: {check["Status"] for check in asked(host, "/v1/health/state/any")} == {"passing"})
     until = time.monotonic() + HELD_S
     while True:
         checks = asked(host, "/v1/health/state/any")

@@ -172,7 +172,7 @@ def test_what_changed_makes_the_new_answer_of_an_old_one(log: list[c.Command], e
 
 def indexes(table: Table[Any, Any]) -> dict[str, Any]:
     """Return a table's secondary indexes in a form that can be compared."""
-    no_index = {"rows", "_journal", "_cursors", "_decoder", "_recent", "resolved", "listing", "listeners"}
+    no_index = {"rows", "_journal", "_cursors", "_decoder", "_recent", "resolved", "listing", "listeners", "trust"}
     found = {name: value for name, value in vars(table).items() if name not in no_index}
     for name, value in found.items():
         if isinstance(value, Spellings):

@@ -272,7 +272,7 @@ def test_what_is_open_is_known() -> None:
 def test_every_command_that_an_agent_may_write_has_its_rule() -> None:
     """Those of servers have no endpoint that writes them; those of access control are checked by the server."""
     kinds = set(handlers())
-    left = {kind.__name__ for kind in kinds - {*BY_COMMAND, *BY_STATE} if not write_permission(kind)}
+    left = {kind.tag() for kind in kinds - {*BY_COMMAND, *BY_STATE} if not write_permission(kind)}
     assert left - SERVERS_ONLY == set()
     assert left >= ACL_COMMANDS
 

@@ -18,9 +18,9 @@ from raftstate.chain import check_entry, compile_plan
 from raftstate.model.external import ExternalService
 from raftstate.model.intention import Intention
 from raftstate.model.sidecar import Endpoint, SidecarUpstream
+from tests.support.egress import outside
 from tests.support.gateways import PARENTS, listener_upstream
 from tests.support.http_filter import parse_head
-from tests.support.outside import outside
 from tests.support.ports import free_ports
 from tests.support.sidecars import Member, Mesh, allow, hang_up
 

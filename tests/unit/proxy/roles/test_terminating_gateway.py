@@ -20,8 +20,8 @@ from raftstate.model.request_limits import RequestLimit, RequestLimits
 from raftstate.model.request_tests import Fault, RequestTests
 from raftstate.model.sidecar import Endpoint
 from tests.support.apps import serving_http
+from tests.support.egress import egress, outside, server_tls, serving_tls, trusting
 from tests.support.gateways import Mirror, stored
-from tests.support.outside import egress, outside, server_tls, serving_tls, trusting
 from tests.support.sidecars import Mesh, allow, naming, until
 
 
