@@ -58,30 +58,32 @@ def _explain_ingress(args: Args, service: str) -> int:
     if flag := next((name for name in ("method", "path") if args.text(name)), ""):
         raise UsageError(f"lictor why: -{flag} needs a source too, such as the gateway: lictor why GATEWAY {service}")
     api = Api.of(args)
-    ways: list[dict[str, Any]] = api.get(f"/v1/mesh/outside/{quote(service)}").json()
-    status = min((int(way["Status"]) for way in ways), default=CAUSES["route"])
-    if print_if_json(args, ways):
+    routes: list[dict[str, Any]] = api.get(f"/v1/mesh/outside/{quote(service)}").json()
+    status = min((int(route["Status"]) for route in routes), default=CAUSES["route"])
+    if print_if_json(args, routes):
         return status
-    rows = [] if ways else api.get(f"/v1/catalog/service/{quote(service)}").json()
+    rows = [] if routes else api.get(f"/v1/catalog/service/{quote(service)}").json()
     if any(row["ServiceKind"] in GATEWAYS for row in rows):
         raise UsageError(f"lictor why: {service} is a gateway: name a service behind it")
-    if not ways:
+    if not routes:
         say(Styled(f"external clients cannot reach {service}: no gateway routes to it", "red"))
         say("To fix it: write an http-route or a tcp-route: docs/tasks/ingress.md")
         return status
     rows = [
         (
-            url_of(way),
-            way["Only"] or "-",
-            way["Gateway"],
-            way["Listener"] or "-",
-            way["Route"],
-            _reaches(way["Cause"]),
+            url_of(route),
+            route["Only"] or "-",
+            route["Gateway"],
+            route["Listener"] or "-",
+            route["Route"],
+            _reaches(route["Cause"]),
         )
-        for way in ways
+        for route in routes
     ]
     print_table(("URL", "Conditions", "Gateway", "Listener", "Route", "Reaches it"), rows)
-    for text, remedy in dict.fromkeys((way["Text"], way["Remedy"]) for way in ways if way["Cause"] != NOTHING):
+    for text, remedy in dict.fromkeys(
+        (route["Text"], route["Remedy"]) for route in routes if route["Cause"] != NOTHING
+    ):
         say(Styled(one_line(text), "red"))
         if remedy:
             say(f"To fix it: {one_line(remedy)}")
@@ -94,7 +96,7 @@ def _reaches(cause: str) -> Styled:
     return Styled(f"{'partly' if cause == 'limited' else 'no'}: {cause}", "red")
 
 
-def url_of(way: dict[str, Any]) -> str:
+def url_of(route: dict[str, Any]) -> str:
     """Return the URL that clients use; ``*`` means any host."""
-    port = "" if (way["Protocol"], way["Port"]) in (("http", 80), ("https", 443)) else f":{way['Port']}"
-    return f"{way['Protocol']}://{way['Host'] or '*'}{port}{way['Path']}"
+    port = "" if (route["Protocol"], route["Port"]) in (("http", 80), ("https", 443)) else f":{route['Port']}"
+    return f"{route['Protocol']}://{route['Host'] or '*'}{port}{route['Path']}"

@@ -19,7 +19,6 @@ from typing import Any
 
 import msgspec
 
-from node.input.given_entries import stored_entry
 from node.server.admission import require_within_limits
 from node.xds.resources import resources, version_of
 from proxy.authz import compile_policy
@@ -32,9 +31,8 @@ from raftstate.chain.ingress_paths import ingress_paths
 from raftstate.model.plan import Plan
 from raftstate.model.sidecar import SidecarUpstream
 from raftstate.model.wire import to_json
-from raftstate.state import commands as c
 from raftstate.state.config_entries import all_entries
-from tests.support.large_entries import SHAPES, Body
+from tests.support.large_entries import SHAPES, Body, batch_of
 from tests.support.state_log import Log
 from tests.support.xds import make_snapshot
 
@@ -42,11 +40,6 @@ MEMORY_MB = 200
 """For all roles together, in one process."""
 CPU_S = 30
 REQUESTS = 1000
-
-
-def batch_of(bodies: Iterable[Body]) -> c.Batch:
-    """Return the command for entries as an agent makes it."""
-    return c.Batch(tuple(c.BatchChange(c.SetConfigEntry(*stored_entry(body))) for body in bodies))
 
 
 def write(log: Log, bodies: Iterable[Body]) -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+from node.input.given_entries import stored_entry
 from raftstate.chain import KINDS
+from raftstate.state import commands as c
 
 Body = dict[str, Any]
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
@@ -288,3 +290,8 @@ SHAPES: dict[str, dict[str, Shape]] = {
     "jwt-provider": {"bytes": _padded("jwt-provider", JSONWebKeySet={"Remote": {"URI": "https://idp.example/keys"}})},
     "mesh": {"bytes": _padded("mesh")},
 }
+
+
+def batch_of(bodies: Iterable[Body]) -> c.Batch:
+    """Return the command for entries as an agent makes it."""
+    return c.Batch(tuple(c.BatchChange(c.SetConfigEntry(*stored_entry(body))) for body in bodies))

@@ -32,29 +32,31 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     service = request.match_info["service"]
     permit(request, Need("service", READ, service), intention_need(service, READ))
     entries = await entries_of(ctx.whole)
-    ways = [way for way in await ingress_routes_to(ctx, service, entries) if ctx.may_read("service", way.gateway)]
-    pairs = list(dict.fromkeys((way.gateway, way.service) for way in ways))
+    paths = [path for path in await ingress_routes_to(ctx, service, entries) if ctx.may_read("service", path.gateway)]
+    pairs = list(dict.fromkeys((path.gateway, path.service) for path in paths))
     found = await asyncio.gather(*(explained(ctx, (gateway, ""), (to, ""), None) for gateway, to in pairs))
     reasons = dict(zip(pairs, (reason for _, reason in found), strict=True))
     lacking = {one.name: one for one in await certificate_statuses_of(ctx.whole, entries) if not one.is_served}
-    by_listener = {(way.gateway, way.listener): way for way in ways}
-    certificates = {key: _certificate(way, entries, lacking) for key, way in by_listener.items()}
-    rows = [_row(way, certificates[way.gateway, way.listener] or reasons[way.gateway, way.service]) for way in ways]
+    by_listener = {(path.gateway, path.listener): path for path in paths}
+    certificates = {key: _certificate(path, entries, lacking) for key, path in by_listener.items()}
+    rows = [
+        _row(path, certificates[path.gateway, path.listener] or reasons[path.gateway, path.service]) for path in paths
+    ]
     return json_response(rows)
 
 
-def _certificate(way: IngressPath, entries: Entries, lacking: Mapping[str, CertificateStatus]) -> Reason | None:
+def _certificate(path: IngressPath, entries: Entries, lacking: Mapping[str, CertificateStatus]) -> Reason | None:
     """Return the problem with a listener's certificates, if any. ``lacking``: those not issued yet."""
-    listener = f"listener {way.listener} of the gateway {way.gateway}"
-    if way.missing:
-        text = f"{listener} refers to certificates that do not exist: {', '.join(way.missing)}"
+    listener = f"listener {path.listener} of the gateway {path.gateway}"
+    if path.missing:
+        text = f"{listener} refers to certificates that do not exist: {', '.join(path.missing)}"
         return Reason("certificate", text, "write their configuration entries; see docs/tasks/ingress.md")
-    for name in named_by_listeners(entries, way.gateway, way.listener):
+    for name in named_by_listeners(entries, path.gateway, path.listener):
         if (one := lacking.get(name)) is not None:
             return Reason("certificate", f"{listener} is waiting for its certificate {name}: {one.text}", REMEDY)
     return None
 
 
-def _row(way: IngressPath, reason: Reason) -> IngressRouteStatus:
+def _row(path: IngressPath, reason: Reason) -> IngressRouteStatus:
     said = {"cause": reason.cause, "text": reason.text, "remedy": reason.remedy}
-    return made_from(IngressRouteStatus, way, status=CAUSES[reason.cause], **said)
+    return made_from(IngressRouteStatus, path, status=CAUSES[reason.cause], **said)

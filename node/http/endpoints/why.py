@@ -127,9 +127,11 @@ class _FactCollector:
         warned: list[Check] = await self._rows("health.state", list[Check], state=WARNING)
         self._clocks = {check.node: check.output for check in warned if check.check_id == f"{NODE_WARNING}clock"}
         callers, sidecars, _ = await self._parties(*self._source)
-        ways, routed_by = self._splits(plan)
+        splits, routed_by = self._splits(plan)
         # Failover targets come last.
-        targets = list(dict.fromkeys([way.targets[0] for way in ways] + [one for way in ways for one in way.targets]))
+        targets = list(
+            dict.fromkeys([split.targets[0] for split in splits] + [one for split in splits for one in split.targets])
+        )
         callees: list[Party] = []
         found: dict[Target, frozenset[tuple[str, str]]] = {}
         endpoints: dict[tuple[str, str], Endpoint] = {}
@@ -170,9 +172,11 @@ class _FactCollector:
             is_outside=any(one.gateway for one in endpoints.values()),
             shares=tuple(
                 Share(
-                    way.percent, way.targets[0].named, frozenset().union(*(found.get(one, ()) for one in way.targets))
+                    split.percent,
+                    split.targets[0].named,
+                    frozenset().union(*(found.get(one, ()) for one in split.targets)),
                 )
-                for way in (ways if not self._destination[1] else ())
+                for split in (splits if not self._destination[1] else ())
             ),
             verdict=verdict,
             request=" ".join(self._asked or ()),
@@ -261,8 +265,8 @@ class _FactCollector:
         source, ask = self._source[0], self._ctx.whole.query
         if not [kind for kind in GATEWAYS if (await ask("config.get", {"kind": kind, "name": source})).value]:
             return False, False
-        ways = await ingress_routes_to(self._ctx, destination, await entries_of(self._ctx.whole))
-        return True, any(way.gateway == source for way in ways)
+        paths = await ingress_routes_to(self._ctx, destination, await entries_of(self._ctx.whole))
+        return True, any(path.gateway == source for path in paths)
 
     async def _mirrors(self, destination: str) -> bool:
         """Whether the caller's sidecars mirror requests to the destination."""
@@ -291,12 +295,12 @@ class _FactCollector:
             routed_by = "router" if routed_by == "router" else "splitter"
         else:
             resolvers = [(100.0, node)]
-        ways = [
+        splits = [
             _Split(percent, tuple(plan.targets[id] for id in (one.target, *one.failover)))
             for percent, one in resolvers
             if isinstance(one, ResolverNode)
         ]
-        return ways, f"service-{routed_by} {destination}"
+        return splits, f"service-{routed_by} {destination}"
 
     async def _verdict(self, service: str, callers: Sequence[Party], callees: Sequence[Party]) -> tuple[str, Verdict]:
         """Return the ID of the first caller that may call an instance, with the decision; otherwise the first denial.

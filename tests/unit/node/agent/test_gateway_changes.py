@@ -22,10 +22,9 @@ from raftstate.model.plan import Plan, RouterNode
 from raftstate.model.sidecar import SidecarUpdate, SidecarUpstream
 from raftstate.model.sidecar_changes import Expander, certificates_of
 from raftstate.state import commands as c
-from tests.support.entry_costs import batch_of
 from tests.support.gateways import certificate_for
 from tests.support.http_api import Node, serving
-from tests.support.large_entries import HTTP, Body, entry, gateway, route
+from tests.support.large_entries import HTTP, Body, batch_of, entry, gateway, route
 from tests.support.promises import PATIENCE_S
 from tests.support.work import counted
 

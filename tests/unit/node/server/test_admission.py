@@ -22,9 +22,20 @@ from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state.machine import Applied
 from raftstate.state.refusal import Refused
-from tests.support.entry_costs import batch_of, write
+from tests.support.entry_costs import write
 from tests.support.http_api import serving
-from tests.support.large_entries import HTTP, SHAPES, Body, gateway, hosts, nested_splitters, regexes, route, splitter
+from tests.support.large_entries import (
+    HTTP,
+    SHAPES,
+    Body,
+    batch_of,
+    gateway,
+    hosts,
+    nested_splitters,
+    regexes,
+    route,
+    splitter,
+)
 from tests.support.state_log import Log
 
 ALL_SHAPES = [(kind, name) for kind, shapes in SHAPES.items() for name in shapes]
