@@ -50,7 +50,7 @@ BUILTIN_POLICIES = {
     id: Policy(id, name, f"Builtin policy that grants {what}", rules, create_index=1, modify_index=1)
     for id, name, what, rules in (
         (MANAGEMENT_ID, "global-management", "everything", MANAGEMENT_RULES),
-        (READ_ONLY_ID, "builtin/global-read-only", "read access to everything except ACLs", READ_ONLY_RULES),
+        (READ_ONLY_ID, "builtin/global-read-only", "every read but those of access control itself", READ_ONLY_RULES),
     )
 }
 ANONYMOUS = Token(ANONYMOUS_ID, "", description="Anonymous Token", create_index=1, modify_index=1)
