@@ -10,8 +10,6 @@ ENVOY_VERSIONS = ("1.40.2", "1.39.3")
 """The versions of Envoy that agents can configure, the tested one first. Nomad starts that one."""
 ENVOY_LOWEST = (1, 39, 1)
 """Older versions allow some requests that permissions deny, and route requests with repeated headers differently."""
-VERSION_META = "lictor-version"
-"""The node metadata key that holds the agent's version."""
 
 
 def unsupported_envoy(version: tuple[int, ...]) -> str:

@@ -34,8 +34,8 @@ from node.external.sharing import OFFER_META
 from node.host.data_dir import node_id
 from node.tasks import Tasks
 from node.verbs import AskHealth, RemovePeer, TransferLeader, ask
-from node.version import LICTOR_VERSION, VERSION_META
-from raftstate.model.catalog import ALL_GATEWAYS, NODE_WARNING, WARNING, Node
+from node.version import LICTOR_VERSION
+from raftstate.model.catalog import ALL_GATEWAYS, NODE_WARNING, VERSION_META, WARNING, Node
 
 log = logging.getLogger("lictor.agent")
 

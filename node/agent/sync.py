@@ -26,7 +26,7 @@ from node.agent.views import HeldViews, View, Views
 from node.backend import Applied, Backend
 from node.errors import BadRequest, NodeError, Refused
 from node.tasks import Tasks
-from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node
+from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node, same_except_version
 from raftstate.state import commands
 from raftstate.state.refusal import CONFLICT
 
@@ -40,6 +40,10 @@ PAUSE_FACTOR = 20
 """Comparisons use at most 5% of a CPU. With many services each takes longer, so they run less often."""
 LATE_S = 3.0
 """This long after the last write, the views reflect every write that changed a row."""
+VERSION_DELAY_S = 5.0
+"""How long a new version alone waits to be pushed. If the servers were upgraded at the same time, they raise the
+feature level meanwhile, and the node keeps its ``ModifyIndex`` (see `raftstate.state.catalog.HIDDEN_VERSION_LEVEL`).
+"""
 
 
 class AntiEntropy:
@@ -85,6 +89,7 @@ class AntiEntropy:
         self._pushed_at = float("-inf")
         """Loop time of our latest write."""
         self._late: asyncio.TimerHandle | None = None
+        self._version_push: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
         """Start watching the catalog and pushing changes."""
@@ -98,7 +103,7 @@ class AntiEntropy:
     async def stop(self) -> None:
         """Stop pushing."""
         self._stop_listening()
-        for timer in (self._retry, self._late):
+        for timer in (self._retry, self._late, self._version_push):
             if timer is not None:
                 timer.cancel()
         await self._renaming.stop()
@@ -383,10 +388,22 @@ class AntiEntropy:
         self._late = None
         self._compare(late=self._is_late())
 
+    def _node_is_due(self, node: Node | None) -> bool:
+        """Whether to push the node's row now. If only the version differs, the first push is scheduled instead."""
+        own = self._node_row()
+        if node is None or not same_except_version(node, own):
+            return True
+        if same_node(node, own):
+            return False
+        loop = asyncio.get_running_loop()
+        if self._version_push is None:
+            self._version_push = loop.call_later(VERSION_DELAY_S, self.mark, NODE_ITEM)
+        return self._version_push.when() <= loop.time()
+
     def _services_that_differ(self, catalog: View) -> list[Item]:
         found: list[Item] = []
         node, services = node_and_services(catalog)
-        if node is None or not same_node(node, self._node_row()):
+        if self._node_is_due(node):
             found.append(NODE_ITEM)
         for service_id, service in self._local.services.items():
             remote = services.get(service_id)

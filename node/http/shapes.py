@@ -24,8 +24,15 @@ from node.http.responses.catalog import (  # fmt: skip
     ServiceRow,
     UpstreamRow,
 )
-from node.version import VERSION_META
-from raftstate.model.catalog import CatalogService, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
+from raftstate.model.catalog import (
+    VERSION_META,
+    CatalogService,
+    Check,
+    InstanceHealth,
+    Node,
+    ServiceInstance,
+    ServiceProxy,
+)
 from raftstate.model.wire import made_from
 
 _NOTHING: dict[str, Any] = {"mesh_gateway": {}, "expose": ExposeRow()}

@@ -9,11 +9,11 @@ from node.config import Liveness
 from node.server.autopilot import DEFAULTS, health, shown
 from node.server_names import SERVER_SERVICE, node_names
 from node.verbs import AutopilotHealth, AutopilotSettings
-from node.version import LICTOR_VERSION, VERSION_META
+from node.version import LICTOR_VERSION
 from raftstate.errors import RaftError
 from raftstate.model.address import host_port
 from raftstate.model.autopilot import AutopilotConfig
-from raftstate.model.catalog import PASSING, SERF_HEALTH
+from raftstate.model.catalog import PASSING, SERF_HEALTH, VERSION_META
 from raftstate.raft.membership import Member
 from raftstate.replica.replica import Replica
 from raftstate.state.machine import StateMachine

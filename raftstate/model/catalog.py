@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from raftstate.model.clean import Address, Host, Name
 from raftstate.model.wire import Row, Wire
 
@@ -15,6 +17,8 @@ ENVOY_NOTE = "Envoy"
 """The ``Notes`` of the stream check of an Envoy sidecar."""
 SERF_HEALTH = "serfHealth"
 """Consul's name of the node liveness check; every registered agent node has one."""
+VERSION_META = "lictor-version"
+"""The node metadata key that holds the agent's version. The catalog API does not return it."""
 NODE_WARNING = "_node_warning:"
 """ID prefix of checks that carry a node's warnings for operators. They do not affect service health."""
 KIND_TYPICAL, KIND_CONNECT_PROXY = "", "connect-proxy"
@@ -224,3 +228,11 @@ class CatalogNode(Wire, frozen=True):
 
     node: Node
     services: dict[str, ServiceInstance]
+
+
+def same_except_version(one: Node, other: Node) -> bool:
+    """Whether two node rows are equal, ignoring their indexes and the agent's version."""
+    first, second = (
+        replace(node, meta={**node.meta, VERSION_META: ""}, create_index=0, modify_index=0) for node in (one, other)
+    )
+    return first == second

@@ -19,6 +19,7 @@ from raftstate.model.catalog import (
     Check,
     Node,
     ServiceInstance,
+    same_except_version,
 )
 from raftstate.state import sessions
 from raftstate.state.catalog_tables import destination_of
@@ -31,10 +32,16 @@ from raftstate.state.commands import (
     RegisterNode,
     RegisterService,
 )
+from raftstate.state.levels import level_of
 from raftstate.state.names import is_text, require_meta, require_name, require_service_name, require_text
 from raftstate.state.refusal import CONFLICT, INVALID, UNKNOWN_NODE, UNKNOWN_SERVICE, Refused
 from raftstate.state.step import Step, equal_but_for_indexes
 from raftstate.state.table import in_order
+
+HIDDEN_VERSION_LEVEL = 2
+"""From this feature level on, an agent's new version leaves its node's ``ModifyIndex`` alone, because the catalog API
+shows no change. Older servers would raise the index, so below this level all servers do.
+"""
 
 OUTPUT_MAX = 64 * 1024
 """Maximum characters of a check's output and notes. Agents truncate well below this."""
@@ -143,6 +150,8 @@ def put_node(step: Step, node: Node, *, needs_address: bool = True) -> None:
     row = step.stamp(node, old)
     if row is None:
         return
+    if old is not None and same_except_version(row, old) and level_of(step.store) >= HIDDEN_VERSION_LEVEL:
+        row = msgspec.structs.replace(row, modify_index=old.modify_index)
     nodes.put(row.node, row)
     step.touch("nodes")
     step.touch("node", row.node)

@@ -22,9 +22,9 @@ from node.http.writing import body_as, write
 from node.reload import Changes
 from node.server_names import SERVER_SERVICE, node_names
 from node.verbs import A, AskServers, AskStatus, LeaderAddress, Verb, ask
-from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, ENVOY_VERSIONS, VERSION_META
+from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, ENVOY_VERSIONS
 from raftstate.model.address import host_port
-from raftstate.model.catalog import CRITICAL, NODE_WARNING, WARNING, CatalogService, Check, Node
+from raftstate.model.catalog import CRITICAL, NODE_WARNING, VERSION_META, WARNING, CatalogService, Check, Node
 from raftstate.model.wire import Wire
 from raftstate.state import commands
 

@@ -8,12 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from node.acl_tokens import AgentTokens
 from node.errors import NoLeader, PkiError
 from node.host.files import Unreadable
 from node.http.context import HttpOptions
-from raftstate.model.catalog import Check, Node, ServiceInstance
+from node.version import LICTOR_VERSION
+from raftstate.model.catalog import VERSION_META, Check, Node, ServiceInstance
 from raftstate.state import commands
 from tests.support.http_api import SigningBackend, TestCa, eventually, serving
 from tests.support.promises import PATIENCE_S, promptly
@@ -60,6 +62,25 @@ async def test_registration_survives_a_restart_and_a_lost_catalog(tmp_path: Path
         await until(there)
         assert (await second.query("catalog.node", {"node": "n1"})).value["Node"]["ID"] == node_id
     await second.close()
+
+
+async def test_an_outdated_version_in_the_catalog_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.agent.sync.VERSION_DELAY_S", 0.05)
+    made = await backend()
+    async with serving(tmp_path, backend=made) as node:
+
+        async def current() -> bool:
+            rows = (await made.query("catalog.nodes", {})).decode(list[Node])
+            return [row.meta.get(VERSION_META) for row in rows] == [LICTOR_VERSION]
+
+        await until(current)
+        own = node.agent.node_row()
+        for _ in range(2):  # the first push is delayed, and later ones are immediate
+            (await made.apply(commands.RegisterNode(replace(own, meta={**own.meta, VERSION_META: "0.3.0"})))).unwrap()
+            await until(current)
+    await made.close()
 
 
 async def test_catalog_is_healed_in_both_directions(tmp_path: Path) -> None:

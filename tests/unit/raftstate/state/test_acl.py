@@ -154,3 +154,10 @@ def test_a_token_that_an_older_version_wrote_is_read() -> None:
     command = decode_envelope(data).command
     assert isinstance(command, c.UpsertToken)
     assert (command.token.policies, command.cas_index) == ((), None)
+
+
+def test_the_builtin_policies_keep_the_released_descriptions_that_their_hashes_cover() -> None:
+    assert [row.description for row in Log().ask("acl.policies").value] == [
+        "Builtin policy that grants every read but those of access control itself",
+        "Builtin policy that grants everything",
+    ]

@@ -2,9 +2,10 @@ from __future__ import annotations
 
 import pytest
 
-from raftstate.model.catalog import Check, Node, ServiceInstance, ServiceProxy, Weights
+from raftstate.model.catalog import VERSION_META, Check, Node, ServiceInstance, ServiceProxy, Weights
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
+from raftstate.state.levels import KEY
 from tests.support.state_log import Log
 
 
@@ -172,3 +173,18 @@ def test_invalid_services_are_refused(service: ServiceInstance) -> None:
     log = Log()
     log.node("n1")
     assert log.refused(c.RegisterService(service))[0] == "invalid"
+
+
+@pytest.mark.parametrize(
+    ("level", "other_meta", "keeps_index"), [(b"2", {}, True), (b"1", {}, False), (b"2", {"rack": "a"}, False)]
+)
+def test_a_new_agent_version_alone_keeps_the_modify_index_from_level_2(level, other_meta, keeps_index) -> None:
+    log = Log()
+    log.do(c.RegisterNode(Node("n1", "10.0.0.1")))
+    log.do(c.KVSet(KEY, level))
+    before = log.machine.store.nodes.rows["n1"]
+    meta = {VERSION_META: "0.4.0", **other_meta}
+    assert log.apply(c.RegisterNode(Node("n1", "10.0.0.1", meta=meta))).touched
+    after = log.machine.store.nodes.rows["n1"]
+    assert after.meta == meta
+    assert (after.modify_index == before.modify_index) == keeps_index
