@@ -77,9 +77,9 @@ async def test_an_outdated_version_in_the_catalog_is_replaced(
 
         await until(current)
         own = node.agent.node_row()
-        for _ in range(2):  # the first push is delayed, and later ones are immediate
-            (await made.apply(commands.RegisterNode(replace(own, meta={**own.meta, VERSION_META: "0.3.0"})))).unwrap()
-            await until(current)
+        await eventually(lambda: node.agent.sync.pending == 0)  # a comparison skips a row whose push is in flight
+        (await made.apply(commands.RegisterNode(replace(own, meta={**own.meta, VERSION_META: "0.3.0"})))).unwrap()
+        await until(current)
     await made.close()
 
 
