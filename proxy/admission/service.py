@@ -70,6 +70,11 @@ class AppService:
         """How long the app may take to accept a connection; Consul's ``LocalConnectTimeoutMs``."""
         return self.setting("local_connect_timeout_ms", APP_CONNECT_TIMEOUT_S * 1000) / 1000
 
+    @property
+    def request_timeout_s(self) -> float:
+        """How long the app may take to respond, or 0 for no limit; Consul's ``LocalRequestTimeoutMs``."""
+        return self.setting("local_request_timeout_ms", 0.0) / 1000
+
     async def connect(self, cluster: ServiceCluster, stats: PairStats, peer: Channel) -> AppChannel:
         """Return a connection to ``cluster`` whose data goes to ``peer``, without a time limit. Raises OSError."""
         waiter = asyncio.get_running_loop().create_future()
@@ -116,7 +121,7 @@ class AppService:
             service=service,
             head_bytes_max=HEAD_BYTES_MAX + BYTES_ADDED,
             header_count_max=REQUEST_FIELDS_MAX + FIELDS_ADDED,
-            response_timeout_s=self.setting("local_request_timeout_ms", 0.0) / 1000,
+            response_timeout_s=self.request_timeout_s,
             dial_timeout_s=self.connect_timeout_s,
         )
         self.http_if_used.configure(options)

@@ -42,14 +42,7 @@ class _Listener:
         self.leads_to = app_port, protocol
         self._paths: frozenset[str] = frozenset()
         self._config, self._service = config, service
-        me = config.self
-        options = HttpOptions(
-            service=me.service if me is not None else "",
-            head_timeout_s=HEAD_TIMEOUT_S,
-            idle_timeout_s=IDLE_S,
-            dial_timeout_s=service.connect_timeout_s,
-        )
-        self.http = ConnectionManager(options, memory=service.memory)
+        self.http = ConnectionManager(HttpOptions(), memory=service.memory)
         self._serve = AppHttp2Connection if protocol == "http2" else AppHttp1Connection
         self._app = LocalAppCluster(config, service.poller, service.tasks, app_port)
         self.configure()
@@ -68,7 +61,15 @@ class _Listener:
         TcpTransport(self._service.poller, channel).accepted(fd, address)
 
     def configure(self) -> None:
-        """Build the pipeline from the current configuration."""
+        """Build the HTTP options and the pipeline from the current configuration."""
+        me = self._config.self
+        self.http.options = HttpOptions(
+            service=me.service if me is not None else "",
+            head_timeout_s=HEAD_TIMEOUT_S,
+            idle_timeout_s=IDLE_S,
+            response_timeout_s=self._service.request_timeout_s,
+            dial_timeout_s=self._service.connect_timeout_s,
+        )
         context = FilterContext(
             self.http.options.service, exposed=self._exposes, claim_headers=self._config.claim_headers
         )

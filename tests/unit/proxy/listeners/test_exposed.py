@@ -66,6 +66,19 @@ async def test_an_exposed_path_answers_to_anybody_and_no_other_does() -> None:
         assert [one.status for one in await ask(first, b"/ready")] == [404]
 
 
+async def test_local_request_timeout_applies_to_an_exposed_path_that_is_already_open() -> None:
+    async def silent(reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> None:
+        await reader.read()
+
+    async with Mesh() as mesh:
+        app, (port,) = await mesh.app(silent), free_ports(1)
+        member = await mesh.member("backend", "backend-1", port=app.port)
+        await expose(member, ExposedPath("/health", port, app.port))
+        me = member.sidecar.config.self
+        await member.push(self=msgspec.structs.replace(me, config={"local_request_timeout_ms": 20}))
+        assert [one.status for one in await asyncio.wait_for(ask(port, b"/health"), 5)] == [504]
+
+
 async def test_a_port_in_use_is_told_and_taken_once_it_is_free(caplog: pytest.LogCaptureFixture) -> None:
     async with Mesh() as mesh:
         app, holder = await mesh.app(http), await mesh.app()
