@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import note, say
+from cli.sidecar.forward_proxy import FORWARD_PROXY_FLAGS, forward_proxy_of
 from cli.sidecar.registered import kept, registered, sidecar_of
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
 from cli.sidecar.startup import RetryingApi, briefly, is_temporary, note_cached, startup_of
@@ -34,6 +36,7 @@ commands = Commands()
     Flag("address", "address advertised to clients (default: the agent's address)", "ADDRESS"),
     Flag("port", "port to register in the catalog; a terminating gateway also listens on it", "PORT", parse=port),
     Flag("bind-address", "IP address to listen on (default: all)", "IP"),
+    *FORWARD_PROXY_FLAGS,
     *SERVING_FLAGS,
     *API_FLAGS,
     words="[NAME]",
@@ -104,6 +107,11 @@ def run_gateway(
         name = str(there["Service"])
     startup = startup_of(api, name, instance)
     kind = kind or _kind_of(api, name, startup.gateway_kind or (there or {}).get("Kind", ""))
+    if kind != KIND_TERMINATING_GATEWAY:
+        args.refuse(FORWARD_PROXY_FLAGS, f"only for terminating gateways, and {name} is of kind {kind}")
+    elif (forward_proxy := forward_proxy_of(args)) is not None:
+        serving = replace(serving, forward_proxy=forward_proxy)
+        say(f"Connecting to external services through the forward proxy {forward_proxy}")
     if registers:
         definition: dict[str, Any] = {"Name": name, "ID": instance, "Kind": kind}
         given = {key: value for key, value in (("Address", address.host), ("Port", address.port)) if value}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from proxy.clusters.external.forward_proxy import ForwardProxy
 from proxy.errors import PortUnavailable
 from proxy.identity.ticket_keys import new_keys
 from proxy.listeners.kept_sockets import KeptSockets
@@ -47,6 +48,8 @@ class SidecarOptions:
     """Keys that encrypt a gateway's TLS session tickets; its workers share them."""
     buffer_bytes: int = BUFFER_BYTES
     """Limit of the data held for slow peers and apps, in each worker process."""
+    forward_proxy: ForwardProxy | None = None
+    """The proxy through which a terminating gateway reaches external services."""
 
 
 @dataclass(frozen=True)

@@ -12,6 +12,7 @@ import msgspec
 
 from proxy.admission.calls import InboundCalls
 from proxy.clusters.external.connector import ExternalConnector
+from proxy.clusters.external.tunnel import EgressNetwork
 from proxy.config import configuration as sections
 from proxy.config.external import ExternalServiceConfiguration
 from proxy.limits.rate_limiter import RequestLimiter
@@ -55,6 +56,7 @@ class TerminatingGatewayRole(Role):
         """Removed services whose calls are still ending."""
         self._hosts: tuple[str, ...] = ()
         self._mesh_addresses: frozenset[Ip] = frozenset()
+        self._network = EgressNetwork(context.tasks, lambda: self._mesh_addresses, context.options.forward_proxy)
 
     def apply(self, changed: set[str]) -> None:
         gateway = self._context.config
@@ -83,7 +85,7 @@ class TerminatingGatewayRole(Role):
 
     def _add(self, spec: ExternalService) -> _ExternalService:
         context = self._context
-        connector = ExternalConnector(spec.name, context.poller, context.tasks, lambda: self._mesh_addresses)
+        connector = ExternalConnector(spec.name, context.poller, context.tasks, self._network.host)
         service = self._services[spec.name] = _ExternalService(context, spec, connector)
         service.calls.draining = self._inbound.draining
         self._inbound.external_services[spec.name.lower()] = service.calls
@@ -96,6 +98,7 @@ class TerminatingGatewayRole(Role):
         self._removed.append(service)
 
     def tick(self, now: float, *, sweep: bool) -> None:
+        self._network.tick(now)
         for service in self._services.values():
             service.connector.tick(now)
         for service in self._removed:

@@ -76,9 +76,9 @@ class Egress:
 
 
 @asynccontextmanager
-async def egress(mesh: Mesh) -> AsyncIterator[Egress]:
+async def egress(mesh: Mesh, **options: Any) -> AsyncIterator[Egress]:
     """A gateway that leads nowhere yet."""
-    gateway = await mesh.member("egress", "egress-1")
+    gateway = await mesh.member("egress", "egress-1", options=options)
     yield Egress(gateway, await mesh.member("web", "web-1", upstreams=("backend",)))
 
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-import socket
 from collections.abc import Callable, Container, Coroutine, Iterator
-from typing import Any, NamedTuple
+from typing import Any
 
+from proxy.clusters.external.host import Connected
 from proxy.logs.limited_log import LimitedLog
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
+from proxy.net.reachable import try_port
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address, numeric
 from proxy.net.timed_names import NameNotFound, resolve_for
@@ -30,17 +31,6 @@ MeshAddresses = Callable[[], Container[Ip]]
 """Returns the addresses of the mesh's hosts."""
 
 
-class Connected(NamedTuple):
-    """A connected socket, and the address that accepted it."""
-
-    sock: socket.socket
-    address: Address
-
-    def close(self) -> None:
-        """Close the socket."""
-        self.sock.close()
-
-
 class InternalAddress(OSError):
     """A hostname resolves to internal addresses only."""
 
@@ -48,7 +38,8 @@ class InternalAddress(OSError):
 class HostAddresses:
     """The addresses of one host and port. They are refreshed in the background, so only the first call waits."""
 
-    def __init__(self, host: str, port: int, tasks: Tasks, mesh_addresses: MeshAddresses) -> None:
+    def __init__(self, host: str, port: int, tasks: Tasks, mesh_addresses: MeshAddresses | None) -> None:
+        """Without ``mesh_addresses``, internal addresses are allowed: for a host from the gateway's own flags."""
         self.host, self.port = host, port
         literal = numeric(host, port)
         self.is_literal = literal is not None
@@ -79,12 +70,29 @@ class HostAddresses:
             raise OSError(error.errno or errno.EIO, error.strerror or str(error))
         return self.known
 
+    async def refresh(self) -> None:
+        """Resolve the name again. Raises OSError."""
+        await self.resolve(refresh=True)
+
+    async def probe(self) -> None:
+        """Return if a known address accepts connections. Raises OSError; has no timeout."""
+        attempts = (try_port(str(address[0]), self.port) for _, address in interleave(self.known))
+        await race(attempts, ATTEMPT_DELAY_S, lambda _: None)
+
+    def moved_check(self, connected: Connected) -> Callable[[], bool]:
+        """Return a function that tells whether DNS no longer lists the address of a new connection.
+
+        Only a later answer counts, because some names resolve differently on every query.
+        """
+        answer, address = self.known, connected.address
+        return lambda: self.known is not answer and address not in self.known
+
     def _start_query(self) -> asyncio.Task[OSError | None]:
         if self._query is None or self._query.done():
-            self._query = self._tasks.spawn(self._refresh())
+            self._query = self._tasks.spawn(self._look_up())
         return self._query
 
-    async def _refresh(self) -> OSError | None:
+    async def _look_up(self) -> OSError | None:
         """Query DNS, and return the error if there is one. Cached addresses outlive an outage, but not an answer."""
         ttl_s = 0.0
         try:
@@ -103,7 +111,7 @@ class HostAddresses:
 
     def _external_only(self, found: list[Address]) -> list[Address]:
         """Return the addresses that are not internal. Raises :class:`InternalAddress` if there is none."""
-        if self.host.lower().rstrip(".") in LOCAL_NAMES:
+        if self._mesh_addresses is None or self.host.lower().rstrip(".") in LOCAL_NAMES:
             return found
         mesh = self._mesh_addresses()
         kinds = [internal_address_kind(str(address[0]), mesh) for _, address in found]

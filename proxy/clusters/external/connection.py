@@ -7,7 +7,7 @@ import ssl
 from typing import Any, cast
 
 from proxy.channels.socket_channel import SocketChannel
-from proxy.clusters.external.addresses import Connected
+from proxy.clusters.external.host import Connected
 from proxy.clusters.external.tls import sni_of
 from proxy.net.channel import READ_LIMIT_BYTES
 from proxy.net.poller import Poller

@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.clusters.app_channel import AppChannel
 from proxy.clusters.balancer import Instance
-from proxy.clusters.external.addresses import Connected, HostAddresses, MeshAddresses
 from proxy.clusters.external.connection import PendingConnection
 from proxy.clusters.external.endpoints import NO_ENDPOINTS, ExternalEndpoints, authority
+from proxy.clusters.external.host import Connected, Host, HostFactory
 from proxy.clusters.external.origination import TlsOrigination
 from proxy.clusters.external.probe import diagnose_responses, probe_host
 from proxy.clusters.external.resumption import TlsSessions
@@ -23,7 +23,6 @@ from proxy.logs.limited_log import LimitedLog
 from proxy.net.happy_eyeballs import race
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
-from proxy.net.tcp import Address
 from raftstate.model.address import host_port
 from raftstate.model.external import ExternalService
 from raftstate.model.sidecar import Key
@@ -42,9 +41,9 @@ class ExternalConnector:
 
     in_mesh = False
 
-    def __init__(self, name: str, poller: Poller, tasks: Tasks, mesh_addresses: MeshAddresses) -> None:
+    def __init__(self, name: str, poller: Poller, tasks: Tasks, new_host: HostFactory) -> None:
         self.spec = ExternalService(name)
-        self.endpoints = ExternalEndpoints(name, tasks, mesh_addresses)
+        self.endpoints = ExternalEndpoints(name, new_host)
         self.tls: TlsOrigination | None = None
         self.status = ExternalStatus(name)
         self.poller = poller
@@ -117,22 +116,21 @@ class ExternalConnector:
         finally:
             pending.release()
         assert dialed.instance is not None
-        origin = Origin(dialed.instance.key, dialed.host, dialed.connected.address, dialed.host.known, sessions)
+        origin = Origin(dialed.instance.key, dialed.host, dialed.host.moved_check(dialed.connected), sessions)
         return dialed.instance, origin
 
     def is_stale(self, origin: Origin) -> bool:
         """Whether a connection's endpoint, address or TLS settings are no longer in use."""
-        host = origin.host
-        if self.endpoints.hosts.get(origin.key) is not host or origin.sessions is not self._sessions:
+        if self.endpoints.hosts.get(origin.key) is not origin.host or origin.sessions is not self._sessions:
             return True
-        return host.known is not origin.dns_answer and origin.address not in host.known
+        return origin.has_moved()
 
     @property
     def _sessions(self) -> TlsSessions | None:
         return self.tls.sessions if self.tls is not None else None
 
     async def _connect_to(
-        self, pending: PendingConnection, selected: HostAddresses | None, first: Instance | None = None
+        self, pending: PendingConnection, selected: Host | None, first: Instance | None = None
     ) -> _Dialed:
         """Connect to the host that the caller selected, or else to any endpoint. Raises OSError."""
         try:
@@ -182,7 +180,7 @@ class ExternalConnector:
             started.append(instance)
             yield self._dial(self.endpoints.hosts[instance.key], instance)
 
-    async def _dial(self, host: HostAddresses, instance: Instance | None) -> _Dialed:
+    async def _dial(self, host: Host, instance: Instance | None) -> _Dialed:
         try:
             return _Dialed(host, instance, await host.connect())
         except OSError as error:
@@ -218,7 +216,7 @@ class ExternalConnector:
         sessions.connected(server, established)
         return dialed
 
-    def _explained(self, error: OSError, host: HostAddresses) -> OSError:
+    def _explained(self, error: OSError, host: Host) -> OSError:
         tls = self.tls
         reason = explain_failure(error, tls.server_name(host.host) if tls else "", tls.settings if tls else None)
         return OSError(f"{host_port(host.host, host.port)}: {reason}")
@@ -257,7 +255,7 @@ class ExternalConnector:
 class _Dialed(NamedTuple):
     """A TCP connection to an endpoint. ``instance`` is None for a host that the caller selected by SNI."""
 
-    host: HostAddresses
+    host: Host
     instance: Instance | None
     connected: Connected
 
@@ -269,9 +267,7 @@ class Origin(NamedTuple):
     """The settings under which a pooled connection was made."""
 
     key: Key
-    host: HostAddresses
-    address: Address
-    dns_answer: list[Address]
-    """Only a later answer retires the connection: some names resolve differently on every query."""
+    host: Host
+    has_moved: Callable[[], bool]
     sessions: TlsSessions | None
     """Identifies the TLS context that verified the server."""

@@ -6,8 +6,7 @@ import random
 from collections.abc import Sequence
 
 from proxy.clusters.balancer import ROUND_ROBIN, Balancer, BalancerOptions, Instance
-from proxy.clusters.external.addresses import HostAddresses, MeshAddresses
-from proxy.net.tasks import Tasks
+from proxy.clusters.external.host import Host, HostFactory
 from raftstate.model.address import host_port, is_ip
 from raftstate.model.external import ExternalEndpoint, ExternalService
 from raftstate.model.sidecar import Endpoint, Key, key_of
@@ -20,12 +19,12 @@ WILDCARD_HOSTS_MAX = 1000
 class ExternalEndpoints:
     """Hosts, balanced and ejected like mesh instances, and wildcards, which callers select by TLS SNI."""
 
-    def __init__(self, service: str, tasks: Tasks, mesh_addresses: MeshAddresses) -> None:
+    def __init__(self, service: str, new_host: HostFactory) -> None:
         self.balancer = Balancer(random.random, BalancerOptions(policy=ROUND_ROBIN))
-        self.hosts: dict[Key, HostAddresses] = {}
-        self._service, self._tasks, self._mesh_addresses = service, tasks, mesh_addresses
+        self.hosts: dict[Key, Host] = {}
+        self._service, self._new_host = service, new_host
         self._wildcards: list[ExternalEndpoint] = []
-        self._matched: dict[tuple[str, int], HostAddresses] = {}
+        self._matched: dict[tuple[str, int], Host] = {}
         """Hosts that matched a wildcard, least recently used first."""
 
     def update(self, places: Sequence[ExternalEndpoint], now: float) -> None:
@@ -38,8 +37,7 @@ class ExternalEndpoints:
         ]
         self.balancer.update(endpoints, now)
         self.hosts = {
-            key: self.hosts.get(key) or HostAddresses(key.address, key.port, self._tasks, self._mesh_addresses)
-            for key in map(key_of, endpoints)
+            key: self.hosts.get(key) or self._new_host(key.address, key.port) for key in map(key_of, endpoints)
         }
 
     def tick(self, now: float) -> None:
@@ -51,7 +49,7 @@ class ExternalEndpoints:
         """Move an endpoint to the front of the round robin."""
         instance.picks = max((one.picks for one in self.balancer.instances.values()), default=0.0) + 1
 
-    def match(self, sni: str) -> HostAddresses | None:
+    def match(self, sni: str) -> Host | None:
         """Return the host that a caller's SNI selects: an exact match, else one below a wildcard."""
         for host in self.hosts.values():
             if _normalized(host.host) == sni:
@@ -61,11 +59,11 @@ class ExternalEndpoints:
                 return self._wildcard_host(sni, wildcard.port)
         return None
 
-    def _wildcard_host(self, name: str, port: int) -> HostAddresses:
+    def _wildcard_host(self, name: str, port: int) -> Host:
         """Return a host below a wildcard. It is resolved on demand, not in the background."""
         host = self._matched.pop((name, port), None)
         if host is None or not host.is_fresh:
-            host = HostAddresses(name, port, self._tasks, self._mesh_addresses)
+            host = self._new_host(name, port)
         self._matched[name, port] = host
         if len(self._matched) > WILDCARD_HOSTS_MAX:
             del self._matched[next(iter(self._matched))]

@@ -6,13 +6,11 @@ import asyncio
 import ssl
 from collections.abc import Mapping, Sequence
 
-from proxy.clusters.external.addresses import HostAddresses
+from proxy.clusters.external.host import Host
 from proxy.clusters.external.origination import TlsOrigination
 from proxy.clusters.external.tls import describe_certificate, explain_failure, names_and_expiry, unverified_context
-from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, interleave, race
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
-from proxy.net.reachable import try_port
 from proxy.net.tls import TlsTransport
 from raftstate.model.address import host_port
 
@@ -24,17 +22,14 @@ UNKNOWN_HOST_STATUSES = frozenset((400, 404, 421))
 """What servers respond with to a ``Host`` that they do not serve."""
 
 
-async def probe_host(
-    host: HostAddresses, tls: TlsOrigination | None, poller: Poller
-) -> tuple[tuple[str, ...], float] | None:
+async def probe_host(host: Host, tls: TlsOrigination | None, poller: Poller) -> tuple[tuple[str, ...], float] | None:
     """Return the names and expiry of the host's certificate; None without TLS. Raises OSError with the reason."""
     name = tls.server_name(host.host) if tls is not None else ""
     try:
-        addresses = await host.resolve(refresh=True)
+        await host.refresh()
         if tls is not None:
             return await _probe_tls(host, tls, poller)
-        attempts = (try_port(str(address[0]), host.port) for _, address in interleave(addresses))
-        await race(attempts, ATTEMPT_DELAY_S, lambda _: None)
+        await host.probe()
     except OSError as error:
         reason = explain_failure(error, name, tls.settings if tls is not None else None)
         if isinstance(error, ssl.SSLCertVerificationError):
@@ -43,7 +38,7 @@ async def probe_host(
     return None
 
 
-async def _probe_tls(host: HostAddresses, tls: TlsOrigination, poller: Poller) -> tuple[tuple[str, ...], float]:
+async def _probe_tls(host: Host, tls: TlsOrigination, poller: Poller) -> tuple[tuple[str, ...], float]:
     """Complete a handshake. In TLS 1.3 a server rejects a missing client certificate only afterwards."""
     silent = _Silent()
     transport = await _handshake(host, silent, await tls.context(), tls.server_name(host.host), poller)
@@ -61,7 +56,7 @@ async def _probe_tls(host: HostAddresses, tls: TlsOrigination, poller: Poller) -
     raise OSError(f"it closes the connection after the handshake; {hint}")
 
 
-async def _describe_rejected(host: HostAddresses, name: str, poller: Poller) -> str:
+async def _describe_rejected(host: Host, name: str, poller: Poller) -> str:
     """Fetch a certificate that failed verification, and describe it."""
     try:
         async with asyncio.timeout(INSPECT_S):
@@ -74,7 +69,7 @@ async def _describe_rejected(host: HostAddresses, name: str, poller: Poller) -> 
 
 
 async def _handshake(
-    host: HostAddresses, protocol: TransportProtocol, context: ssl.SSLContext, name: str, poller: Poller
+    host: Host, protocol: TransportProtocol, context: ssl.SSLContext, name: str, poller: Poller
 ) -> TlsTransport:
     transport = TlsTransport(poller, protocol, context, server=False, server_name=name)
     sock, address = await host.connect()

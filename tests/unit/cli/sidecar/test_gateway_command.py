@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
+from cli.errors import CliError
+from cli.flags import Args
 from cli.main import main
+from cli.sidecar.forward_proxy import forward_proxy_of
+from proxy.clusters.external.forward_proxy import ForwardProxy
 
 GATEWAY = ["connect", "envoy", "-gateway"]
 
@@ -22,3 +28,32 @@ GATEWAY = ["connect", "envoy", "-gateway"]
 def test_flags_without_a_use_are_named(typed: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*GATEWAY, *typed]) == 2
     assert said in capsys.readouterr().err
+
+
+def forward_proxy(**flags: str) -> ForwardProxy | None:
+    return forward_proxy_of(Args({name.replace("_", "-"): text for name, text in flags.items()}, (), ()))
+
+
+def test_the_forward_proxy_is_used_only_if_it_is_set_for_lictor(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HTTPS_PROXY", "http://other:1")
+    monkeypatch.setenv("no_proxy", "a.test")
+    assert forward_proxy() is None
+    monkeypatch.setenv("LICTOR_FORWARD_PROXY", "http://user:s3cret@proxy:3128")
+    assert forward_proxy() == ForwardProxy("proxy", 3128, "a.test", "user:s3cret")
+    assert forward_proxy(forward_proxy="flag:8080", no_proxy="") == ForwardProxy("flag", 8080)
+
+
+@pytest.mark.parametrize(
+    ("flags", "error"),
+    [
+        ({"forward_proxy": "http://user:s3cret@proxy"}, "must not contain credentials"),
+        ({"forward_proxy": "https://user:s3cret@proxy"}, "must start with http://"),
+        ({"no_proxy": "a.test"}, "-no-proxy: set the proxy's URL"),
+        ({"forward_proxy": "proxy", "no_proxy": "10.*"}, "is not a domain"),
+        ({"forward_proxy": "proxy", "no_proxy": "", "forward_proxy_credentials": os.devnull}, "USER:PASSWORD"),
+    ],
+)
+def test_unusable_forward_proxy_flags_are_rejected(flags: dict[str, str], error: str) -> None:
+    with pytest.raises(CliError, match=error) as raised:
+        forward_proxy(**flags)
+    assert "s3cret" not in str(raised.value)

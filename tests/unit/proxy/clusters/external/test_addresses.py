@@ -12,6 +12,7 @@ import pytest
 from proxy.clusters.external import addresses
 from proxy.clusters.external.addresses import HostAddresses
 from proxy.clusters.external.endpoints import ExternalEndpoints, authority
+from proxy.clusters.external.tunnel import EgressNetwork
 from proxy.net.happy_eyeballs import dial, interleave, race
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address, numeric
@@ -117,7 +118,7 @@ async def test_connections_have_tcp_keepalive() -> None:
     ],
 )
 def test_a_wildcard_matches_whole_labels_and_yields_to_an_exact_host(sni: str, port: int | None) -> None:
-    endpoints = ExternalEndpoints("sites", Tasks("test"), frozenset)
+    endpoints = ExternalEndpoints("sites", EgressNetwork(Tasks("test"), frozenset, None).host)
     endpoints.update((ExternalEndpoint("*.Example.com", 1), ExternalEndpoint("exact.example.com", 2)), 0.0)
     host = endpoints.match(sni)
     assert (host.port if host else None) == port

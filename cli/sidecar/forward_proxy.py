@@ -1,0 +1,59 @@
+"""The flags with which a terminating gateway reaches external services through a forward proxy."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from cli.errors import CliError, UsageError
+from cli.flags import Args, Flag
+
+if TYPE_CHECKING:
+    from proxy.clusters.external.forward_proxy import ForwardProxy
+
+FORWARD_PROXY_FLAGS = (
+    Flag(
+        "forward-proxy",
+        "terminating gateway: connect through this HTTP proxy, such as http://proxy:3128"
+        " (default: $LICTOR_FORWARD_PROXY)",
+        "URL",
+    ),
+    Flag("forward-proxy-credentials", "file with USER:PASSWORD for the forward proxy", "FILE"),
+    Flag("no-proxy", "domains, addresses and networks that bypass the forward proxy (default: $NO_PROXY)", "LIST"),
+)
+
+
+def forward_proxy_of(args: Args) -> ForwardProxy | None:
+    """Return the forward proxy from the flags and the environment, if there is one. Raises CliError."""
+    from proxy.clusters.external.forward_proxy import parse_no_proxy, parse_url
+    from proxy.clusters.external.tunnel import read_credentials
+
+    given = args.text("forward-proxy")
+    url = given or os.environ.get("LICTOR_FORWARD_PROXY", "")
+    if not url:
+        args.refuse(FORWARD_PROXY_FLAGS, "set the proxy's URL with -forward-proxy")
+        return None
+    try:
+        proxy = parse_url(url)
+    except ValueError as error:
+        raise UsageError(f"lictor gateway: {'-forward-proxy' if given else 'LICTOR_FORWARD_PROXY'} {error}") from None
+    if given and proxy.credentials:
+        raise UsageError(
+            "lictor gateway: -forward-proxy must not contain credentials, because every user of this host can read"
+            " command lines. Use -forward-proxy-credentials FILE, or put the URL in LICTOR_FORWARD_PROXY"
+        )
+    inherited = os.environ.get("no_proxy") or os.environ.get("NO_PROXY", "")
+    proxy = replace(
+        proxy,
+        no_proxy=args.text("no-proxy") if args.given("no-proxy") else inherited,
+        credentials_file=args.text("forward-proxy-credentials"),
+    )
+    try:
+        parse_no_proxy(proxy.no_proxy)
+        read_credentials(proxy)
+    except ValueError as error:
+        raise UsageError(f"lictor gateway: in -no-proxy or NO_PROXY, {error}") from None
+    except OSError as error:
+        raise CliError(str(error)) from None
+    return proxy

@@ -1,0 +1,50 @@
+"""What a connector needs from the host of an external endpoint, however it is reached."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from typing import NamedTuple, Protocol
+
+from proxy.net.tcp import Address
+
+
+class Connected(NamedTuple):
+    """A connected socket, and the address that accepted it."""
+
+    sock: socket.socket
+    address: Address
+
+    def close(self) -> None:
+        """Close the socket."""
+        self.sock.close()
+
+
+class Host(Protocol):
+    """A hostname or IP address with a port, reached directly or through a forward proxy."""
+
+    host: str
+    port: int
+
+    @property
+    def is_fresh(self) -> bool:
+        """Whether what is cached about the host can still be used."""
+
+    def tick(self, now: float) -> None:
+        """Refresh what has expired. Called every second."""
+
+    async def connect(self) -> Connected:
+        """Return a connection to the host. Raises OSError; has no timeout."""
+
+    async def probe(self) -> None:
+        """Return if the host accepts connections. Raises OSError; has no timeout."""
+
+    async def refresh(self) -> None:
+        """Look the host up again. Raises OSError."""
+
+    def moved_check(self, connected: Connected) -> Callable[[], bool]:
+        """Return a function that tells whether the host may have moved since this new connection was made."""
+
+
+HostFactory = Callable[[str, int], Host]
+"""Returns the host with this name and port."""
