@@ -135,7 +135,9 @@ def _failed(known: Iterable[CallerCounts]) -> int:
 def _accepted(counts: CallerCounts, watch: Watch) -> CallerCounts:
     """Return the counts without the fields that the agent would reject because it is of an older release."""
     if not watch.reason_codes:
-        counts = msgspec.structs.replace(counts, failure_reason=_NOTHING.failure_reason)
+        counts = msgspec.structs.replace(
+            counts, failure_reason=_NOTHING.failure_reason, refusal_cause=_NOTHING.refusal_cause
+        )
     if not watch.details:
         counts = msgspec.structs.replace(counts, last_error=_NOTHING.last_error, failed_by=_NOTHING.failed_by)
     return counts

@@ -15,9 +15,11 @@ from node.mesh.reports import PAIRS_MAX, REQUESTS_MAX, PairTraffic
 from raftstate.model.traffic import (
     CALLERS_MAX,
     LATENCY_BOUNDS_S,
+    NO_CAUSE,
     UNRECORDED,
     CallerCounts,
     Refusal,
+    RefusalCause,
     SeenRequest,
     SidecarTraffic,
     joined_requests,
@@ -128,6 +130,7 @@ class _Pair(msgspec.Struct):
     last_error: float = 0.0
     failed_by: str = ""
     failure_reason: str = ""
+    refusal_cause: RefusalCause = NO_CAUSE
 
     @property
     def last(self) -> float:
@@ -191,6 +194,7 @@ class Ledger:
         pair.last_call = max(pair.last_call, counts.last_call)
         if counts.last_refusal > pair.last_refusal:
             pair.last_refusal, pair.refused_by = counts.last_refusal, counts.refused_by
+            pair.refusal_cause = counts.refusal_cause
         pair.audited += max(0, counts.audited - before.audited)
         if counts.last_audited > pair.last_audited:
             pair.last_audited, pair.audited_by = counts.last_audited, counts.audited_by

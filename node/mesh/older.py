@@ -1,4 +1,7 @@
-"""Finds settings in configuration entries that sidecars of an older release do not apply."""
+"""Compatibility with proxies and agents of releases before 0.4.0. Pure.
+
+They ignore some settings, and report causes only as text. This is the only diagnostic module that reads message text.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +10,41 @@ from typing import Any
 
 from raftstate.chain.kinds.request_limits import REQUEST_LIMITS
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS
+from raftstate.model.traffic import CONNECT_FAILED, INJECTED_FAULT, NO_CAUSE, NO_RESPONSE, SERVER_ERROR, RefusalCause
 
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 """Configuration entries by kind and name."""
+_FAILURE_PHRASES = (
+    ("on purpose", INJECTED_FAULT),
+    ("took no connection", CONNECT_FAILED),
+    (" answered 5", SERVER_ERROR),
+    ("gave no whole answer", NO_RESPONSE),
+    ("did not answer", NO_RESPONSE),
+)
+_REVOKED = "our own identity is revoked: "
+
+
+def failure_reason(text: str) -> str:
+    """Return the reason code for the description of a failure; empty if it is unknown."""
+    return next((code for phrase, code in _FAILURE_PHRASES if phrase in text), "")
+
+
+def refusal(code: str, text: str) -> tuple[str, RefusalCause]:
+    """Return the reason code and the cause for the description of a rejection."""
+    text = text.rstrip(".")
+    if code == "limited":
+        _, found, named = text.rpartition(", by ")
+        kind, _, name = named.partition(" ")
+        return code, RefusalCause(entry=(kind, name.strip("'"))) if found else NO_CAUSE
+    if code not in ("unavailable", "revoked"):
+        return code, NO_CAUSE
+    detail = text.rpartition("no instance: ")[2]
+    return "revoked" if detail.startswith(_REVOKED) else code, RefusalCause(detail.removeprefix(_REVOKED))
+
+
+def tests_entry(text: str) -> str:
+    """Return the name of the last ``request-tests`` entry in the description of a sidecar's tests."""
+    return text.rpartition("request-tests ")[2].strip("'")
 
 
 def older_sidecars(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, str]]:

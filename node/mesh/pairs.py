@@ -9,7 +9,10 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from raftstate.model.traffic import CONNECT_FAILED, INJECTED_FAULT, NO_RESPONSE, SERVER_ERROR
+import msgspec
+
+from node.mesh import older
+from raftstate.model.traffic import NO_CAUSE, RefusalCause
 
 SETTLED_S = 4.0
 """Calls have recovered if the last call came this long after the last failure (two sidecar reports)."""
@@ -18,14 +21,6 @@ GAPS = 3.0
 SETTLED_S_MAX = 8.0
 """Upper bound on the recovery time. As a burst of failures leaves the window, its last few look like rare failures.
 """
-_PHRASES_BEFORE_0_4 = (
-    ("on purpose", INJECTED_FAULT),
-    ("took no connection", CONNECT_FAILED),
-    (" answered 5", SERVER_ERROR),
-    ("gave no whole answer", NO_RESPONSE),
-    ("did not answer", NO_RESPONSE),
-)
-"""Releases before 0.4.0 report a failure only as text. The first phrase that it contains gives the reason code."""
 
 
 def errors_per_s(pair: Mapping[str, Any]) -> float:
@@ -45,9 +40,13 @@ def failing_per_s(pair: Mapping[str, Any]) -> float:
 
 def failure_reason(pair: Mapping[str, Any]) -> str:
     """Return the reason code of the last failure; empty if it is unknown."""
-    if code := pair.get("FailureReason"):
-        return str(code)
-    return next((code for phrase, code in _PHRASES_BEFORE_0_4 if phrase in pair["FailedBy"]), "")
+    return str(pair.get("FailureReason") or older.failure_reason(pair["FailedBy"]))
+
+
+def refusal_of(pair: Mapping[str, Any]) -> tuple[str, RefusalCause]:
+    """Return the reason code of the last rejection, and its cause."""
+    code, cause = pair["RefusedBy"]["Reason"], msgspec.convert(pair.get("RefusalCause", {}), RefusalCause)
+    return (code, cause) if cause != NO_CAUSE else older.refusal(code, pair["RefusedBy"]["Text"])
 
 
 def _unless_over(rate: float, failure: str, call: str) -> float:

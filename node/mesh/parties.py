@@ -44,6 +44,8 @@ class Party(Wire, frozen=True):
     clock: str = ""
     """The node's clock skew warning."""
     revoked: str = ""
+    service_revoked: bool = False
+    """Whether ``revoked`` applies to the whole service."""
     left_out: str = ""
     """Callees only: why the caller's sidecar has ejected it."""
     tokens: str = ""
@@ -88,8 +90,7 @@ def blockers(one: Party, service: str) -> Iterator[Reason]:
             f"on {one.node}: {one.restart or new}",
         )
     if one.revoked:
-        whole = one.revoked.startswith("service ")
-        subject = f"-service {service}" if whole else f"-service-id {one.id}"
+        subject = f"-service {service}" if one.service_revoked else f"-service-id {one.id}"
         yield Reason(
             "revoked", f"the identity of {one.id} is revoked: {one.revoked}", f"lictor identity restore {subject}"
         )

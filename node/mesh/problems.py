@@ -12,9 +12,9 @@ from typing import Any
 
 import msgspec
 
-from node.mesh import credentials
+from node.mesh import credentials, older
 from node.mesh.older import Entries, unapplied_settings
-from node.mesh.pairs import errors_per_s, failing_per_s, failure_reason, refusals_per_s
+from node.mesh.pairs import errors_per_s, failing_per_s, failure_reason, refusal_of, refusals_per_s
 from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id, token_error, token_reason
 from node.mesh.why import CLOCK_REMEDY, limit_remedy, tests_remedy
 from raftstate.chain.certificate_status import REMEDY, CertificateStatus
@@ -46,8 +46,6 @@ REPORTED_S = 15.0
 SOON_S = 7 * 86400.0
 """How long before an external service's certificate expires to warn about it."""
 NAMED_MAX = 3
-OLDER_REVOKED = "our own identity is revoked"
-"""How sidecars before 0.4.0 report the reason ``revoked``."""
 
 
 class Problem(Wire, frozen=True):
@@ -285,10 +283,11 @@ class _Attribution:
         """Return why a pair's calls are rejected."""
         source, destination, reason = pair["Source"], pair["Destination"], pair["RefusedBy"]
         text, look = reason["Text"], f"lictor why {source} {destination}"
-        if reason["Reason"] == "limited":  # rate limiting is intentional
+        code, cause = refusal_of(pair)
+        if code == "limited":  # rate limiting is intentional
             text = text.rstrip(".")
             key: Key = ("limited", text)
-            problem = Problem("limited", NOTED, text, limit_remedy(text), destination, source)
+            problem = Problem("limited", NOTED, text, limit_remedy(cause.entry), destination, source)
         elif _lacks_tokens(pair):
             key = ("token", destination, source)
             problem = Problem("denied", REFUSED, text, look, destination, source)
@@ -299,14 +298,11 @@ class _Attribution:
         elif (known := self._service(destination)) is not None:
             return known
         else:
-            why = text.rpartition("no instance: ")[2].rstrip(".")
+            why = cause.detail.rstrip(".")
             key = ("unavailable", why)  # one cause may affect all of the source's upstreams
             text, service = f"calls from {source} cannot reach any instance of {destination}: {why}", destination
-            if reason["Reason"] == "revoked" or why.startswith(OLDER_REVOKED):
-                text, service = (
-                    f"{source} cannot reach its upstreams: its identity is revoked: {why.partition(': ')[2]}",
-                    source,
-                )
+            if code == "revoked":
+                text, service = f"{source} cannot reach its upstreams: its identity is revoked: {why}", source
             problem = Problem("unclear", STOPPED, text, look, service)
         self.known.setdefault(key, problem)
         return key
@@ -480,16 +476,16 @@ def _external(mesh: Mesh) -> Iterator[Problem]:
 
 def _tested(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
     """Yield active fault injection and mirroring, with the results of the mirrored requests."""
-    found: dict[str, tuple[str, list[MirrorCounts]]] = {}
+    found: dict[str, tuple[str, str, list[MirrorCounts]]] = {}
     for one in sidecars:
         if tested := one.get("Tested", ""):
-            copied = found.setdefault(one["Service"], (tested, []))[1]
+            entry = one.get("TestedBy") or older.tests_entry(tested)  # a gateway applies its services' entries
+            copied = found.setdefault(one["Service"], (tested, entry, []))[2]
             copied += msgspec.convert(one.get("Copied", ()), list[MirrorCounts])
-    for service, (tested, copied) in sorted(found.items()):
+    for service, (tested, entry, copied) in sorted(found.items()):
         joined = merged_mirror_counts(copied)
         text = "; ".join((f"{service}: {tested}", *(one.words for one in joined)))
         unreachable = [one.service for one in joined if one.lost and not (one.same or one.other)]
-        entry = tested.rpartition("request-tests ")[2].strip("'")  # a gateway applies its external services' entries
         remedy = f"lictor why {service} {unreachable[0]}" if unreachable else tests_remedy(entry)
         yield Problem("tested", NOTED, text, remedy, service)
 

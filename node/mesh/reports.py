@@ -11,7 +11,7 @@ from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.sidecar import ProbeResult
-from raftstate.model.traffic import EjectedInstance, Refusal, SeenRequest, Tap, TappedCall
+from raftstate.model.traffic import NO_CAUSE, EjectedInstance, Refusal, RefusalCause, SeenRequest, Tap, TappedCall
 
 REPORT = "mesh.report"
 """The RPC verb for an agent's report. The reply is a :class:`Wanted`, sent when the next report is due."""
@@ -74,6 +74,7 @@ class PairTraffic(_Row, frozen=True):
     """A description of the most recent failure."""
     failure_reason: str = ""
     """Its reason code; empty if the proxy is of a release before 0.4.0."""
+    refusal_cause: RefusalCause = NO_CAUSE
 
 
 class SidecarState(_Row, frozen=True):
@@ -99,6 +100,8 @@ class SidecarState(_Row, frozen=True):
     """The results of its mirrored requests."""
     outside: tuple[ExternalState, ...] = ()
     """Terminating gateways only: the external services that it serves."""
+    tested_by: str = ""
+    """The name of the ``request-tests`` entry that ``tested`` describes last."""
 
 
 class AgentTraffic(_Row, frozen=True):

@@ -85,6 +85,8 @@ class RecentCalls(Wire, frozen=True):
     """Why the last request was rejected, if its JWT was the reason."""
     failure_reason: str = ""
     """The reason code for ``how``."""
+    limit_entry: tuple[str, ...] = ()
+    """The kind and name of the entry that sets ``limited``."""
 
 
 class Facts(Wire, frozen=True):
@@ -185,7 +187,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
     yield from _errors(facts)
     for met in facts.met:
         if met.limited:
-            yield Reason("limited", f"429: {met.limited.rstrip('.')}", limit_remedy(met.limited))
+            yield Reason("limited", f"429: {met.limited.rstrip('.')}", limit_remedy(met.limit_entry))
     if facts.routed_to:
         yield Reason(
             "route",
@@ -246,10 +248,10 @@ def tests_remedy(service: str) -> str:
     return f"to stop the test early: lictor config delete -kind request-tests -name {service}"
 
 
-def limit_remedy(text: str) -> str:
-    """Return how to read the entry named at the end of a rate limit message."""
-    kind, _, name = text.rstrip(".").rpartition(", by ")[2].partition(" ")
-    return f"if the limit is too low, raise it: lictor config read -kind {kind} -name {name.strip(chr(39))}"
+def limit_remedy(entry: Sequence[str]) -> str:
+    """Return how to raise a rate limit. ``entry``: the kind and name of its entry, if known."""
+    command = f": lictor config read -kind {entry[0]} -name {entry[-1]}" if entry else ""
+    return f"if the limit is too low, raise it{command}"
 
 
 def _none_usable(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:

@@ -16,7 +16,7 @@ import msgspec
 from proxy.admission.seen_requests import SeenRequests
 from proxy.authz import Decision, Request, refusal_of
 from proxy.http.counters import HttpCounters
-from proxy.message.local_reply import FAULT, RATE_LIMITED
+from proxy.message.local_reply import FAULT, RATE_LIMITED, LocalReply
 from proxy.telemetry.metrics import PairStats
 from raftstate.model.traffic import (
     CALLERS_MAX,
@@ -24,10 +24,12 @@ from raftstate.model.traffic import (
     GRPC_ERROR,
     INJECTED_FAULT,
     INVALID_RESPONSE,
+    NO_CAUSE,
     NO_RESPONSE,
     SERVER_ERROR,
     CallerCounts,
     Refusal,
+    RefusalCause,
     joined_requests,
 )
 
@@ -64,6 +66,7 @@ class _CallerErrors:
     decision: Decision | None = None
     limited_by: Refusal | None = None
     """The rate limit that caused the last rejection, if any."""
+    limit_entry: tuple[str, ...] = ()
     request: str = ""
     """Method and path of the last request that permissions denied; empty if a connection was denied."""
     audited: int = 0
@@ -99,11 +102,12 @@ class Callers:
             per_request = decision.permissions or decision.jwt_error
             errors.request = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if per_request else ""
 
-    def limited_request(self, source: str, destination: str, limit: str, now: float) -> None:
-        """Record the description of the rate limit that rejected a request. :class:`HttpCounters` counts it."""
+    def limited_request(self, source: str, destination: str, reply: LocalReply, now: float) -> None:
+        """Record the rate limit that rejected a request. :class:`HttpCounters` counts it."""
         if (errors := self._of(source)) is not None:
-            text = f"{source} makes too many requests to {destination}: the limit is {limit}."
+            text = f"{source} makes too many requests to {destination}: the limit is {reply.message}."
             errors.last_refusal, errors.limited_by = now, Refusal("limited", "", text)
+            errors.limit_entry = reply.entry
 
     def audited(self, source: str, destination: str, decision: Decision, request: Request | None, now: float) -> str:
         """Count a call that only audit mode allowed, and return why it would be denied."""
@@ -188,6 +192,7 @@ class Callers:
             last_call=now if calls > before.calls else before.last_call,
             last_refusal=errors.last_refusal,
             refused_by=errors.limited_by or refusal_of(errors.decision, errors.request, source, destination),
+            refusal_cause=RefusalCause(entry=errors.limit_entry) if errors.limited_by else NO_CAUSE,
             audited=errors.audited,
             last_audited=errors.last_audited,
             audited_by=errors.audited_by,
@@ -267,6 +272,7 @@ def _sum(one: CallerCounts, other: CallerCounts) -> CallerCounts:
         last_call=max(one.last_call, other.last_call),
         last_refusal=latest.last_refusal,
         refused_by=latest.refused_by,
+        refusal_cause=latest.refusal_cause,
         audited=one.audited + other.audited,
         last_audited=audited.last_audited,
         audited_by=audited.audited_by,

@@ -54,7 +54,7 @@ class InboundTraffic:
 
     def rate_limited(self, exchange: Exchange, reply: LocalReply) -> None:
         """Record which limit rejected a request."""
-        self.callers.limited_request(exchange.client.identity.service, self._service, reply.message, time.time())
+        self.callers.limited_request(exchange.client.identity.service, self._service, reply, time.time())
 
     def bad_response(self, source: str, failure: str) -> None:
         """Record that the app sent no valid response to the request of ``source`` that was counted last."""

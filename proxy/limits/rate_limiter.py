@@ -85,7 +85,8 @@ class _Limit:
         self.conditions = Conditions(limit.match)
         self.by_values = limit.match.by_values
         self.text = f"{_words(limit, entry.shared)}, by {entry.named}"
-        """The message of a rejection. It must end with the entry, which `lictor why` reads from it."""
+        """The message of a rejection. Agents before 0.4.0 read the entry from its end."""
+        self.entry: tuple[str, ...] = entry.entry
         self.buckets: dict[str, _Bucket] = {}
         self.shares: dict[str, float] = {}
         """By bucket key: this proxy's share of the limit, if less than all of it."""
@@ -216,7 +217,9 @@ class RequestLimiter:
                     exceeded, longest_wait_s = limit, wait_s
         if exceeded is not None:
             retry_after = headers_of([(b"retry-after", b"%d" % ceil(min(longest_wait_s, WAIT_S_MAX)))])
-            return LocalReply(429, RATE_LIMIT, exceeded.text, retry_after)
+            reply = LocalReply(429, RATE_LIMIT, exceeded.text, retry_after)
+            reply.entry = exceeded.entry
+            return reply
         for _, bucket, _ in counted:
             bucket.used += 1.0
             bucket.admitted += 1

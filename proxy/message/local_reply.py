@@ -74,6 +74,8 @@ class LocalReply:
         """What happened, for people. gRPC clients get it as ``grpc-message``."""
         self.headers = headers
         self.body = body
+        self.entry: tuple[str, ...] = ()
+        """The kind and name of the configuration entry that caused the reply, if that is known."""
 
     def __repr__(self) -> str:
         return f"LocalReply({self.status}, {self.reason.code}, {self.message!r})"

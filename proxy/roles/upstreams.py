@@ -94,7 +94,7 @@ class Upstreams:
         reason = self._config.revoked.reason(material.identity) if material else ""
         for upstream in self._all():
             upstream.router.blocked = f"our own identity is revoked: {reason}" if reason else ""
-            upstream.router.telemetry.refusals.source_revoked = bool(reason)
+            upstream.router.telemetry.refusals.revocation = reason
             if reason:
                 _cut_all(upstream, upstream.router.blocked)
 

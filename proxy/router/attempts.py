@@ -78,7 +78,8 @@ class Attempts:
             limits.enqueue(waiter)
         else:
             return self._router.overflow(
-                f"has {limits.slots_taken} connections in use and {limits.pending} requests waiting for one"
+                f"has {limits.slots_taken} connections in use and {limits.pending} requests waiting for one",
+                self._route,
             )
         return None
 
@@ -119,7 +120,7 @@ class Attempts:
         """Count the request as pending until it is :meth:`connected` or the attempt ends, or reject it."""
         limits = self._router.limits
         if not limits.may_wait:
-            return self._router.overflow(f"has {limits.pending} requests waiting for a connection")
+            return self._router.overflow(f"has {limits.pending} requests waiting for a connection", self._route)
         limits.pending += 1
         self._connecting = True
         return None
@@ -245,7 +246,7 @@ class Attempts:
         self._release_instance()
 
     def _unavailable(self, failure: str) -> LocalReply:
-        return self._router.unavailable_reply(failure, reached=self.reached)
+        return self._router.unavailable_reply(failure, self._route, reached=self.reached)
 
     # The end
 

@@ -51,7 +51,7 @@ class RoutedHttp1Connection(Http1Connection):
         protocol = exchange.route.protocol if exchange.route is not None else ""
         self._source = router.pools.for_http1(protocol)
         reply = _prepare_for_http2(exchange, protocol) if self._source is not router.pools.http1 else None
-        reply = reply or router.admit()
+        reply = reply or router.admit(exchange.route)
         if reply is not None:
             self._reply(reply)
             return

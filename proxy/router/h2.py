@@ -53,7 +53,7 @@ class RoutedHttp2Connection(Http2Connection):
     def _route(self, exchange: StreamExchange) -> None:
         assert isinstance(exchange, RoutedExchange)
         router = self._router
-        reply = router.admit()
+        reply = router.admit(exchange.route)
         if reply is not None:
             self._reply(exchange, reply)
             return

@@ -39,13 +39,13 @@ class Router:
             return f"service {self.cluster.options.http.service} has no instance"
         return ""
 
-    def admit(self) -> LocalReply | None:
+    def admit(self, route: RouteSettings | None) -> LocalReply | None:
         """Return the reply to a request that cannot be attempted now, or None."""
         problem = self.unavailable()
         if problem:
-            return self.unavailable_reply(problem, reached=False)
+            return self.unavailable_reply(problem, route, reached=False)
         if self.limits.in_flight >= self.cluster.options.requests_max:
-            return self.overflow(f"has {self.limits.in_flight} requests in flight already")
+            return self.overflow(f"has {self.limits.in_flight} requests in flight already", route)
         return None
 
     def timeouts(self, route: RouteSettings | None) -> Timeouts | None:
@@ -58,13 +58,13 @@ class Router:
             return Timeouts(request_s, options.try_timeout_s, idle_s, monotonic())
         return None
 
-    def unavailable_reply(self, problem: str, *, reached: bool) -> LocalReply:
+    def unavailable_reply(self, problem: str, route: RouteSettings | None, *, reached: bool) -> LocalReply:
         """Return the reply to a request that no instance took. ``reached``: one has seen it, and counted it."""
         if not reached:
-            self.telemetry.not_forwarded(problem)
+            self.telemetry.not_forwarded(problem, route.service if route is not None else "")
         return LocalReply(503, UPSTREAM_UNAVAILABLE, f"{self.cluster.options.http.service!r}: {problem}")
 
-    def overflow(self, problem: str) -> LocalReply:
+    def overflow(self, problem: str, route: RouteSettings | None) -> LocalReply:
         """Return the reply to a request that exceeds one of the cluster's limits."""
-        self.telemetry.not_forwarded(problem)
+        self.telemetry.not_forwarded(problem, route.service if route is not None else "")
         return LocalReply(503, CIRCUIT_BREAKER, f"{self.cluster.options.http.service!r}: {problem}", ENVOY_OVERLOADED)

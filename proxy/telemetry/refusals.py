@@ -12,7 +12,7 @@ from proxy.message.local_reply import RATE_LIMIT, LocalReply
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.plan import Plan
 from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
-from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal
+from raftstate.model.traffic import CALLERS_MAX, NO_CAUSE, CallerCounts, Refusal, RefusalCause
 
 TEXT_MAX = 500
 
@@ -22,19 +22,36 @@ class LocalRejections:
 
     def __init__(self) -> None:
         self._counts: dict[tuple[str, str], CallerCounts] = {}
-        self.source_revoked = False
-        """Whether this proxy's own identity is revoked, so that it rejects every call."""
+        self.revocation = ""
+        """Why this proxy's own identity is revoked, so that it rejects every call; empty if it is not."""
         self._plan: Plan | None = None
-        self._behind: frozenset[str] = frozenset()
-        """The services of ``_plan``."""
+        self._only_service = ""
+        """The service that ``_plan`` routes to, unless there are several."""
 
-    def add(self, me: SidecarSelf, upstream: SidecarUpstream, text: str, now: float) -> None:
-        """Count a call. ``text`` is why it was rejected; ``now`` is Unix time."""
+    def add(self, me: SidecarSelf, upstream: SidecarUpstream, routed_to: str, text: str, now: float) -> None:
+        """Count a call. ``routed_to``: its route's service, if it has a route. ``text``: why it was rejected."""
+        destination = self._destination(upstream, routed_to)
+        if not destination:
+            return
+        if upstream.denied and not self.revocation:
+            said = f"The port of the upstream {upstream.name} routes to {upstream.denied}, which no intention lets"
+            reason, cause = Refusal("denied", "", f"{said} {me.service} call."), NO_CAUSE
+        else:
+            # Agents before 0.4.0 read the detail from this sentence.
+            said = f"The sidecar of {me.service} sent the call to no instance: {text[:TEXT_MAX]}."
+            reason = Refusal("revoked" if self.revocation else "unavailable", "", said)
+            cause = RefusalCause((self.revocation or text)[:TEXT_MAX])
+        self._add(me.service, destination, upstream.protocol, reason, cause, now)
+
+    def _destination(self, upstream: SidecarUpstream, routed_to: str) -> str:
+        """Return the service that a call was for; empty if a gateway's listener has several and routed it to none."""
+        named = upstream.denied or upstream.service or upstream.name
+        if not is_listener(named):
+            return named
         if upstream.plan is not self._plan:
-            self._plan, self._behind = upstream.plan, services_behind(upstream.plan)
-        if destination := destination_of(upstream, self._behind, text):
-            reason = _reason(me.service, upstream, text, "revoked" if self.source_revoked else "unavailable")
-            self._add(me.service, destination, upstream.protocol, reason, now)
+            behind = _services_behind(upstream.plan)
+            self._plan, self._only_service = upstream.plan, min(behind) if len(behind) == 1 else ""
+        return routed_to or self._only_service
 
     def add_ingress(self, gateway: str, destination: str, reply: LocalReply, now: float) -> None:
         """Count an ingress request that a gateway rejected because of a rate limit or its JWT."""
@@ -45,9 +62,11 @@ class LocalRejections:
             reason = Refusal(
                 "token", "", f"Requests to {destination} at {gateway} need a token, and {reply.message}."
             )
-        self._add(gateway, destination, "http", reason, now)
+        self._add(gateway, destination, "http", reason, RefusalCause(entry=reply.entry), now)
 
-    def _add(self, source: str, destination: str, protocol: str, reason: Refusal, now: float) -> None:
+    def _add(
+        self, source: str, destination: str, protocol: str, reason: Refusal, cause: RefusalCause, now: float
+    ) -> None:
         key = (source, destination)
         counts = self._counts.get(key)
         if counts is None:
@@ -60,6 +79,7 @@ class LocalRejections:
             refusals=counts.refusals + 1,
             last_refusal=now,
             refused_by=reason,
+            refusal_cause=cause,
         )
 
     def report(self) -> tuple[CallerCounts, ...]:
@@ -67,26 +87,7 @@ class LocalRejections:
         return tuple(self._counts.values())
 
 
-def services_behind(plan: Plan | None) -> frozenset[str]:
+def _services_behind(plan: Plan | None) -> frozenset[str]:
     """Return the services that a plan routes to."""
     targets = plan.targets.values() if plan is not None else ()
     return frozenset(one.service for one in targets if not is_listener(one.service))
-
-
-def destination_of(upstream: SidecarUpstream, behind: frozenset[str], text: str) -> str:
-    """Return the service that a rejected call was for; empty if unknown.
-
-    A gateway's listener may route to several services. Then it is the one with which the reason begins, if any.
-    """
-    named = upstream.denied or upstream.service or upstream.name
-    if not is_listener(named):
-        return named
-    first = (text.partition(" of ")[2] if text.startswith("subset ") else text).partition(" ")[0]
-    return first if first in behind else next(iter(behind)) if len(behind) == 1 else ""
-
-
-def _reason(source: str, upstream: SidecarUpstream, text: str, code: str) -> Refusal:
-    if upstream.denied and text == upstream.error:
-        said = f"The port of the upstream {upstream.name} routes to {upstream.denied}, which no intention lets"
-        return Refusal("denied", "", f"{said} {source} call.")
-    return Refusal(code, "", f"The sidecar of {source} sent the call to no instance: {text[:TEXT_MAX]}.")

@@ -38,10 +38,10 @@ class UpstreamTelemetry:
         self._metrics.count("lictor_refused_total", direction="outbound", reason=cause)
         self._log.warning(f"{cause} {text}", f"upstream {self._name}: closed the app's connection: {text}")
 
-    def not_forwarded(self, text: str) -> None:
-        """Count a call that was sent to no instance, for the mesh's topology. ``text``: why."""
+    def not_forwarded(self, text: str, routed_to: str = "") -> None:
+        """Count a call that was sent to no instance, for the mesh's topology. ``routed_to``: its route's service."""
         if self._me is not None and self._spec is not None and not self._spec.loopback_port:
-            self.refusals.add(self._me, self._spec, text, time.time())
+            self.refusals.add(self._me, self._spec, routed_to, text, time.time())
 
     def rejected_by_policy(self, destination: str, reply: LocalReply) -> None:
         """Count an ingress request that a rate limit or JWT check rejected, for the mesh's topology."""

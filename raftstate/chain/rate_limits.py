@@ -67,7 +67,8 @@ def rate_limits(entry: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
     if found.requests_per_second:
         limits.append(RequestLimit(found.requests_per_second, found.requests_max_burst))
     name = str((entry or {}).get("Name") or "")
-    return (RequestLimits(f"service-defaults {name!r}", tuple(limits), first_only=True),) if limits else ()
+    named, key = f"service-defaults {name!r}", ("service-defaults", name)
+    return (RequestLimits(named, tuple(limits), first_only=True, entry=key),) if limits else ()
 
 
 def rate_limit_problems(entry: Mapping[str, Any]) -> Problems:

@@ -46,6 +46,8 @@ class RequestLimits(Wire, frozen=True, omit_defaults=True):
     """Whether a request counts only against the first limit that it matches, or against all of them."""
     shared: bool = False
     """Whether all instances share one limit, or each has its own."""
+    entry: tuple[str, ...] = ()
+    """The entry's kind and name; empty if the agent is of a release before 0.4.0."""
 
 
 class Demand(Wire, frozen=True):

@@ -110,6 +110,8 @@ class RequestTests(Wire, frozen=True, omit_defaults=True):
     """When it expires, in seconds since the epoch."""
     faults: tuple[Fault, ...] = ()
     mirrors: tuple[Mirror, ...] = ()
+    name: str = ""
+    """The entry's name."""
 
     def words(self, now: float) -> str:
         """Describe the active faults and mirrors in a sentence; empty once they have expired."""

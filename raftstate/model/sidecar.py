@@ -333,7 +333,7 @@ class Watch(Wire, frozen=True, omit_defaults=True):
     which line was applied.
     """
     reason_codes: bool = False
-    """Whether the agent accepts ``CallerCounts.failure_reason``, which agents before 0.4.0 reject."""
+    """Whether the agent accepts reason codes and the other diagnostic fields that agents before 0.4.0 reject."""
 
 
 class TrustedGateway(Wire, frozen=True, omit_defaults=True):

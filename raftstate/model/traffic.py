@@ -41,6 +41,18 @@ class Refusal(Wire, frozen=True):
     """A human-readable explanation."""
 
 
+class RefusalCause(Wire, frozen=True):
+    """The parts of a :class:`Refusal`'s text that a diagnosis uses. Releases before 0.4.0 send only the text."""
+
+    detail: str = ""
+    """``unavailable``: why there was no instance. ``revoked``: the revocation."""
+    entry: tuple[str, ...] = ()
+    """``limited``: the kind and name of the entry that sets the limit."""
+
+
+NO_CAUSE = RefusalCause()
+
+
 class SeenRequest(Wire, frozen=True):
     """Requests of one method and path that reached the app."""
 
@@ -104,6 +116,8 @@ class CallerCounts(Wire, frozen=True, omit_defaults=True):
     """The most common cause among the failures at that time, such as a 500 from ``api-1``."""
     failure_reason: str = ""
     """The reason code for ``failed_by``. Sent only if the agent sets ``Watch.reason_codes``."""
+    refusal_cause: RefusalCause = NO_CAUSE
+    """Belongs to ``refused_by``. Sent only if the agent sets ``Watch.reason_codes``."""
 
 
 class EjectedInstance(Wire, frozen=True):

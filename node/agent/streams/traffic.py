@@ -88,6 +88,7 @@ class TrafficReports:
             configuration="" if not sidecar.applied else "present" if is_current else "old",
             left_out=sidecar.left_out[:LEFT_OUT_MAX],
             tested=sidecar.feed.tested(time.time())[:TROUBLE_MAX],
+            tested_by=next((one.name for one in reversed(sidecar.feed.tests) if one.words(time.time())), ""),
             copied=sidecar.copied,
             outside=sidecar.outside[:OUTSIDE_MAX],
         )

@@ -22,7 +22,7 @@ from node.http.respond import json_response
 from node.http.responses.mesh import InstanceProbe, Why
 from node.mesh.merge import time_text
 from node.mesh.older import older_sidecars
-from node.mesh.pairs import errors_per_s, failure_reason, refusals_per_s
+from node.mesh.pairs import errors_per_s, failure_reason, refusal_of, refusals_per_s
 from node.mesh.parties import Party, Reason, gateways_among, party_of, proxied_id
 from node.mesh.problems import RECENT_S
 from node.mesh.reports import TRY, TrialReply, TrialRequest
@@ -245,6 +245,8 @@ class _FactCollector:
             )
             for row in rows
         ]
+        if rows and revoked.reason(Identity(service=rows[0].service.service)):
+            parties = [msgspec.structs.replace(one, service_revoked=True) for one in parties]
         if not rows and not instance and await self._has_destination(service):
             parties = [Party(service, "", outside=True, external=True)]
         return parties, proxies, apps
@@ -394,5 +396,13 @@ def _recent_calls(pair: Mapping[str, Any]) -> RecentCalls:
     token = refusal["Text"] if of_token else ""
     past = not pair["CallsPerSecond"]
     return RecentCalls(
-        pair["Destination"], float(calls), float(errors), past, pair["FailedBy"], limited, token, failure_reason(pair)
+        pair["Destination"],
+        float(calls),
+        float(errors),
+        past,
+        pair["FailedBy"],
+        limited,
+        token,
+        failure_reason(pair),
+        refusal_of(pair)[1].entry,
     )

@@ -9,7 +9,7 @@ from node.mesh.problems import Problem
 from raftstate.chain.ingress_paths import IngressPath
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.sidecar import ProbeResult
-from raftstate.model.traffic import Refusal
+from raftstate.model.traffic import Refusal, RefusalCause
 
 
 class PairTraffic(TypedDict):
@@ -30,6 +30,7 @@ class PairTraffic(TypedDict):
     LastCall: str
     LastRefusal: str
     RefusedBy: Refusal
+    RefusalCause: RefusalCause
     Audited: int
     LastAudited: str
     AuditedBy: Refusal
@@ -72,6 +73,7 @@ class SidecarState(TypedDict):
     Intentions: str
     Configuration: str
     Tested: str
+    TestedBy: str
     Copied: list[MirrorCounts]
     Outside: list[OutsideState]
     LeftOut: list[LeftOut]

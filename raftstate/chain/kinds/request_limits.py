@@ -64,7 +64,7 @@ def limits_of(name: str, form: LimitsEntry) -> RequestLimits:
         for one in form.limits
         if one.requests_per_second > 0
     ]
-    return RequestLimits(f"request-limits {name!r}", tuple(limits), shared=True)
+    return RequestLimits(f"request-limits {name!r}", tuple(limits), shared=True, entry=("request-limits", name))
 
 
 REQUEST_LIMITS = Kind(

@@ -87,7 +87,7 @@ def tests_of(name: str, form: TestsEntry) -> RequestTests:
     except ValueError:
         until = 0.0  # validation rejects this on write
     mirrors = (Mirror(one.service, one.percent, one.http) for one in form.mirrors)
-    return RequestTests(f"request-tests {name!r}", until, tuple(faults), tuple(mirrors))
+    return RequestTests(f"request-tests {name!r}", until, tuple(faults), tuple(mirrors), name)
 
 
 def with_end(entry: dict[str, Any], now: float) -> dict[str, Any]:

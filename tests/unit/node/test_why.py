@@ -55,7 +55,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     ),
     (
         "revoked",
-        {"callers": (Party("web-1", "n1", revoked="service web is revoked"),)},
+        {"callers": (Party("web-1", "n1", revoked="service web is revoked", service_revoked=True),)},
         "identity of web-1 is revoked",
         "restore -service web",
     ),
@@ -101,7 +101,10 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         {
             "met": (
                 RecentCalls(
-                    "api", 50.0, limited="web makes too many requests to api: 5 a second, by request-limits 'api'."
+                    "api",
+                    50.0,
+                    limited="web makes too many requests to api: 5 a second, by request-limits 'api'.",
+                    limit_entry=("request-limits", "api"),
                 ),
             )
         },

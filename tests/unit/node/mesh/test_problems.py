@@ -94,6 +94,9 @@ def test_a_limit_that_refuses_requests_is_named_and_where_it_stands() -> None:
     (one,) = found([meshes.refused("web", "api", 5.0) | {"RefusedBy": why}])
     assert (one.cause, one.level, one.service, one.text) == ("limited", NOTED, "api", text[:-1])
     assert one.remedy == "if the limit is too low, raise it: lictor config read -kind request-limits -name api"
+    cause = {"Detail": "", "Entry": ["service-defaults", "it's, by me"]}
+    (one,) = found([meshes.refused("web", "api", 5.0) | {"RefusedBy": why, "RefusalCause": cause}])
+    assert "-kind service-defaults" in one.remedy
 
 
 def test_errors_of_its_own_are_not_blamed_on_a_trickle_of_refusals() -> None:
@@ -154,8 +157,9 @@ def test_a_revoked_identity_is_the_trouble_of_the_caller() -> None:
     (one,) = found([pair | {"RefusedBy": pair["RefusedBy"] | {"Text": text}} for pair in pairs])
     assert (one.service, one.level) == ("web", STOPPED)
     assert one.text.startswith("web cannot reach its upstreams: its identity is revoked: service web is revoked")
-    coded = {"Reason": "revoked", "IntentionID": "", "Text": "no instance: in other words: service web is revoked."}
-    assert found([pair | {"RefusedBy": coded} for pair in pairs]) == [one]
+    coded = {"Reason": "revoked", "IntentionID": "", "Text": "Other words."}
+    cause = {"Detail": "service web is revoked.", "Entry": []}
+    assert found([pair | {"RefusedBy": coded, "RefusalCause": cause} for pair in pairs]) == [one]
 
 
 def test_errors_are_over_when_calls_have_succeeded_for_a_while() -> None:
