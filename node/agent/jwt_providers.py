@@ -8,11 +8,10 @@ import msgspec
 
 from node.agent.key_sets import KeySet, KeySets
 from node.agent.views import HeldViews, View
-from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER, KeySource, ProviderEntry
+from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER, KeySource, ProviderEntry, token_locations
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import (
     CLOCK_SKEW_S,
-    DEFAULT_LOCATIONS,
     JwtForwarding,
     JwtRequirement,
     SidecarJwtProvider,
@@ -84,7 +83,7 @@ class JwtProviders:
             issuer=entry.issuer,
             audiences=entry.audiences,
             clock_skew_s=entry.clock_skew_seconds or CLOCK_SKEW_S,
-            locations=entry.locations or DEFAULT_LOCATIONS,
+            locations=token_locations(self._entries[name].row),
             forwarding=entry.forwarding or JwtForwarding(),
             cache_size=entry.cache_config.size if entry.cache_config is not None else 0,
             key_set=keys.text,

@@ -1,16 +1,13 @@
 """Makes Envoy remove claim headers that a caller is not trusted to send, as a Lictor sidecar does. Pure.
 
 This requires Lua: Envoy's header filters cannot both depend on the caller's identity and treat ``_`` as ``-``. The
-``jwt_authn`` filter removes its own providers' claim headers from every request. A gateway's claim headers are
-therefore saved before that filter and restored after it, unless it has set them from a JWT.
+``jwt_authn`` filter removes its own providers' payload headers from every request. A gateway's claim headers are
+therefore saved before that filter and restored after it, unless they are set from a JWT.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable
-
-from node.xds import types
+from node.xds import jwt_forwarding, lua, types
 from node.xds.snapshot import Snapshot
 from node.xds.types import Rule
 
@@ -37,6 +34,7 @@ function envoy_on_request(handle)
   for name, value in pairs(handle:streamInfo():dynamicMetadata():get("lictor.claims") or {}) do
     if headers:get(name) == nil then headers:add(name, value) end
   end
+  forward_tokens(handle, headers)
 end
 """
 
@@ -51,30 +49,18 @@ def protected(snapshot: Snapshot) -> set[str]:
     return verified_here(snapshot).union(snapshot.trust.claim_headers if snapshot.trust is not None else ())
 
 
+def edits_after_verification(snapshot: Snapshot) -> bool:
+    """Whether a filter has to follow ``jwt_authn``."""
+    return bool(verified_here(snapshot)) or any(map(jwt_forwarding.removed_cookies, snapshot.jwt_providers))
+
+
 def filters(snapshot: Snapshot) -> dict[str, Rule]:
     """Return the configurations of the filters that are needed, by name."""
     found: dict[str, Rule] = {}
     if names := protected(snapshot):
         gateways = snapshot.trust.gateways if snapshot.trust is not None else ()
-        allowed = [(one.name.lower(), _set(own)) for one in gateways if (own := names & set(one.claim_headers))]
-        found[types.REMOVE_CLAIMS] = _lua(_REMOVE % (_set(names), _table(allowed)))
-    if verified_here(snapshot):
-        found[types.RESTORE_CLAIMS] = _lua(_RESTORE)
+        allowed = [(one.name.lower(), lua.set_of(own)) for one in gateways if (own := names & set(one.claim_headers))]
+        found[types.REMOVE_CLAIMS] = lua.filter_config(_REMOVE % (lua.set_of(names), lua.table(allowed)))
+    if edits_after_verification(snapshot):
+        found[types.RESTORE_CLAIMS] = lua.filter_config(jwt_forwarding.code(snapshot.jwt_providers) + _RESTORE)
     return found
-
-
-def _lua(code: str) -> Rule:
-    return {"@type": types.LUA_TYPE, "default_source_code": {"inline_string": code}}
-
-
-def _set(names: Iterable[str]) -> str:
-    return _table((name, "true") for name in sorted(names))
-
-
-def _table(items: Iterable[tuple[str, str]]) -> str:
-    return "{" + ", ".join(f"[{_string(key)}] = {code}" for key, code in items) + "}"
-
-
-def _string(text: str) -> str:
-    escaped = re.sub(rb"[^a-z0-9._-]", lambda found: b"\\%03d" % found[0][0], text.encode())
-    return f'"{escaped.decode()}"'

@@ -56,20 +56,31 @@ def _provider(one: SidecarJwtProvider) -> Rule:
         "local_jwks": {"inline_string": _public(one.key_set)},
         "clock_skew_seconds": int(one.clock_skew_s),
         "jwt_cache_config": {"jwt_cache_size": one.cache_size or KEPT},
-        "from_headers": [{"name": header.name, "value_prefix": header.value_prefix} for header in headers],
+        "from_headers": [
+            {"name": header.name, "value_prefix": prefix}
+            for header in headers
+            for prefix in _spellings(header.value_prefix)
+        ],
         "from_params": [each.query_param.name for each in one.locations if each.query_param is not None],
         "from_cookies": [each.cookie.name for each in one.locations if each.cookie is not None],
         "forward": any(header.forward for header in headers),
-        "payload_in_metadata": _claims(one.name),
-        "header_in_metadata": _header(one.name),
+        "payload_in_metadata": claims_key(one.name),
+        "header_in_metadata": header_key(one.name),
         "failed_status_in_metadata": FAILURE[0],
         "forward_payload_header": one.forwarding.header_name,
         "pad_forward_payload_header": one.forwarding.pad_forward_payload_header,
-        "claim_to_headers": [
-            {"header_name": each.name, "claim_name": ".".join(each.path)} for each in one.forwarding.claim_headers
-        ],
     }
     return {name: value for name, value in made.items() if value}
+
+
+def _spellings(prefix: str) -> Iterable[str]:
+    """Return the usual spellings of a prefix. Schemes ignore case (RFC 9110, 11.1), but Envoy does not.
+
+    Envoy searches the whole value for each one, so a prefix that may occur inside a JWT gets no variants.
+    """
+    if re.fullmatch(r"[\w.-]*", prefix):
+        return (prefix,)
+    return dict.fromkeys((prefix, prefix.lower(), prefix.upper(), prefix.title()))
 
 
 def _public(key_set: str) -> str:
@@ -78,17 +89,19 @@ def _public(key_set: str) -> str:
     return json.dumps({"keys": [key for key in keys if key.get("kty") != "oct"] or [_UNUSABLE_KEY]})
 
 
-def _claims(provider: str) -> str:
+def claims_key(provider: str) -> str:
+    """Return the metadata key of the claims of a verified JWT."""
     return f"claims:{provider}"
 
 
-def _header(provider: str) -> str:
+def header_key(provider: str) -> str:
+    """Return the metadata key of the header of a verified JWT."""
     return f"header:{provider}"
 
 
 def has_token(required: JwtRequirement) -> Rule:
     """Return the permission for requests whose JWT meets the requirement."""
-    verified = [_is([_header(use.name), "alg"], PRESENT) for use in required.providers]
+    verified = [_is([header_key(use.name), "alg"], PRESENT) for use in required.providers]
     found = [all_of([one, *_as_claimed(use)]) for one, use in zip(verified, required.providers, strict=True)]
     if required.allow_missing:
         invalid = all_of([_is(FAILURE, PRESENT), negated(_is(FAILURE, MISSING))])
@@ -100,7 +113,7 @@ def _as_claimed(use: ProviderUse) -> Iterator[Rule]:
     for claim in use.verify_claims:
         values = _values(claim)
         in_list = [{"list_match": {"one_of": one}} for one in values]
-        yield _is([_claims(use.name), *claim.path], {"or_match": {"value_matchers": [*values, *in_list]}})
+        yield _is([claims_key(use.name), *claim.path], {"or_match": {"value_matchers": [*values, *in_list]}})
 
 
 def _values(claim: VerifyClaim) -> list[Rule]:
@@ -119,13 +132,18 @@ def _is(path: Sequence[str], value: Rule) -> Rule:
     return in_metadata(FILTER, path, value)
 
 
-def unauthorized_reply() -> Rule:
-    """Return the local reply mapper that turns a denial for an invalid JWT into a 401."""
+def unauthorized_replies() -> list[Rule]:
+    """Return the local reply mappers that turn a denial for a missing or invalid JWT into a 401 (RFC 6750, 3)."""
+    return [_unauthorized(MISSING, "Bearer"), _unauthorized(PRESENT, 'Bearer error="invalid_token"')]
+
+
+def _unauthorized(failure: Rule, challenge: str) -> Rule:
     reason = f"%DYNAMIC_METADATA({FILTER}:{':'.join(FAILURE)})%"
-    failed = {"matcher": metadata_matcher(FILTER, FAILURE, PRESENT), "match_if_key_not_found": False}
+    failed = {"matcher": metadata_matcher(FILTER, FAILURE, failure), "match_if_key_not_found": False}
     return {
         "filter": {"and_filter": {"filters": [DENIED, {"metadata_filter": failed}]}},
         "status_code": 401,
+        "headers_to_add": [{"header": {"key": "www-authenticate", "value": challenge}}],
         "body_format_override": {"json_format": {"error": f"this request needs a valid token: {reason}"}},
     }
 

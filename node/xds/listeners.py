@@ -340,7 +340,7 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
         "set_current_client_cert_details": {"uri": True},
         "local_reply_config": {
             "mappers": [
-                *([jwt.unauthorized_reply()] if snapshot.jwt_providers else []),
+                *(jwt.unauthorized_replies() if snapshot.jwt_providers else []),
                 {
                     "filter": types.DENIED,
                     "body_format_override": {
@@ -364,7 +364,7 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
     filters = [_discovered(_of(_http_rbac(access), service), types.HTTP_RBAC_TYPE), OWN_CONNECTION]
     if rbac.matched_headers(snapshot):
         filters.insert(0, _discovered(types.JOINED_HEADERS, types.JOINED_HEADERS_TYPE))
-    if claim_headers.verified_here(snapshot):
+    if claim_headers.edits_after_verification(snapshot):
         filters.insert(0, _discovered(types.RESTORE_CLAIMS, types.LUA_TYPE))
     if snapshot.jwt_providers:
         filters.insert(0, _discovered(types.TOKENS, types.TOKENS_TYPE))

@@ -27,6 +27,12 @@ def _text(value: Any) -> str:
     return value if isinstance(value, str) else msgspec.json.encode(value).decode()
 
 
+def normalized_audience(audience: str) -> str:
+    """Return an audience as Envoy compares it: without a leading ``http://`` or ``https://`` and a trailing slash."""
+    scheme = "http://" if audience.startswith("http://") else "https://"
+    return audience.removeprefix(scheme).removesuffix("/")
+
+
 def as_header(value: Any) -> bytes:
     """Format a claim as a header value; empty if it is missing or not valid in a header."""
     if value is None:

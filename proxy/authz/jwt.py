@@ -11,7 +11,7 @@ import datetime
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from proxy.authz.claims import as_header, claim_at, unmet
+from proxy.authz.claims import as_header, claim_at, normalized_audience, unmet
 from proxy.authz.jwks import BadKeySet, BadSignature, SigningKey, claims_of, read_key_set, verified_claims
 from proxy.authz.jwt_locations import HeadEdit, TokenLocation
 from proxy.authz.request import Request
@@ -75,6 +75,7 @@ class _Provider:
         self.given = given
         self.locations = [TokenLocation(location) for location in given.locations]
         self.claim_headers = HeaderNames(self.made())
+        self._audiences = {normalized_audience(one) for one in given.audiences}
         self._clock = clock
         self._kept: dict[bytes, _Verified] = {}
         self._kept_bytes = 0
@@ -145,7 +146,7 @@ class _Provider:
         if given.audiences:
             aud: Any = claims.get("aud")
             audiences: list[Any] = aud if isinstance(aud, list) else [aud]
-            if not any(one in given.audiences for one in audiences):
+            if not any(isinstance(one, str) and normalized_audience(one) in self._audiences for one in audiences):
                 meant = ", ".join(repr(str(one)[:200]) for one in audiences[:5] if one) or "nobody"
                 asked = " or ".join(map(repr, given.audiences))
                 raise JwtRejected(f"the token is for {meant} (aud), and must be for {asked}", _INVALID)

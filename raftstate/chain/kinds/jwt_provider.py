@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import binascii
 import json
+from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -16,7 +17,7 @@ import msgspec
 from raftstate.chain.form import Duration, Entry, Part, Problems, count
 from raftstate.chain.http_parts import TOKEN
 from raftstate.chain.kinds.record import Kind, Page
-from raftstate.model.jwt import JwtForwarding, JwtLocation
+from raftstate.model.jwt import DEFAULT_LOCATIONS, JwtForwarding, JwtLocation
 from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS
 from raftstate.model.wire import Wire
 
@@ -181,6 +182,18 @@ class ProviderEntry(Entry, frozen=True):
                 yield from _header_name(location.header.name, f"Locations[{number}].Header.Name")
         if self.forwarding is not None:
             yield from _forwarding(self.forwarding)
+
+
+def token_locations(entry: Mapping[str, Any]) -> tuple[JwtLocation, ...]:
+    """Return where a stored provider's JWTs are found.
+
+    As in Consul, a cookie is forwarded, because it is usually the app's session. ``Forward = false`` removes it.
+    """
+    locations = [
+        {**one, "Cookie": {"Forward": True, **one["Cookie"]}} if one.get("Cookie") else one
+        for one in entry.get("Locations") or ()
+    ]
+    return msgspec.convert(locations, tuple[JwtLocation, ...]) or DEFAULT_LOCATIONS
 
 
 def key_set_text(jwks: str) -> str:

@@ -1,0 +1,98 @@
+"""Lua code that makes Envoy forward a verified JWT as a Lictor sidecar does. Pure.
+
+Envoy's own ``claim_to_headers`` reads every dot in a claim's name as a path separator and encodes lists in base64.
+Its ``jwt_authn`` filter also cannot remove a cookie.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from node.xds import jwt, lua
+from raftstate.model.jwt import SidecarJwtProvider
+
+_FUNCTIONS = r"""
+local escapes = {['"'] = '\\"', ["\\"] = "\\\\", ["\n"] = "\\n", ["\r"] = "\\r", ["\t"] = "\\t"}
+local function json(value)
+  if type(value) == "string" then
+    return '"' .. value:gsub('[%c"\\]', function(c) return escapes[c] or ("\\u%04x"):format(c:byte()) end) .. '"'
+  elseif type(value) == "number" then
+    if value % 1 == 0 then return ("%.0f"):format(value) end
+    local short = ("%.15g"):format(value)
+    return tonumber(short) == value and short or ("%.17g"):format(value)
+  elseif type(value) ~= "table" then
+    return tostring(value)
+  end
+  local items = {}
+  if value[1] ~= nil or next(value) == nil then
+    for at, item in ipairs(value) do items[at] = json(item) end
+    return "[" .. table.concat(items, ",") .. "]"
+  end
+  for name, item in pairs(value) do items[#items + 1] = json(tostring(name)) .. ":" .. json(item) end
+  table.sort(items)
+  return "{" .. table.concat(items, ",") .. "}"
+end
+
+local function as_text(value)
+  if type(value) ~= "table" then return type(value) == "string" and value or json(value) end
+  local items = {}
+  for at, item in pairs(value) do
+    if type(at) ~= "number" or type(item) == "table" then return json(value) end
+    items[#items + 1] = as_text(item)
+  end
+  return table.concat(items, ",")
+end
+
+local function set_claim(headers, name, value, path)
+  headers:remove(name)
+  for _, step in ipairs(path) do
+    if type(value) ~= "table" or value[step] == nil then return end
+    value = value[step]
+  end
+  local text = as_text(value)
+  if not text:find("%c") and text:find("%S") then headers:add(name, text:match("%S.*"):match(".*%S")) end
+end
+
+local function remove_cookie(headers, name)
+  local kept = {}
+  for at = 0, headers:getNumValues("cookie") - 1 do
+    for part in headers:getAtIndex("cookie", at):gmatch("[^;%s][^;]*") do
+      if part:match("^[^=%s]*") ~= name then kept[#kept + 1] = part end
+    end
+  end
+  headers:remove("cookie")
+  if #kept > 0 then headers:add("cookie", table.concat(kept, "; ")) end
+end
+
+local function forward_tokens(handle, headers)
+  local metadata = handle:streamInfo():dynamicMetadata():get(jwt_filter) or {}
+  for _, provider in ipairs(providers) do
+    if metadata[provider.header] ~= nil then
+      for name, path in pairs(provider.claim_headers) do set_claim(headers, name, metadata[provider.claims], path) end
+      for _, name in ipairs(provider.cookies) do remove_cookie(headers, name) end
+    end
+  end
+end
+"""
+
+
+def removed_cookies(provider: SidecarJwtProvider) -> list[str]:
+    """Return the names of the cookies that are removed once the provider has verified a JWT."""
+    return [one.cookie.name for one in provider.locations if one.cookie is not None and not one.cookie.forward]
+
+
+def code(providers: Iterable[SidecarJwtProvider]) -> str:
+    """Return the definition of ``forward_tokens(handle, headers)``, which must run after ``jwt_authn``."""
+    described = lua.array(map(_provider, providers))
+    return f"local jwt_filter, providers = {lua.string(jwt.FILTER)}, {described}{_FUNCTIONS}"
+
+
+def _provider(one: SidecarJwtProvider) -> str:
+    paths = [(each.name.lower(), lua.array(map(lua.string, each.path))) for each in one.forwarding.claim_headers]
+    fields = {
+        "header": lua.string(jwt.header_key(one.name)),
+        "claims": lua.string(jwt.claims_key(one.name)),
+        "claim_headers": lua.table(paths),
+        "cookies": lua.array(map(lua.string, removed_cookies(one))),
+    }
+    return lua.table(fields.items())

@@ -1,0 +1,132 @@
+"""A JWT provider means the same behind Envoy as behind a Lictor sidecar."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import http.client
+import json
+import ssl
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+from cli.client import Api
+from cli.demo.stage import wait_until
+from tests.e2e.support_dev import LICTOR, dev_agent, running
+from tests.e2e.support_envoy import need_envoy
+from tests.support.apps import serving_http
+from tests.support.gateways import Mirror
+from tests.support.ports import free_ports
+from tests.support.promises import PATIENCE_S
+from tests.support.provider import Signer
+
+SIGNER = Signer()
+CLAIMS: dict[str, tuple[Any, str | None]] = {
+    "https://example.com/role": ("admin", "admin"),
+    "groups": (["a", "b c", 3], "a,b c,3"),
+    "number": (1234567890123, "1234567890123"),
+    "fraction": (0.1, "0.1"),
+    "verified": (False, "false"),
+    "object": ({"a": ['x"', {"b": 1}], "c": True}, '{"a":["x\\"",{"b":1}],"c":true}'),
+    "name": (" Zoë ", "Zoë".encode().decode("latin-1")),
+    "lines": ("a\r\nb", None),
+    "empty": ([], None),
+    "absent": (None, None),
+}
+"""By claim: its value, and the header that the app receives."""
+PROVIDER = {
+    "Kind": "jwt-provider",
+    "Name": "login",
+    "Audiences": ["https://site.example"],
+    "JSONWebKeySet": {"Local": {"JWKS": base64.b64encode(json.dumps({"keys": [SIGNER.jwk()]}).encode()).decode()}},
+    "Locations": [
+        {"Header": {"Name": "Authorization", "ValuePrefix": "Bearer "}},
+        {"Cookie": {"Name": "session"}},
+        {"Cookie": {"Name": "private", "Forward": False}},
+    ],
+    "Forwarding": {
+        "ClaimHeaders": [
+            *({"Name": f"X-Claim-{number}", "Path": [name]} for number, name in enumerate(CLAIMS)),
+            {"Name": "X-Nested", "Path": ["object", "c"]},
+        ]
+    },
+}
+Get = Callable[..., tuple[int, dict[str, str]]]
+
+
+def token(**claims: Any) -> str:
+    return SIGNER.token(**{"aud": "https://site.example", **claims})
+
+
+@pytest.fixture(scope="module", params=["proxy", "envoy"])
+def get(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Get]:
+    """Sends headers through a sidecar. Returns the status, and the headers that the app or else the client got."""
+    need_envoy()
+    home, (port,) = tmp_path_factory.mktemp("jwt"), free_ports(1)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+
+    def send(**headers: str) -> tuple[int, dict[str, str]]:
+        with contextlib.closing(http.client.HTTPSConnection("127.0.0.1", port, context=tls)) as connection:
+            try:
+                connection.request("GET", "/", headers=headers)
+                response = connection.getresponse()
+            except OSError:
+                return 0, {}
+            if response.status == 200:
+                return 200, json.load(response)["headers"]
+            return response.status, {name.lower(): value for name, value in response.getheaders()}
+
+    with serving_http(Mirror) as app, dev_agent(home) as agent:
+        api = Api(agent)
+        api.put("/v1/config", {"Kind": "service-defaults", "Name": "site", "Protocol": "http"})
+        api.put("/v1/config", PROVIDER)
+        sources = [{"Name": "web", "Action": "allow", "JWT": {"Providers": [{"Name": "login"}]}}]
+        api.put("/v1/config", {"Kind": "service-intentions", "Name": "site", "Sources": sources})
+        service = {"Name": "site", "Port": app, "Connect": {"SidecarService": {"Port": port}}}
+        api.put("/v1/agent/service/register", service)
+        leaf = api.get("/v1/agent/connect/ca/leaf/web").json()
+        (home / "web.pem").write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+        tls.load_cert_chain(home / "web.pem")
+        command = (*LICTOR, "connect", request.param, "-http-addr", agent, "-sidecar-for", "site")
+        with running(*command, log=home / "sidecar.out"):
+            assert wait_until(lambda: send(authorization=f"Bearer {token()}")[0] == 200, PATIENCE_S)
+            yield send
+
+
+def test_claims_become_the_same_headers(get: Get) -> None:
+    signed = token(**{name: value for name, (value, _) in CLAIMS.items()})
+    _, headers = get(authorization=f"Bearer {signed}", **{f"x-claim-{len(CLAIMS) - 1}": "forged"})
+    found = {name: headers.get(f"x-claim-{number}") for number, name in enumerate(CLAIMS)}
+    assert found == {name: header for name, (_, header) in CLAIMS.items()}
+    assert headers["x-nested"] == "true"
+
+
+def test_audiences_ignore_the_scheme_and_a_trailing_slash(get: Get) -> None:
+    accepted = ("site.example", "https://site.example/", "http://site.example", ["other", "site.example/"])
+    for audience in (*accepted, "https://site.example//", "ftp://site.example", "https://site.example/a"):
+        status, _ = get(authorization=f"Bearer {token(aud=audience)}")
+        assert status == (200 if audience in accepted else 401), audience
+
+
+def test_the_scheme_ignores_case(get: Get) -> None:
+    for scheme in ("bearer", "BEARER"):
+        status, headers = get(authorization=f"{scheme} {token()}")
+        assert (status, headers.get("authorization")) == (200, None)
+
+
+def test_a_cookie_is_forwarded_unless_that_is_turned_off(get: Get) -> None:
+    signed = token()
+    assert get(cookie=f"a=b; session={signed}")[1]["cookie"] == f"a=b; session={signed}"
+    assert get(cookie=f"a=b; private={signed}; c=d")[1]["cookie"] == "a=b; c=d"
+    status, headers = get(cookie=f"private={signed}")
+    assert (status, headers.get("cookie")) == (200, None)
+
+
+def test_a_rejection_has_a_challenge(get: Get) -> None:
+    assert get()[1]["www-authenticate"] == "Bearer"
+    status, headers = get(authorization=f"Bearer {token(exp=1)}")
+    assert status == 401
+    assert headers["www-authenticate"].startswith('Bearer error="invalid_token"')
