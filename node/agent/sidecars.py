@@ -28,6 +28,7 @@ from node.agent.traffic import default_protocol, exposed_paths, mode_of, own_con
 from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
 from node.agent.views import HeldViews, View
 from node.tasks import set_in_time
+from raftstate.chain.kinds.mesh import normalization_of
 from raftstate.model.address import listen_address
 from raftstate.model.catalog import KIND_TERMINATING_GATEWAY, ServiceInstance, Upstream
 from raftstate.model.certificates import CARoots, Revocation
@@ -140,6 +141,7 @@ class SidecarFeed:
         self._roots: View
         self._defaults: View
         self._everyone: View
+        self._mesh: View
         self._rules: RequestRules
         self._intentions: View
         self._revocations: View
@@ -264,6 +266,7 @@ class SidecarFeed:
             self._roots = self._held.hold("connect.roots")
             self._defaults = self._held.hold("config.get", {"kind": "service-defaults", "name": service})
             self._everyone = self._held.hold("config.get", {"kind": "proxy-defaults", "name": "global"})
+            self._mesh = self._held.hold("config.get", {"kind": "mesh", "name": "mesh"})
             self._rules = RequestRules(self._held)
             self._intentions = self._held.hold("intentions.match", self._match("destination"))
             self._revocations = self._held.hold("connect.revocations")
@@ -412,7 +415,7 @@ class SidecarFeed:
 
     @property
     def _entries_known(self) -> bool:
-        return self._defaults.known and self._everyone.known
+        return self._defaults.known and self._everyone.known and self._mesh.known
 
     def _self(self, bundle: CARoots) -> SidecarSelf:
         row, proxy = self._row, self._proxy
@@ -436,6 +439,7 @@ class SidecarFeed:
             config=config,
             listen_address=listen_address(config, row.address, self._options.address),
             exposed=exposed_paths(self._exposed, defaults, everyone),
+            normalization=normalization_of(self._mesh.row),
         )
 
     def _upstream(self, upstream: UpstreamFeed) -> SidecarUpstream | None:

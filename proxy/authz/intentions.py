@@ -14,6 +14,7 @@ from proxy.authz.jwt import JwtRejected, JwtVerifier
 from proxy.authz.jwt_locations import HeadEdit
 from proxy.authz.permission import CompiledPermission, compile_permission
 from proxy.authz.request import Request
+from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
 from proxy.message.local_reply import LocalReply
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, Permission, precedence
@@ -39,6 +40,10 @@ class Decision:
     """The reply to send if the JWT was rejected."""
     edit: HeadEdit | None = None
     """The edits to apply to an allowed request, if any."""
+    by_path: bool = False
+    """Whether a permission matches on paths, so that the request must be forwarded with its path normalized."""
+    ambiguous: bool = False
+    """Whether the request is denied because apps differ in how they read its path."""
 
     @property
     def jwt_error(self) -> str:
@@ -62,10 +67,21 @@ class _Rule:
     invalid: Decision
     asks: tuple[JwtRequirement, ...] = ()
     """The JWT requirements for all requests, if the intention has no permissions."""
+    by_path: bool = False
+    by_method: bool = False
 
     @property
     def strictness(self) -> int:
         return 0 if not self.connection.allowed else 1 if self.connection.permissions else 2
+
+    def first_covering(self, request: Request) -> CompiledPermission | None:
+        for permission in self.permissions:
+            if permission.covers(request):
+                return permission
+        return None
+
+    def denial_by(self, permission: CompiledPermission | None) -> Decision:
+        return self.unmatched if permission is None else self.invalid if permission.problem else self.denied
 
 
 class Policy:
@@ -98,24 +114,45 @@ class Policy:
     def decide_request(self, source: Identity, service: str, instance: str, request: Request) -> Decision:
         """Authorize an HTTP request by the first matching permission; deny it if none matches.
 
-        If the intention has permissions, the decision carries them. The path was then normalized as described in
-        :mod:`proxy.authz.request`, and must be forwarded in that form.
+        If the intention has permissions, the decision carries them. If one matches on paths, the path was normalized
+        as described in :mod:`proxy.authz.request`, and must be forwarded in that form. If one matches on methods, the
+        methods in method-override headers must be allowed too.
         """
         rule = self._find(source, service, instance)
         if rule is None:
             return self._default
         if not rule.permissions:
             return self._with_token(rule.allowed, rule.asks, request) if rule.asks else rule.connection
-        if request.ambiguity:
+        if rule.by_path and request.ambiguity:
             return rule.ambiguous
-        for permission in rule.permissions:
-            if permission.covers(request):
-                if permission.allow:
-                    if permission.asks:
-                        return self._with_token(rule.allowed, permission.asks, request)
-                    return rule.allowed
-                return rule.invalid if permission.problem else rule.denied
-        return rule.unmatched
+        permission = rule.first_covering(request)
+        if permission is None or not permission.allow:
+            return rule.denial_by(permission)
+        overrides = overriding_methods(request.method, request.headers) if rule.by_method else []
+        paths = request.other_paths if rule.by_path else ()
+        if overrides or paths:
+            return self._decide_readings(rule, permission.asks, request, overrides, paths)
+        return self._with_token(rule.allowed, permission.asks, request) if permission.asks else rule.allowed
+
+    def _decide_readings(
+        self,
+        rule: _Rule,
+        asks: tuple[JwtRequirement, ...],
+        request: Request,
+        overrides: list[str],
+        paths: tuple[str, ...],
+    ) -> Decision:
+        """Decide on a request that is allowed as it was sent, but that an app may execute as another."""
+        if len(overrides) > OVERRIDES_MAX:
+            return rule.denied
+        readings = [request.read_as(method) for method in overrides]
+        readings += [request.read_as(method, path) for method in [request.method, *overrides] for path in paths]
+        for position, reading in enumerate(readings):
+            permission = rule.first_covering(reading)
+            if permission is None or not permission.allow:
+                return rule.denial_by(permission) if position < len(overrides) else rule.ambiguous
+            asks += tuple([one for one in permission.asks if one not in asks])
+        return self._with_token(rule.allowed, asks, request) if asks else rule.allowed
 
     def _with_token(self, allowed: Decision, asks: tuple[JwtRequirement, ...], request: Request) -> Decision:
         """Return the decision for a request that is allowed if its JWT meets the requirements."""
@@ -124,7 +161,7 @@ class Policy:
         except JwtRejected as error:
             reason = f"{allowed.reason}, but {error}"
             return Decision(False, allowed.intention, reason, allowed.permissions, error.reply())
-        return Decision(True, allowed.intention, allowed.reason, allowed.permissions, edit=edit)
+        return Decision(True, allowed.intention, allowed.reason, allowed.permissions, None, edit, allowed.by_path)
 
     def _find(self, source: Identity, service: str, instance: str) -> _Rule | None:
         asked = self._asked
@@ -202,8 +239,12 @@ def _compile(intention: Intention) -> _Rule:
         return _Rule(connection, connection, (), connection, connection, connection, connection, connection)
     problems = "; ".join(permission.problem for permission in permissions if permission.problem)
 
-    def request(allowed: bool, what: str) -> Decision:
-        return Decision(allowed, intention, f"matched L7 intention: {named}: {what}", intention.permissions)
+    matches = [permission.http for permission in intention.permissions]
+    by_path = any(one.path_exact or one.path_prefix or one.path_regex for one in matches)
+
+    def request(allowed: bool, what: str, ambiguous: bool = False) -> Decision:
+        reason = f"matched L7 intention: {named}: {what}"
+        return Decision(allowed, intention, reason, intention.permissions, by_path=by_path, ambiguous=ambiguous)
 
     return _Rule(
         connection=connection,
@@ -212,8 +253,10 @@ def _compile(intention: Intention) -> _Rule:
         allowed=request(True, "a permission allows the request"),
         denied=request(False, "a permission denies the request"),
         unmatched=request(False, "no permission covers the request"),
-        ambiguous=request(False, "denied: the request's path is ambiguous"),
+        ambiguous=request(False, "denied: the request's path is ambiguous", True),
         invalid=request(False, f"denied: the permission is invalid: {problems}"),
+        by_path=by_path,
+        by_method=any(one.methods for one in matches),
     )
 
 

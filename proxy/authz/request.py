@@ -14,7 +14,9 @@ A permission can be enforced only if the sidecar and the app agree on what a pat
    there are any, an ``allow`` must cover both forms, and a ``deny`` covers either; a rule that contains a ``;``
    matches the path literally.
 
-These rules apply only where permissions do. Otherwise a path is forwarded unchanged.
+These rules apply only where a permission matches on paths. Otherwise a path is forwarded unchanged. The mesh entry
+relaxes them: ``KEEP_UNCHANGED`` forwards a path with escaped slashes if all of its readings are allowed, and
+``InsecureDisablePathNormalization`` matches and forwards every path as it was sent.
 """
 
 from __future__ import annotations
@@ -26,13 +28,25 @@ from urllib.parse import unquote_to_bytes
 
 from mypy_extensions import i64
 
+from proxy.matching.path_readings import TooManyReadings, decoded_readings_of, leaves_prefix
 from proxy.message.headers import NO_HEADERS, Headers, headers_of
 from proxy.message.octets import ALPHANUMERIC, octet_set
+from raftstate.model.normalization import KEEP_UNCHANGED, RequestNormalization, setting
+
+AMBIGUITY_ADVICE: Final = (
+    "and rules may treat its readings differently: to match and forward it as it is, set "
+    + setting("InsecureDisablePathNormalization")
+)
+_SLASH_ADVICE: Final = "which permissions on paths reject: to allow it, set KEEP_UNCHANGED as " + setting(
+    "PathWithEscapedSlashesAction"
+)
+_HAS_ESCAPED_SLASH: Final = "path has an escaped slash or backslash"
 
 _PLAIN: Final = octet_set(ALPHANUMERIC + b"/._~!$&'()*+,=:@-")
 _LEGAL = re.compile(r"[A-Za-z0-9._~!$&'()*+,;=:@/%\"<>\[\]^`{|}\-]*")
 _BROKEN_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _ESCAPE = re.compile(r"%([0-9A-Fa-f]{2})")
+_ESCAPED_SLASH = re.compile(r"%(?:2[fF]|5[cC])")
 _TWICE = re.compile(r"%(?:2[eEfF]|5[cC])")
 _PARAMETERS = re.compile(r";[^/]*")
 _SLASHES = re.compile(r"/{2,}")
@@ -80,7 +94,7 @@ def normal_path(path: str) -> tuple[str, str]:
         raise AmbiguousPath("path has a broken percent-escape")
     encoded = _ESCAPE.sub(_reduce_escape, path)
     if "%2F" in encoded or "%5C" in encoded:
-        raise AmbiguousPath("path has an escaped slash or backslash")
+        raise AmbiguousPath(_HAS_ESCAPED_SLASH)
     segments: list[str] = []
     pieces = [piece for piece in encoded.split("/") if piece]
     directory = not pieces or encoded.endswith("/") or pieces[-1] in (".", "..")
@@ -105,6 +119,16 @@ def normal_path(path: str) -> tuple[str, str]:
     return decoded, encoded
 
 
+def _literal(path: str) -> str:
+    """Return a path decoded as rules are, with its structure as it was sent."""
+    kept = _ESCAPED_SLASH.sub(_escape_again, path)
+    return unquote_to_bytes(kept.encode("latin-1", "replace")).decode(errors="replace")
+
+
+def _escape_again(match: re.Match[str]) -> str:
+    return "%25" + str(match[0])[1:].upper()
+
+
 def _reduce_escape(match: re.Match[str]) -> str:
     character = chr(int(match[1], 16))
     return character if character in _UNRESERVED else match[0].upper()
@@ -122,6 +146,9 @@ class Request:
         """The claims of the verified JWT; empty if none was required or sent."""
         self.in_flight = False
         """Whether the request is being authorized again while in flight. Its token may have expired meanwhile."""
+        self.normalization: RequestNormalization | None = None
+        """The mesh's settings. Set it before the path is first read."""
+        self._other_paths: tuple[str, ...] = ()
         self._matched: str | None = None
         self._bare = ""
         self._normalized = target
@@ -148,6 +175,13 @@ class Request:
         if self.method == "CONNECT" and path[:1] != "/":
             self._matched = ""  # a host and its port
             return
+        settings = self.normalization
+        if settings is not None and settings.disabled:
+            self._matched = _literal(path)
+            return
+        if settings is not None and settings.escaped_slashes == KEEP_UNCHANGED and _ESCAPED_SLASH.search(path):
+            self._read_every_way(path)
+            return
         try:
             self._matched, encoded = normal_path(path)
         except AmbiguousPath as error:
@@ -156,6 +190,37 @@ class Request:
             self._normalized = encoded + mark + query
             if ";" in self._matched:
                 self._bare = _SLASHES.sub("/", _PARAMETERS.sub("", self._matched))
+
+    def _read_every_way(self, path: str) -> None:
+        self._matched = ""
+        if leaves_prefix("/", path[1:]):
+            self._problem = "path climbs above the root"
+            return
+        try:
+            self._other_paths = tuple(sorted(decoded_readings_of(path)))
+        except TooManyReadings as error:
+            self._problem = str(error)
+        else:
+            self._matched = _literal(path)
+
+    def read_as(self, method: str, path: str | None = None) -> Request:
+        """Return the request with another method and, unless None, exactly this decoded path."""
+        other = Request(method, self.target, self.headers)
+        other.normalization, other._matched = self.normalization, path
+        return other
+
+    @property
+    def other_paths(self) -> tuple[str, ...]:
+        """The readings that must be allowed besides :attr:`path`, for escaped slashes that are kept."""
+        if self._matched is None:
+            self._read()
+        return self._other_paths
+
+    @property
+    def rejection(self) -> str:
+        """The message for a request whose path is ambiguous. It names the setting that lets the path through."""
+        problem = self.ambiguity or _HAS_ESCAPED_SLASH
+        return f"{problem}, {_SLASH_ADVICE if self.ambiguity == _HAS_ESCAPED_SLASH else AMBIGUITY_ADVICE}"
 
     @property
     def path(self) -> str:

@@ -20,6 +20,7 @@ from proxy.filters import (
     path_rewrite,
     rate_limit,
     redirect,
+    request_normalization,
     route,
     session_affinity,
     tracing,
@@ -34,6 +35,7 @@ FILTERS: list[FilterFactory] = [
     conceal_errors.build,
     forwarded_headers.build,
     claim_headers.build,
+    request_normalization.build,
     # Decide.
     acme_challenge.build,
     client_concurrency.build,

@@ -17,6 +17,7 @@ from proxy.router.router import Router
 from proxy.telemetry.access_log import Observer
 from proxy.telemetry.tracing import Tracer
 from raftstate.model.identity import Identity
+from raftstate.model.normalization import RequestNormalization
 from raftstate.model.request_tests import RequestTests
 from raftstate.model.sidecar import CallerTrust, SidecarSelf
 
@@ -70,6 +71,11 @@ class FilterContext:
     observer: Observer | None = None
     on_rejected: Callable[[Exchange, LocalReply], None] | None = None
     """Called when a rate limit or a route's JWT requirement rejects a request."""
+
+    @property
+    def normalization(self) -> RequestNormalization:
+        """The mesh entry's settings for incoming requests."""
+        return (self.me.normalization if self.me is not None else None) or RequestNormalization()
 
 
 FilterFactory = Callable[[FilterContext], Filter | None]

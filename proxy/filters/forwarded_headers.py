@@ -1,7 +1,7 @@
 """Sanitizes requests from outside the mesh, and tells the app who the client is.
 
-Apps may trust what a gateway says about a client, so such headers are removed from what the client sent. Host and
-path are normalized before anything is matched, so that route, intention and app all read the same request.
+Apps may trust what a gateway says about a client, so such headers are removed from what the client sent. A trusted
+proxy's statements are kept. The host is normalized before anything is matched, so that route and app read the same.
 
 Sources: RFC 9110 (7.2 Host, 7.4 and 15.5.20 misdirected requests), RFC 9113 (9.1.2).
 """
@@ -11,13 +11,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from proxy.authz.request import AmbiguousPath, normal_path, plain_path_length
 from proxy.filters.context import FilterContext
 from proxy.http.errors import BadRequest
 from proxy.http.exchange import Exchange
-from proxy.http.h1.head import protocols
 from proxy.http.pipeline import Filter
-from proxy.message.headers import HeaderNames, headers_of
+from proxy.message.headers import HeaderNames, Headers, headers_of
 from proxy.message.local_reply import LocalReply
 from proxy.router.ingress_client import IngressClient
 
@@ -26,7 +24,7 @@ FORWARDING_HEADERS: Final = HeaderNames(
     (
         b"forwarded", b"x-real-ip", b"x-client-ip", b"x-cluster-client-ip", b"true-client-ip", b"cf-connecting-ip",
         b"fastly-client-ip", b"x-original-url", b"x-original-uri", b"x-original-host", b"x-original-method",
-        b"x-rewrite-url", b"x-http-method-override", b"remote-user", b"client-cert", b"client-cert-chain", b"proxy",
+        b"x-rewrite-url", b"remote-user", b"client-cert", b"client-cert-chain", b"proxy",
     ),
     prefixes=(
         b"x-forwarded-", b"x-envoy-", b"x-lictor-", b"x-remote-", b"x-auth-request-", b"x-webauth-",
@@ -34,18 +32,11 @@ FORWARDING_HEADERS: Final = HeaderNames(
     ),
 )  # fmt: skip
 """Headers that apps may take for a proxy's statement about the client or the request."""
-
-
-def normalized_target(target: bytes) -> bytes:
-    """Return a request target with its path normalized. Raises :class:`BadRequest`."""
-    if target == b"*" or plain_path_length(target.decode("latin-1")):
-        return target
-    path, mark, query = target.partition(b"?")
-    try:
-        normal = normal_path(path.decode("latin-1"))[1].encode("latin-1")
-    except AmbiguousPath as error:
-        raise BadRequest(400, str(error)) from None
-    return normal + mark + query
+_FROM_PROXY: Final = HeaderNames((b"forwarded", b"x-real-ip"), prefixes=(b"x-forwarded-", b"x-auth-request-"))
+_NEVER_FROM_PROXY: Final = HeaderNames(
+    (b"x-forwarded-for", b"x-forwarded-proto"), prefixes=(b"x-forwarded-client-cert", b"x-forwarded-tls-client-cert")
+)
+"""The gateway itself reports the client's address, scheme and certificate."""
 
 
 def normalized_host(host: bytes) -> bytes:
@@ -71,16 +62,30 @@ class ForwardedHeadersFilter(Filter):
                 _describe(client, received.authority, address, scheme)
             if exchange.method == b"CONNECT":
                 raise BadRequest(405, "CONNECT is not supported here")
-            exchange.target = normalized_target(exchange.target)
         except BadRequest as error:
             return error.reply()
         headers = exchange.headers.without(FORWARDING_HEADERS)
+        added = _with_statements(client, exchange.headers) if client.is_trusted_proxy else client.forwarding_headers
         if client.host != received.authority:
             headers = headers.with_host(client.host)
-        exchange.headers = headers.plus(client.forwarding_headers)
-        if exchange.upgrade and protocols(exchange.upgrade) != [b"websocket"]:
-            exchange.upgrade = b""
+        exchange.headers = headers.plus(added)
         return None
+
+
+def _with_statements(client: IngressClient, received: Headers) -> Headers:
+    """Return the gateway's forwarding headers, followed by those that it accepts from a trusted proxy.
+
+    Names with underscores are left out: a proxy that overwrites a header passes on its client's other spelling.
+    """
+    stated = [
+        (name, value)
+        for name, value in received.fields()
+        if _FROM_PROXY.includes(name) and not _NEVER_FROM_PROXY.includes(name) and b"_" not in name
+    ]
+    if not stated:
+        return client.forwarding_headers
+    own = client.forwarding_headers.without(HeaderNames([name for name, _ in stated]))
+    return own.plus(headers_of(stated))
 
 
 def _describe(client: IngressClient, authority: bytes, address: str, scheme: bytes) -> None:

@@ -1,6 +1,6 @@
 """Enforces intentions on each request from the mesh, including the JWTs that they require.
 
-Where permissions apply, the path is forwarded in the normalized form that they matched, and trailers are dropped.
+Where permissions apply, trailers are dropped. If they match on paths, the path is forwarded in the form they saw.
 """
 
 from __future__ import annotations
@@ -10,23 +10,28 @@ from proxy.filters.context import FilterContext, RequestAuthorizer
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
 from proxy.message.local_reply import BAD_REQUEST, INTENTION_DENIED, LocalReply
+from raftstate.model.normalization import RequestNormalization
 
 
 class IntentionsFilter(Filter):
     """Authorizes a request before any byte of it is forwarded, and again when the intentions change."""
 
-    def __init__(self, service: str, authorizer: RequestAuthorizer) -> None:
+    def __init__(
+        self, service: str, authorizer: RequestAuthorizer, normalization: RequestNormalization | None
+    ) -> None:
+        self._normalization = normalization
         self._service = service
         self._authorizer = authorizer
 
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         request = exchange.request()
+        request.normalization = self._normalization
         decision = self._authorizer.authorize_request(exchange.client.identity, request)
         if not decision.allowed:
             if decision.jwt_reply is not None:
                 return decision.jwt_reply
-            if decision.permissions and request.ambiguity:
-                return LocalReply(400, BAD_REQUEST, request.ambiguity)
+            if decision.ambiguous:
+                return LocalReply(400, BAD_REQUEST, request.rejection)
             return self._denial(exchange)
         if decision.permissions:
             exchange.keep_trailers = False
@@ -37,13 +42,13 @@ class IntentionsFilter(Filter):
         return None
 
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
-        """Where permissions apply now, the target that the app got must be the one that they see."""
+        """Where permissions match on paths now, the target that the app got must be the one that they see."""
         request, sent = exchange.verified, exchange.authorized_target
         if request is None:
             return None
         request.in_flight = True
         decision = self._authorizer.authorize_request(exchange.client.identity, request)
-        if not decision.allowed or (decision.permissions and _forwarded_target(sent, request, decision) != sent):
+        if not decision.allowed or (decision.by_path and _forwarded_target(sent, request, decision) != sent):
             return self._denial(exchange)
         exchange.keep_trailers = False
         return None
@@ -55,11 +60,13 @@ class IntentionsFilter(Filter):
 
 
 def _forwarded_target(target: bytes, request: Request, decision: Decision) -> bytes:
-    if decision.permissions:
+    if decision.by_path:
         target = request.forward_target.encode("latin-1")
     return target if decision.edit is None else decision.edit.target(target)
 
 
 def build(context: FilterContext) -> Filter | None:
     """Return the filter wherever requests arrive from the mesh."""
-    return IntentionsFilter(context.service, context.authorizer) if context.authorizer is not None else None
+    if context.authorizer is None:
+        return None
+    return IntentionsFilter(context.service, context.authorizer, context.normalization)

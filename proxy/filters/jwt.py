@@ -25,8 +25,8 @@ class JwtFilter(Filter):
         if route is None:
             return None
         try:
-            if exchange.method == b"HEAD" and route.service:
-                self._verify_as_get(exchange)
+            if route.service:
+                self._verify_other_methods(exchange)
             if not route.jwt:
                 return None
             request = exchange.verified = exchange.request()
@@ -39,10 +39,10 @@ class JwtFilter(Filter):
         exchange.target, exchange.headers = edit.target(exchange.target), edit.headers(exchange.headers)
         return None
 
-    def _verify_as_get(self, exchange: Exchange) -> None:
-        """Require of a HEAD request the JWT that GET needs. Its own route decides what is forwarded."""
+    def _verify_other_methods(self, exchange: Exchange) -> None:
+        """Require the JWT of each method that the app may execute. The request's own route decides the edits."""
         routing = self._router.routing if self._router is not None else None
-        if routing is not None and (required := routing.jwt_of_get(exchange)):
+        if routing is not None and routing.by_method and (required := routing.jwt_of_other_methods(exchange)):
             self._tokens.verify(exchange.request(), required)
 
 

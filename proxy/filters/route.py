@@ -1,39 +1,72 @@
-"""Selects the request's route. The later filters and the router follow its settings."""
+"""Selects the request's route. The later filters and the router follow its settings.
+
+At a gateway, a path is forwarded as it was sent if all of its readings select the same rule and stay inside that
+rule's prefix. Any other path is normalized, or rejected if it has no single normalized form.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
+from proxy.authz.request import AMBIGUITY_ADVICE, AmbiguousPath, normal_path, plain_path_length
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
-from proxy.message.local_reply import BAD_REQUEST, LocalReply
+from proxy.message.local_reply import BAD_REQUEST, METHOD_OVERRIDE_DENIED, LocalReply
 from proxy.router.router import Router
+from proxy.router.routes import Routing
 
-_AMBIGUOUS: Final = LocalReply(
+_EVADES: Final = LocalReply(
     400,
     BAD_REQUEST,
-    "the request can be read as one for a route with another JWT requirement: send it without path parameters, "
-    "needless escapes, or repeated headers and query parameters",
+    "the request can be read as one for a route with another JWT requirement or other access rules: send it without "
+    "path parameters, needless escapes, or repeated headers and query parameters",
+)
+_OVERRIDE: Final = LocalReply(
+    403, METHOD_OVERRIDE_DENIED, "the route does not allow the method that the request's method-override header names"
 )
 
 
 class RouteFilter(Filter):
     """Matches the request against the router's current routes."""
 
-    def __init__(self, router: Router) -> None:
+    def __init__(self, router: Router, *, normalizes: bool) -> None:
         self._router = router
+        self._normalizes = normalizes
 
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         routing = self._router.routing
-        if routing is not None:
-            route = routing.request(exchange)
-            exchange.route = route
-            if routing.asks_tokens and route.service and routing.evades_jwt(exchange, route):
-                return _AMBIGUOUS
+        if routing is None:
+            return None
+        if self._normalizes and not plain_path_length(exchange.target.decode("latin-1")):
+            problem = _normalize_if_needed(routing, exchange)
+            if problem:
+                return LocalReply(400, BAD_REQUEST, f"{problem}, {AMBIGUITY_ADVICE}")
+        route = routing.request(exchange)
+        exchange.route = route
+        if routing.guarded and route.service and routing.evades_guard(exchange, route):
+            return _EVADES
+        if routing.by_method and route.service and not routing.allows_overrides(exchange, route):
+            return _OVERRIDE
         return None
+
+
+def _normalize_if_needed(routing: Routing, exchange: Exchange) -> str:
+    """Normalize the path unless its readings agree. Return why it can be neither kept nor normalized, if so."""
+    path, mark, query = exchange.target.decode("latin-1").partition("?")
+    if path == "*":
+        return ""
+    try:
+        normal = normal_path(path)[1]
+    except AmbiguousPath as error:
+        return "" if routing.selects_one_rule(exchange) else str(error)
+    if normal != path and not routing.selects_one_rule(exchange):
+        exchange.target = (normal + mark + query).encode("latin-1")
+    return ""
 
 
 def build(context: FilterContext) -> Filter | None:
     """Return the filter if the upstream has routes."""
-    return RouteFilter(context.router) if context.router is not None and context.has_routes else None
+    if context.router is None or not context.has_routes:
+        return None
+    return RouteFilter(context.router, normalizes=context.ingress is not None and not context.normalization.disabled)

@@ -17,7 +17,9 @@ import msgspec
 from proxy.authz import Request
 from proxy.authz.claims import claim_at
 from proxy.matching.conditions import Conditions, DecodedRequest
-from proxy.matching.readings import Reading, other_readings
+from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
+from proxy.matching.path_readings import TooManyReadings
+from proxy.matching.readings import Reading, other_readings, readings_as
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.message.local_reply import RATE_LIMIT, LocalReply
@@ -84,6 +86,7 @@ class _Limit:
         self.burst: float = limit.burst
         self.conditions = Conditions(limit.match)
         self.by_values = limit.match.by_values
+        self.by_method = bool(limit.match.methods)
         self.text = f"{_words(limit, entry.shared)}, by {entry.named}"
         """The message of a rejection. Agents before 0.4.0 read the entry from its end."""
         self.entry: tuple[str, ...] = entry.entry
@@ -160,9 +163,12 @@ def _words(limit: RequestLimit, shared: bool) -> str:
 
 
 def _matching(limits: list[_Limit], readings: list[Reading] | None, first_only: bool) -> list[_Limit]:
-    """Return the limits that apply to a request. ``readings`` is None if no limit has conditions."""
+    """Return the limits that apply to a request. ``readings`` is None if no limit has conditions, and empty if the
+    request may be read as any other."""
     if readings is None:
         return limits[:1] if first_only else limits
+    if not readings:
+        return limits
     found: list[_Limit] = []
     for reading in readings:
         for limit in limits:
@@ -188,6 +194,7 @@ class RequestLimiter:
         self._by_request = any(not limit.conditions.always for _, limits in self._entries for limit in limits)
         """Whether the request head is needed to determine which limits apply."""
         self._by_values = any(limit.by_values for _, limits in self._entries for limit in limits)
+        self._by_method = any(limit.by_method for _, limits in self._entries for limit in limits)
         self._reported_at: float = 0.0
 
     def check(self, request: Request, caller: str, now: float, client: str = "") -> LocalReply | None:
@@ -229,7 +236,16 @@ class RequestLimiter:
         """The app may receive the path unnormalized, so the limits for all of its interpretations apply."""
         target = request.target.encode("latin-1")
         sent = DecodedRequest(RequestView(request.method.encode("latin-1"), target, request.headers))
-        return [[for_conditions(request)], *other_readings(sent, by_values=self._by_values)]
+        overrides = overriding_methods(request.method, request.headers) if self._by_method else []
+        if len(overrides) > OVERRIDES_MAX:
+            return []
+        try:
+            readings = [[for_conditions(request)], *other_readings(sent, by_values=self._by_values)]
+            for method in overrides:
+                readings += readings_as(method, sent, by_values=self._by_values)
+        except TooManyReadings:
+            return []
+        return readings
 
     def demands(self, now: float) -> tuple[Demand, ...]:
         """Return the demand on the shared limits since the last call."""

@@ -125,6 +125,13 @@ class Headers:
             at = end
         return Headers(None, b"".join([*pieces, block[run:]])) if run else self
 
+    def without_underscores(self) -> Headers:
+        """Return the headers whose names have no underscore."""
+        if self._block is None:
+            return Headers([field for field in list[Any](self.fields()) if b"_" not in field[0]])
+        lines = self._block.split(b"\r\n")
+        return Headers(None, b"\r\n".join([line for line in lines if b"_" not in line.partition(b":")[0]]))
+
     def replacing(self, name: bytes, values: dict[bytes, bytes]) -> Headers:
         """Return the headers with some values of ``name`` replaced; an empty replacement removes its header."""
         if self._block is None:

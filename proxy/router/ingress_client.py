@@ -35,6 +35,11 @@ class IngressClient(Client):
         """The client's name in log lines."""
         return f"the client {self.address}"
 
+    @property
+    def is_trusted_proxy(self) -> bool:
+        """Whether the connection comes from one of the listener's ``TrustedProxies``."""
+        return self._trusted is not None
+
     def origin_of(self, headers: Headers) -> tuple[str, bytes]:
         """Return the address and scheme of a request's client. A trusted load balancer reports them in headers."""
         if self._trusted is None:

@@ -101,6 +101,8 @@ class PlanRoute(RouteSettings):
         super().__init__("" if is_listener(destination.service) else destination.service, destination.protocol)
         self.destination = destination
         self.request_timeout_s = destination.request_timeout_s
+        self.guards: tuple[object, ...] = ()
+        """The access restrictions of its rules, other than JWT requirements."""
         self._edits = edits
         self._rule_timeout_s = 0.0
 
@@ -110,6 +112,7 @@ class PlanRoute(RouteSettings):
         Call it in the order in which a request passes rules and splits: the first rule that sets the timeouts or the
         number of retries wins.
         """
+        self.guards += rule.guards
         if rule.jwt is not None:
             self.jwt = (*self.jwt, rule.jwt)
         if rule.prefix_rewrite:

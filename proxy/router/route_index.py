@@ -148,7 +148,19 @@ class RouteIndex:
         self._hosts: dict[str, _Host] = {}
         self._wildcards = _Lengths()
         self._with_jwt: set[str] = set()
+        self._with_guards: set[str] = set()
         self._by_values: set[str] = set()
+        self._by_method: set[str] = set()
+
+    @property
+    def by_method(self) -> bool:
+        """Whether a rule matches methods."""
+        return bool(self._by_method)
+
+    @property
+    def has_guards(self) -> bool:
+        """Whether a rule restricts access by other means than a JWT."""
+        return bool(self._with_guards)
 
     @property
     def by_values(self) -> bool:
@@ -210,6 +222,10 @@ class RouteIndex:
             self._with_jwt.add(name)
         if any(one.match.by_values for one in matches):
             self._by_values.add(name)
+        if any(one.match.methods for one in matches):
+            self._by_method.add(name)
+        if any(rule.action.guards for rule in route.rules):
+            self._with_guards.add(name)
         if not matches:
             return
         shared: _PathTable | None = None
@@ -229,7 +245,9 @@ class RouteIndex:
 
     def _remove(self, name: str, route: GatewayRoute) -> None:
         self._with_jwt.discard(name)
+        self._with_guards.discard(name)
         self._by_values.discard(name)
+        self._by_method.discard(name)
         matches = self._matches.pop(name)
         for hostname in route.hosts if matches else ():
             host = self._hosts[hostname]

@@ -18,11 +18,14 @@ from proxy.clusters.balancer import Balancer
 from proxy.http.errors import BadRequest
 from proxy.http.rewrite import rewritten
 from proxy.matching.conditions import DecodedRequest
-from proxy.matching.readings import Reading, other_readings, readings_as_get
+from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
+from proxy.matching.path_readings import TooManyReadings
+from proxy.matching.readings import Reading, other_readings, readings_as
 from proxy.message.head import RequestView
 from proxy.router.plan_nodes import PlanNodes, Rules, Share
 from proxy.router.route import HeaderEdits, PlanRoute
 from proxy.router.route_index import IndexedMatch, RouteIndex
+from proxy.router.rule_readings import selects_one_gateway_rule, selects_one_router_rule, stays_in_prefix
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.plan import Backend, Plan, Route, RouterNode
 
@@ -38,6 +41,10 @@ class Routing:
         """Raises :class:`ValueError` when the plan refers to a missing node or target."""
         self.asks_tokens = False
         """Whether a route has a JWT requirement."""
+        self.guarded = False
+        """Whether a route restricts access, by a JWT or otherwise."""
+        self.by_method = False
+        """Whether a gateway's rule matches methods."""
         self._by_values = False
         self._plan = plan
         self._random = random
@@ -68,27 +75,79 @@ class Routing:
         backend = match.backend(self._random) if match is not None else None
         return self._through(self._entrance(backend), asked, match, backend)
 
-    def evades_jwt(self, asked: RequestView, route: PlanRoute) -> bool:
-        """Whether an app may read a request as one whose rule has another JWT requirement than ``route`` has."""
+    def selects_one_rule(self, asked: RequestView) -> bool:
+        """Whether all readings of a path select the same rule and router route, and stay inside their prefixes."""
+        request = DecodedRequest(asked)
+        if self._only is not None:
+            return stays_in_prefix(None, request.path)
+        match = self._index.find(request)
+        backends: tuple[Backend | None, ...] = match.rule.backends if match is not None else ()
+        try:
+            if not selects_one_gateway_rule(self._index, request, match):
+                return False
+            for backend in backends or (None,):
+                rules = self._nodes.rules(self._entrance(backend))
+                if rules is not None and not rules.unconditional:
+                    forwarded = asked if match is None else self._as_forwarded(asked, match, backend)
+                    if not selects_one_router_rule(rules, forwarded):
+                        return False
+        except TooManyReadings:
+            return False
+        return True
+
+    def evades_guard(self, asked: RequestView, route: PlanRoute) -> bool:
+        """Whether an app may read a request as one whose rule has an access restriction that ``route`` lacks."""
         if self._only is not None:
             return False
-        for reading in other_readings(DecodedRequest(asked), by_values=self._by_values):
-            jwt = self._jwt_for(reading)
-            if jwt is not None and jwt not in route.jwt:
+        try:
+            readings = other_readings(DecodedRequest(asked), by_values=self._by_values)
+        except TooManyReadings:
+            return True
+        for reading in readings:
+            match = self._index.find_any(reading)
+            jwt = self._jwt_for(reading) if match is None else self._jwt_of(match)
+            if (jwt is not None and jwt not in route.jwt) or (match is not None and _lacks_guard(route, match)):
                 return True
         return False
 
-    def jwt_of_get(self, head: RequestView) -> tuple[JwtRequirement, ...]:
-        """Return what a HEAD request would need as a GET request; nothing if its own rule names the method."""
-        request = DecodedRequest(head)
-        if self._only is not None or self._names_method(request):
-            return ()
+    def allows_overrides(self, asked: RequestView, route: PlanRoute) -> bool:
+        """Whether each method that a request may be executed as would reach the same services, with no more guards.
+
+        The JWT requirements of those methods are left to :meth:`jwt_of_other_methods`.
+        """
+        overrides = overriding_methods(asked.method_name, asked.headers)
+        if not overrides and not (asked.method == b"HEAD" and self._index.has_guards):
+            return True
+        request = DecodedRequest(asked)
+        own = self._index.find(request)
+        if len(overrides) > OVERRIDES_MAX or own is None:
+            return len(overrides) <= OVERRIDES_MAX
+        for method in self._other_methods(request):
+            as_other = RequestView(method.encode("latin-1", "replace"), asked.target, asked.headers)
+            other = self._index.find(DecodedRequest(as_other))
+            if method in overrides and (other is None or not _services(own) <= _services(other)):
+                return False
+            if self._index.has_guards:
+                for reading in readings_as(method, request, by_values=self._by_values):
+                    if (match := self._index.find_any(reading)) is not None and _lacks_guard(route, match):
+                        return False
+        return True
+
+    def jwt_of_other_methods(self, asked: RequestView) -> tuple[JwtRequirement, ...]:
+        """Return what a request would need with the other methods that an app may execute it as."""
+        request = DecodedRequest(asked)
         found: list[JwtRequirement] = []
-        for reading in readings_as_get(request, by_values=self._by_values):
-            jwt = self._jwt_for(reading)
-            if jwt is not None and jwt not in found:
-                found.append(jwt)
+        for method in self._other_methods(request):
+            for reading in readings_as(method, request, by_values=self._by_values):
+                jwt = self._jwt_for(reading)
+                if jwt is not None and jwt not in found:
+                    found.append(jwt)
         return tuple(found)
+
+    def _other_methods(self, request: DecodedRequest) -> list[str]:
+        """Most frameworks run the handler of GET for HEAD, so that counts too, unless HEAD has a rule of its own."""
+        methods = overriding_methods(request.method, request.headers)
+        return [*methods, "GET"] if request.method == "HEAD" and not self._names_method(request) else methods
 
     def _names_method(self, request: DecodedRequest) -> bool:
         if (match := self._index.find(request)) is not None:
@@ -114,6 +173,8 @@ class Routing:
         for name in [route.next_node for route in routes] or [plan.start]:
             self._nodes.shares(name)
         self.asks_tokens = self._index.requires_jwt or any(route.jwt is not None for route in routes)
+        self.guarded = self.asks_tokens or self._index.has_guards
+        self.by_method = self._index.by_method or (self.asks_tokens and any(route.match.methods for route in routes))
         self._by_values = self._index.by_values or any(route.match.by_values for route in routes)
         self._only = self._only_route()
 
@@ -179,6 +240,14 @@ class Routing:
             if share.split is not None:
                 route.add_header_changes(share.split.request_headers, share.split.response_headers)
         return route
+
+
+def _services(match: IndexedMatch) -> set[str]:
+    return {backend.service for backend in match.rule.backends}
+
+
+def _lacks_guard(route: PlanRoute, other: IndexedMatch) -> bool:
+    return any(guard not in route.guards for guard in other.rule.action.guards)
 
 
 def route_of(plan: Plan, asked: RequestView | None) -> Route | None:

@@ -102,6 +102,12 @@ class Route(Wire, frozen=True):
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     """Gateway listeners only: the JWT that requests must carry."""
 
+    @property
+    def guards(self) -> tuple[object, ...]:
+        """The settings other than ``jwt`` that restrict access. No spelling of a request may evade them."""
+        settings: tuple[object, ...] = ()
+        return tuple(one for one in settings if one)
+
 
 class Split(Wire, frozen=True):
     """A weighted share of the traffic."""

@@ -21,6 +21,7 @@ from raftstate.model.expose import ExposedPath
 from raftstate.model.external import ExternalService, ExternalState
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import SidecarJwtProvider
+from raftstate.model.normalization import RequestNormalization
 from raftstate.model.plan import GatewayRoute, Node, Plan, Target
 from raftstate.model.request_limits import Demand, LimitShare, RequestLimits
 from raftstate.model.request_tests import MirrorCounts, RequestTests
@@ -59,6 +60,8 @@ class SidecarSelf(Wire, frozen=True):
     """The bind address of Envoy's public listener. A Lictor sidecar binds before it has a configuration."""
     exposed: tuple[ExposedPath, ...] = ()
     """Served on ``listen_address``, by both kinds of sidecar."""
+    normalization: RequestNormalization | None = None
+    """From the ``mesh`` entry; None if it sets nothing."""
 
 
 class Endpoint(Wire, frozen=True):

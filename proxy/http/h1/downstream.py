@@ -101,6 +101,8 @@ class Http1Connection(RequestReader):
             return False
         if self._full:
             return True
+        if self._server_full or self._connecting:
+            return False  # it is the server that does not take the body
         return message is not None and message.head is not None and bool(message.head.length) and not message.complete
 
     def abandoned(self, since: float) -> bool:

@@ -1,16 +1,20 @@
-"""``mesh``: mesh-wide settings. A value is accepted only if it matches what sidecars already do."""
+"""``mesh``: mesh-wide settings. Except for request normalization, a value must match what sidecars already do."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 import msgspec
 
-from raftstate.chain.form import Entry, Part
+from raftstate.chain.form import Entry, Part, Problems
 from raftstate.chain.kinds.record import Kind, Page
+from raftstate.model.normalization import ESCAPED_SLASH_ACTIONS, UNDERSCORE_ACTIONS, RequestNormalization
 from raftstate.model.wire import Wire
 
 _NO_TRANSPARENCY = "transparent proxy mode is not supported: applications call their sidecar's upstreams"
 _TLS = "sidecars always use TLS 1.3 with each other"
-_PATHS = "paths are always normalized, and ambiguous ones are rejected"
+_DEFAULT = "IMPLEMENTATION_SPECIFIC_DEFAULT"
 
 
 class Transparency(Part, frozen=True):
@@ -47,15 +51,20 @@ class Normalization(Part, frozen=True):
 
     insecure_disable_path_normalization: bool = False
     merge_slashes: bool = False
-    """Slashes are always merged when a path is matched."""
     path_with_escaped_slashes_action: str = ""
     headers_with_underscores_action: str = ""
 
-    fields_unserved = {
-        "InsecureDisablePathNormalization": (_PATHS, ()),
-        "PathWithEscapedSlashesAction": (_PATHS, ("IMPLEMENTATION_SPECIFIC_DEFAULT", "REJECT_REQUEST")),
-        "HeadersWithUnderscoresAction": ("headers with underscores are always forwarded", ("ALLOW",)),
-    }
+    def unserved(self) -> Problems:
+        for field, value, allowed in (
+            (
+                "PathWithEscapedSlashesAction",
+                self.path_with_escaped_slashes_action,
+                (_DEFAULT, *ESCAPED_SLASH_ACTIONS),
+            ),
+            ("HeadersWithUnderscoresAction", self.headers_with_underscores_action, ("ALLOW", *UNDERSCORE_ACTIONS)),
+        ):
+            if value and value.upper() not in allowed:
+                yield field, f"{value!r} must be one of {', '.join(allowed)}"
 
 
 class Incoming(Wire, frozen=True):
@@ -97,6 +106,25 @@ class MeshEntry(Entry, frozen=True):
     }
 
 
+def normalization_of(entry: Mapping[str, Any] | None) -> RequestNormalization | None:
+    """Return what a stored ``mesh`` entry specifies for incoming requests; None if that is the default."""
+    http = msgspec.convert(entry.get("HTTP"), Http | None) if entry else None
+    given = http.incoming.request_normalization if http is not None and http.incoming is not None else None
+    if given is None:
+        return None
+    slashes, underscores = (
+        given.path_with_escaped_slashes_action.upper(),
+        given.headers_with_underscores_action.upper(),
+    )
+    settings = RequestNormalization(
+        given.insecure_disable_path_normalization,
+        given.merge_slashes,
+        slashes if slashes in ESCAPED_SLASH_ACTIONS else "",
+        underscores if underscores in UNDERSCORE_ACTIONS else "",
+    )
+    return settings if settings != RequestNormalization() else None
+
+
 MESH = Kind(
     "mesh",
     MeshEntry,
@@ -106,7 +134,7 @@ MESH = Kind(
     only_name="mesh",
     page=Page(
         label="Mesh",
-        what="Mesh-wide settings. Consul's settings are accepted if they match what Lictor already does.",
+        what="Mesh-wide settings. Request normalization can be changed; other settings must match what Lictor does.",
         fields={"TLS.Incoming.TLSMinVersion": "up to TLSv1_3, which all sidecars use"},
         fresh={"TLS": {"Incoming": {"TLSMinVersion": "TLSv1_3"}}},
     ),

@@ -202,10 +202,11 @@ def test_no_spelling_gets_around_a_path_rule(target: str) -> None:
         "/../admin", "/a/../../b", "/%2e%2e/b", "admin", "", "/a#b", "/caf\u00e9", "/a b", "/a\x7f",
     ],
 )  # fmt: skip
-def test_ambiguous_paths_are_never_permitted(target: str) -> None:
+def test_ambiguous_paths_are_denied_where_permissions_match_on_paths(target: str) -> None:
     request = Request("GET", target)
     assert request.ambiguity
-    assert not compile_policy([l7(allow())], True).decide_request(WEB, "db", "", request).allowed
+    assert not compile_policy([l7(allow(path_prefix="/"))], True).decide_request(WEB, "db", "", request).allowed
+    assert compile_policy([l7(allow(methods=("GET",)))], True).decide_request(WEB, "db", "", request).allowed
 
 
 @pytest.mark.parametrize(

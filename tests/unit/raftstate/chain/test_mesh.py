@@ -18,8 +18,8 @@ from raftstate.chain import BadEntry
         ({"tls": {"outgoing": {"cipher_suites": ["X"]}}}, "TLS.Outgoing.CipherSuites"),
         ({"HTTP": {"SanitizeXForwardedClientCert": True}}, "HTTP.SanitizeXForwardedClientCert"),
         (
-            {"HTTP": {"Incoming": {"RequestNormalization": {"InsecureDisablePathNormalization": True}}}},
-            "HTTP.Incoming.RequestNormalization.InsecureDisablePathNormalization",
+            {"HTTP": {"Incoming": {"RequestNormalization": {"PathWithEscapedSlashesAction": "KEEP"}}}},
+            "HTTP.Incoming.RequestNormalization.PathWithEscapedSlashesAction",
         ),
         ({"Peering": {"PeerThroughMeshGateways": True}}, "Peering.PeerThroughMeshGateways"),
         ({"AllowEnablingPermissiveMutualTLS": True}, "AllowEnablingPermissiveMutualTLS"),

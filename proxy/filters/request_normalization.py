@@ -1,0 +1,73 @@
+"""Applies the mesh entry's ``RequestNormalization`` actions, before any rule sees the request.
+
+Source: the options of the same names in Envoy's HTTP connection manager, which Consul sets.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from proxy.filters.context import FilterContext
+from proxy.http.exchange import Exchange
+from proxy.http.pipeline import Filter
+from proxy.message.headers import headers_of
+from proxy.message.local_reply import BAD_REQUEST, REDIRECT, LocalReply
+from raftstate.model.normalization import (
+    DROP_HEADER,
+    KEEP_UNCHANGED,
+    UNESCAPE_AND_FORWARD,
+    UNESCAPE_AND_REDIRECT,
+    RequestNormalization,
+    setting,
+)
+
+_SLASH: Final = re.compile(rb"%2[Ff]")
+_BACKSLASH: Final = re.compile(rb"%5[Cc]")
+_SLASHES: Final = re.compile(rb"/{2,}")
+_ESCAPED_SLASH: Final = LocalReply(
+    400,
+    BAD_REQUEST,
+    f"path has an escaped slash or backslash, which {setting('PathWithEscapedSlashesAction')} rejects",
+)
+_UNDERSCORE: Final = LocalReply(
+    400, BAD_REQUEST, f"a header name has an underscore, which {setting('HeadersWithUnderscoresAction')} rejects"
+)
+
+
+class RequestNormalizationFilter(Filter):
+    """Edits or rejects escaped slashes, repeated slashes, and header names with underscores."""
+
+    def __init__(self, settings: RequestNormalization) -> None:
+        self._merges = settings.merge_slashes
+        self._escaped_slashes = "" if settings.escaped_slashes == KEEP_UNCHANGED else settings.escaped_slashes
+        self._underscores = settings.underscores
+
+    def on_request(self, exchange: Exchange) -> LocalReply | None:
+        if self._underscores and any(b"_" in name for name, _ in exchange.headers.fields()):
+            if self._underscores != DROP_HEADER:
+                return _UNDERSCORE
+            exchange.headers = exchange.headers.without_underscores()
+        sent, mark, query = exchange.target.partition(b"?")
+        path = _BACKSLASH.sub(rb"\\", _SLASH.sub(b"/", sent)) if self._escaped_slashes and b"%" in sent else sent
+        unescaped = path != sent
+        if self._merges and b"//" in path:
+            path = _SLASHES.sub(b"/", path)
+        if unescaped and self._escaped_slashes != UNESCAPE_AND_FORWARD:
+            if self._escaped_slashes != UNESCAPE_AND_REDIRECT or exchange.received.grpc:
+                return _ESCAPED_SLASH
+            location = b"/" + path.lstrip(b"/\\") + mark + query  # with two slashes it would name another host
+            return LocalReply(307, REDIRECT, location.decode("latin-1"), headers_of([(b"location", location)]))
+        if path != sent:
+            exchange.target = path + mark + query
+        return None
+
+
+def build(context: FilterContext) -> Filter | None:
+    """Return the filter where requests enter a service or a gateway, if the mesh entry has an action."""
+    settings = context.normalization
+    if context.ingress is None and context.authorizer is None:
+        return None
+    if settings.merge_slashes or settings.underscores or settings.escaped_slashes not in ("", KEEP_UNCHANGED):
+        return RequestNormalizationFilter(settings)
+    return None

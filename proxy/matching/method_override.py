@@ -1,0 +1,22 @@
+"""Headers with which a client asks the app to treat a request as one of another method. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from proxy.message.headers import Headers
+
+OVERRIDE_HEADERS: Final = (b"x-http-method-override", b"x-http-method", b"x-method-override")
+OVERRIDES_MAX: Final = 4
+"""Where methods matter, a request that names more methods than this is denied."""
+
+
+def overriding_methods(method: str, headers: Headers) -> list[str]:
+    """Return the methods other than ``method`` that an app may execute. Apps ignore their case."""
+    named: set[bytes] = set()
+    for name in OVERRIDE_HEADERS:
+        for value in headers.values_folded(name):
+            named.update(value.split(b","))
+    if not named:
+        return []
+    return sorted({one.decode("latin-1").strip().upper() for one in named} - {method, ""})

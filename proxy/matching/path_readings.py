@@ -1,0 +1,150 @@
+"""The paths that apps may take a request's path for. Pure.
+
+Apps differ in whether they drop ``;parameters``, treat a backslash as a slash, merge slashes and remove dot segments,
+and in whether they do so before or after they decode escapes. Some keep an escaped slash inside its segment, some
+decode twice, and some tolerate malformed text. Each character of a path here represents one byte.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from functools import partial
+from string import ascii_letters, digits
+from typing import Final
+from urllib.parse import unquote
+
+READINGS_MAX: Final = 96
+READINGS_BYTES_MAX: Final = 1 << 19
+"""Bounds on the work for one request. Ordinary paths have fewer than ten readings."""
+
+_KEPT_SLASH: Final = "\u0100"
+"""Stands for a ``%2F`` that an app leaves inside its segment."""
+_ESCAPED_SLASH: Final = re.compile(r"%2[Ff]")
+_STRUCTURE: Final = re.compile(r"%(?:2[EeFf]|5[Cc])")
+_MICROSOFT_ESCAPE: Final = re.compile(r"%[Uu]00([0-9A-Fa-f]{2})")
+_OVERLONG: Final = re.compile(
+    r"(?:\xc0|\xe0\x80|\xf0\x80\x80)([\x80-\xbf])|(?:\xc1|\xe0\x81|\xf0\x80\x81)([\x80-\xbf])"
+)
+_IGNORABLE: Final = re.compile(r"[\x00-\x1f\x7f\udc80-\udcff\ufeff]")
+_SEPARATOR: Final = re.compile(r"[/\\]")
+_SPELLINGS: Final = [
+    [chr(byte) if chr(byte) in ascii_letters + digits + "/-._~" + kept else escape % byte for byte in range(256)]
+    + [escape % ord("/")]
+    for kept in ("", "!$&'()*+,;=:@")
+    for escape in ("%%%02X", "%%%02x")
+]
+"""Tables that escape a path: with or without the optional escapes, in upper or lower case."""
+
+_Step = Callable[[str], str]
+
+
+class TooManyReadings(ValueError):
+    """A path has more readings than are examined, so it may be any path."""
+
+
+def readings_of(path: str) -> list[set[str]]:
+    """Return the common spellings of each reading of a path. Raises :class:`TooManyReadings`."""
+    sent = _closure({path}, _BEFORE_DECODING)
+    as_sent: dict[str, set[str]] = {}
+    for one in sent:
+        as_sent.setdefault(unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, one), "latin-1"), set()).add(one)
+    return [_spellings(one) | as_sent.get(one, set()) for one in _closure(as_sent, _AFTER_DECODING)]
+
+
+def decoded_readings_of(path: str) -> set[str]:
+    """Return each reading of a path as text. Raises :class:`TooManyReadings`."""
+    sent = _closure({path}, _BEFORE_DECODING)
+    decoded = {unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, one), "latin-1") for one in sent}
+    return {_text(one) for one in _closure(decoded, _AFTER_DECODING)}
+
+
+def leaves_prefix(prefix: str, rest: str) -> bool:
+    """Whether an app could resolve ``prefix + rest`` to a path outside ``prefix``, if only on the way.
+
+    This assumes the worst about what the app decodes, takes for a separator, and ignores.
+    """
+    if "." not in rest and "%" not in rest and rest.isascii():
+        return False
+    last_segment = prefix.rpartition("/")[2]
+    floor = 1 if last_segment else 0
+    depth = 0
+    for segment in (last_segment + rest).split("/"):
+        # Within one segment as sent, only climbing counts: an escaped slash may not be a separator to the app.
+        decoded = _repaired(unquote(unquote(segment, "latin-1"), "latin-1"))
+        names = [re.split("[;#]", name)[0] for name in _SEPARATOR.split(decoded)]
+        if ".." in names:
+            depth -= names.count("..")
+            if depth < floor:
+                return True
+        elif any(name not in ("", ".") for name in names):
+            depth += 1
+    return False
+
+
+def _closure(paths: Iterable[str], steps: tuple[_Step, ...]) -> set[str]:
+    """Return the paths, and whatever any sequence of the steps makes of them."""
+    found = set(paths)
+    pending = list(found)
+    while pending:
+        path = pending.pop()
+        if len(found) > READINGS_MAX or len(found) * len(path) > READINGS_BYTES_MAX:
+            raise TooManyReadings("the path can be read in too many ways")
+        new = {step(path) for step in steps} - found
+        found |= new
+        pending += new
+    return found
+
+
+def _spellings(decoded: str) -> set[str]:
+    return {_text(decoded), *map(decoded.translate, _SPELLINGS)}
+
+
+def _text(decoded: str) -> str:
+    return decoded.replace(_KEPT_SLASH, "%2F").encode("latin-1").decode(errors="replace")
+
+
+def _without_dot_segments(path: str) -> str:
+    """See RFC 3986, section 5.2.4."""
+    if "/." not in path:
+        return path
+    segments: list[str] = []
+    for segment in path.split("/")[1:]:
+        if segment == "..":
+            del segments[-1:]
+        elif segment != ".":
+            segments.append(segment)
+    if path.endswith(("/.", "/..")):
+        segments.append("")
+    return "/" + "/".join(segments)
+
+
+def _repaired(decoded: str) -> str:
+    """Return a path as lenient decoders read it: with overlong UTF-8 and ``%uXXXX``, and without invalid bytes."""
+    decoded = _MICROSOFT_ESCAPE.sub(lambda escape: chr(int(escape[1], 16)), decoded)
+    if decoded.isascii() and decoded.isprintable():
+        return decoded
+    decoded = _OVERLONG.sub(lambda form: chr(ord(form[1]) - 0x80 if form[1] else ord(form[2]) - 0x40), decoded)
+    pieces = [piece.encode("latin-1").decode(errors="surrogateescape") for piece in decoded.split(_KEPT_SLASH)]
+    return _KEPT_SLASH.join(_IGNORABLE.sub("", piece).encode().decode("latin-1") for piece in pieces)
+
+
+_AT_ANY_TIME: Final[tuple[_Step, ...]] = (
+    partial(re.compile(r";[^/]*").sub, ""),
+    partial(re.compile(r"/{2,}").sub, "/"),
+    lambda path: path.replace("\\", "/"),
+    _without_dot_segments,
+)
+_BEFORE_DECODING: Final[tuple[_Step, ...]] = (
+    *_AT_ANY_TIME,
+    lambda path: path.partition("#")[0],
+    partial(re.compile(r"%2[Ee]").sub, "."),  # as the WHATWG's URL standard does for dot segments
+    partial(re.compile(r"^/{2,}[^/]*/?").sub, "/"),  # URL parsers take what follows // for a host
+)
+_AFTER_DECODING: Final[tuple[_Step, ...]] = (
+    *_AT_ANY_TIME,
+    lambda path: path.replace(_KEPT_SLASH, "/"),
+    partial(_STRUCTURE.sub, lambda escape: unquote(escape[0])),
+    lambda path: path.partition("\0")[0],
+    _repaired,
+)
