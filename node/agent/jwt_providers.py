@@ -20,7 +20,7 @@ from raftstate.model.jwt import (
 from raftstate.model.plan import RouterNode
 from raftstate.model.sidecar import SidecarUpstream
 
-Held = tuple[KeySource, KeySet, Callable[[], None]]
+Held = tuple[tuple[KeySource, str], KeySet, Callable[[], None]]
 
 
 def required_by_intentions(intentions: Iterable[Intention]) -> tuple[JwtRequirement, ...]:
@@ -74,10 +74,10 @@ class JwtProviders:
 
     def _provider(self, name: str) -> SidecarJwtProvider:
         entry = msgspec.convert(self._entries[name].row, ProviderEntry | None)
-        if entry is None or entry.json_web_key_set is None:
+        if entry is None:
             self._drop_keys(name)
             return SidecarJwtProvider(name, problem=f"there is no jwt-provider {name!r}")
-        keys = self._keys_of(name, entry.json_web_key_set)
+        keys = self._keys_of(name, entry.key_source, entry.issuer if entry.uses_discovery else "")
         return SidecarJwtProvider(
             name=name,
             issuer=entry.issuer,
@@ -88,14 +88,15 @@ class JwtProviders:
             cache_size=entry.cache_config.size if entry.cache_config is not None else 0,
             key_set=keys.text,
             problem=keys.problem,
+            refreshes=keys.refreshes,
         )
 
-    def _keys_of(self, name: str, source: KeySource) -> KeySet:
+    def _keys_of(self, name: str, source: KeySource, issuer: str) -> KeySet:
         held = self._keys.get(name)
-        if held is None or held[0] != source:
-            keys = self._key_sets.hold(source)  # before releasing the old set, which may be the same one
+        if held is None or held[0] != (source, issuer):
+            keys = self._key_sets.hold(source, issuer)  # before releasing the old set, which may be the same one
             self._drop_keys(name)
-            held = self._keys[name] = source, keys, keys.listen(self._changed)
+            held = self._keys[name] = (source, issuer), keys, keys.listen(self._changed)
         return held[1]
 
     def _drop_keys(self, name: str) -> None:

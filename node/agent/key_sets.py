@@ -10,12 +10,15 @@ import asyncio
 import logging
 import random
 import ssl
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import msgspec
 from yarl import URL
 
 from node.agent.observable import Observable
+from node.agent.oidc_discovery import jwks_url
 from node.errors import Refused
 from node.host.files import file_name, write_public
 from node.login.fetch import TIMEOUT_S, Allowance, checked_url, fetch_json, trusting
@@ -44,11 +47,14 @@ class KeySet(Observable):
     ``text`` is JSON that contains only the public signing keys. If it is empty, ``problem`` gives the reason.
     """
 
-    def __init__(self, source: KeySource, kept_at: Path, tasks: Tasks) -> None:
+    def __init__(self, source: KeySource, issuer: str, kept_at: Path, tasks: Tasks) -> None:
         super().__init__()
         self.text = ""
         self.problem = "the JWKS is still being fetched"
+        self.refreshes = 0
+        """One more than the number of times that the source was read because of `miss`; 0 for inline keys."""
         self.holders = 0
+        self._issuer = issuer
         self._path = kept_at
         self._saved = ""
         """The content of the cache file."""
@@ -64,6 +70,7 @@ class KeySet(Observable):
             self._task = tasks.spawn(self._follow_file(Path(source.local.filename)))
         else:
             self._load_inline(source.local or LocalKeys())
+        self.refreshes = int(self._task is not None)
 
     def miss(self) -> None:
         """Request a refetch because a JWT is signed by an unknown key.
@@ -112,6 +119,7 @@ class KeySet(Observable):
     async def _follow_file(self, path: Path) -> None:
         seen: object = None
         while True:
+            missed = self._take_miss()
             try:
                 found = await asyncio.to_thread(path.stat)
                 mark = found.st_mtime_ns, found.st_size, found.st_ino
@@ -123,7 +131,7 @@ class KeySet(Observable):
                 if text != seen:
                     seen = text
                     self._fail(f"{path}: {text}", str(path))
-            await asyncio.sleep(FILE_S)
+            await self._pause(FILE_S, after_miss=missed)
 
     async def _follow_url(self, remote: RemoteKeys) -> None:
         try:
@@ -133,15 +141,25 @@ class KeySet(Observable):
             pass  # there is no usable cache file; the set is fetched below
         cache_s = max(parse_duration_s(remote.cache_duration) or CACHE_S, CACHE_S_MIN)
         while True:
-            self._missed.clear()
+            missed = self._take_miss()
             fetched = await self._fetch(remote)
             pause_s = cache_s if fetched and self.text else min(cache_s, RETRY_S)
-            try:
-                async with asyncio.timeout(pause_s):
-                    await self._missed.wait()
-                    await self._again.wait()
-            except TimeoutError:
-                continue
+            await self._pause(pause_s, after_miss=missed)
+
+    def _take_miss(self) -> bool:
+        missed = self._missed.is_set()
+        self._missed.clear()
+        return missed
+
+    async def _pause(self, pause_s: float, *, after_miss: bool) -> None:
+        """Release the requests that wait for a refresh, and sleep until the next one is due or requested."""
+        if after_miss:
+            self.refreshes += 1
+            self.notify()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(pause_s):
+                await self._missed.wait()
+                await self._again.wait()
 
     async def _fetch(self, remote: RemoteKeys) -> bool:
         """Fetch the set, using the entry's retry policy, and return whether that succeeded."""
@@ -152,23 +170,30 @@ class KeySet(Observable):
         left = retry.num_retries if retry is not None else 0
         while True:
             try:
-                url, tls = checked_url(remote.uri, "JSONWebKeySet.Remote.URI"), await asyncio.to_thread(_tls, remote)
-                cluster = remote.jwks_cluster
-                connect_s = parse_duration_s(cluster.connect_timeout) if cluster is not None else 0.0
-                timeout_s = remote.request_timeout_ms / 1000 or TIMEOUT_S
-                text = msgspec.json.encode(
-                    await fetch_json(url, tls, timeout_s=timeout_s, connect_timeout_s=connect_s)
-                ).decode()
-                self._replace(text)
+                self._replace(await self._download(remote))
                 await self._save()
                 return True
             except (Refused, ValueError, OSError) as error:
                 if left <= 0:
-                    self._fail(str(error), str(URL(remote.uri).with_query(None)))
+                    self._fail(str(error), str(URL(remote.uri or self._issuer).with_query(None)))
                     return False
             left -= 1
             await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
             pause_s = min(pause_s * 2, longest_s)
+
+    async def _download(self, remote: RemoteKeys) -> str:
+        cluster = remote.jwks_cluster
+        fetch = partial(
+            fetch_json,
+            tls=await asyncio.to_thread(_tls, remote),
+            timeout_s=remote.request_timeout_ms / 1000 or TIMEOUT_S,
+            connect_timeout_s=parse_duration_s(cluster.connect_timeout) if cluster is not None else 0.0,
+        )
+        if remote.uri:
+            url = checked_url(remote.uri, "JSONWebKeySet.Remote.URI")
+        else:
+            url = await jwks_url(self._issuer, fetch)
+        return msgspec.json.encode(await fetch(url)).decode()
 
     async def _save(self) -> None:
         """Cache the keys on disk. The old file is removed first, so that a failed write leaves no revoked key."""
@@ -206,12 +231,12 @@ class KeySets:
         self._sets: dict[bytes, KeySet] = {}
         self._tasks = Tasks("key sets")
 
-    def hold(self, source: KeySource) -> KeySet:
-        """Return a key set, which is kept current until `release`."""
-        key = msgspec.json.encode(source)
+    def hold(self, source: KeySource, issuer: str = "") -> KeySet:
+        """Return a key set, which is kept current until `release`. ``issuer``: of a remote source without a URI."""
+        key = msgspec.json.encode(source) + issuer.encode()
         found = self._sets.get(key)
         if found is None:
-            found = self._sets[key] = KeySet(source, self._directory / file_name(key.decode()), self._tasks)
+            found = self._sets[key] = KeySet(source, issuer, self._directory / file_name(key.decode()), self._tasks)
         found.holders += 1
         return found
 

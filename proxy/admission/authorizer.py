@@ -93,7 +93,7 @@ class Authorizer:
                     self.audit(identity, decision, request)
                 # Without permissions, the request is forwarded unchanged.
                 return Decision(True, decision.intention, decision.reason, edit=decision.edit)
-        if not decision.allowed:
+        if not decision.allowed and decision.key_wait is None:
             self._callers.refused_request(identity.service, decision, request, time.time())
         return decision
 

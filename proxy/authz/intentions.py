@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from proxy.authz.jwt import JwtRejected, JwtVerifier
 from proxy.authz.jwt_locations import HeadEdit
+from proxy.authz.key_refresh import KeyWait
 from proxy.authz.permission import CompiledPermission, compile_permission
 from proxy.authz.request import Request
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
@@ -40,6 +41,8 @@ class Decision:
     """The reply to send if the JWT was rejected."""
     edit: HeadEdit | None = None
     """The edits to apply to an allowed request, if any."""
+    key_wait: KeyWait | None = None
+    """Set if the denial is not final: the JWT's key may have been published since the keys were fetched."""
     by_path: bool = False
     """Whether a permission matches on paths, so that the request must be forwarded with its path normalized."""
     ambiguous: bool = False
@@ -160,7 +163,7 @@ class Policy:
             edit = self._tokens.verify(request, asks)
         except JwtRejected as error:
             reason = f"{allowed.reason}, but {error}"
-            return Decision(False, allowed.intention, reason, allowed.permissions, error.reply())
+            return Decision(False, allowed.intention, reason, allowed.permissions, error.reply(), key_wait=error.wait)
         return Decision(True, allowed.intention, allowed.reason, allowed.permissions, None, edit, allowed.by_path)
 
     def _find(self, source: Identity, service: str, instance: str) -> _Rule | None:

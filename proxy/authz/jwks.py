@@ -111,6 +111,13 @@ def claims_of(token: bytes) -> dict[str, Any]:
     return found
 
 
+def key_id_of(token: bytes) -> str:
+    """Return the ID of the key that a well-formed token names, shortened; empty if it names none."""
+    import jwt
+
+    return str(jwt.get_unverified_header(token).get("kid") or "")[:200]
+
+
 def verified_claims(token: bytes, keys: Sequence[SigningKey]) -> dict[str, Any]:
     """Return the claims of a token signed by one of these keys. Raises BadSignature.
 

@@ -11,9 +11,12 @@ import datetime
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from proxy.authz.claims import as_header, claim_at, normalized_audience, unmet
-from proxy.authz.jwks import BadKeySet, BadSignature, SigningKey, claims_of, read_key_set, verified_claims
+from proxy.authz.jwks import BadKeySet, BadSignature, SigningKey, claims_of, key_id_of, read_key_set, verified_claims
 from proxy.authz.jwt_locations import HeadEdit, TokenLocation
+from proxy.authz.key_refresh import KeyRefreshes, KeyWait, UnknownKey
 from proxy.authz.request import Request
 from proxy.message.headers import Field, HeaderNames, Headers, headers_of
 from proxy.message.local_reply import JWT_MISSING, JWT_REJECTED, LocalReply
@@ -38,12 +41,16 @@ _CLAIMS: Final = 5
 class JwtRejected(Exception):
     """A request's JWT was rejected. The message is meant for the client's developer."""
 
-    def __init__(self, text: str, reached: int, status: int = UNAUTHORIZED, *, unknown_key: bool = False) -> None:
+    def __init__(
+        self, text: str, reached: int, status: int = UNAUTHORIZED, *, unknown_key: str | None = None
+    ) -> None:
         super().__init__(text)
         self.reached = reached
         self.status = status
         self.unknown_key = unknown_key
-        """Whether refreshing the provider's keys may help."""
+        """The ID of the token's key, if refreshing the provider's keys may help."""
+        self.wait: KeyWait | None = None
+        """Set if the request should wait for that refresh, and then be verified again."""
 
     def reply(self) -> LocalReply:
         """Return the reply for the client. A 401 includes the challenge of RFC 6750, section 3."""
@@ -139,10 +146,12 @@ class _Provider:
             if not self._keys:
                 reason = self.problem or "they have not been fetched yet"
                 text = f"cannot verify the token: its issuer's keys are unavailable: {reason}"
-                raise JwtRejected(text, _UNSIGNED, UNAVAILABLE)
+                raise JwtRejected(text, _UNSIGNED, UNAVAILABLE, unknown_key=key_id_of(token))
             claims = verified_claims(token, self._keys)
         except BadSignature as error:
-            raise JwtRejected(str(error), _UNSIGNED, unknown_key=error.unknown_key) from None
+            raise JwtRejected(
+                str(error), _UNSIGNED, unknown_key=key_id_of(token) if error.unknown_key else None
+            ) from None
         if given.audiences:
             aud: Any = claims.get("aud")
             audiences: list[Any] = aud if isinstance(aud, list) else [aud]
@@ -208,18 +217,21 @@ class JwtVerifier:
         self.on_unknown_key: Callable[[], None] | None = None
         """Called when a provider's keys should be refreshed; :meth:`unknown_keys` returns which."""
         self._unknown: set[str] = set()
+        self._refreshes = KeyRefreshes(clock)
 
     def use(self, providers: Sequence[SidecarJwtProvider]) -> None:
         """Replace the providers. Unchanged ones keep their cached tokens."""
         before, self._providers = self._providers, {}
         made: set[bytes] = set()
-        for given in providers:
+        for one in providers:
+            given = replace(one, refreshes=0)
             held = before.get(given.name)
             if held is None or held.given != given:
                 held = _Provider(given, self._clock)
             self._providers[given.name] = held
             made |= held.made()
         self.made = frozenset(made)
+        self._refreshes.use(providers)
 
     def unknown_keys(self) -> tuple[str, ...]:
         """Return the providers that saw a token with an unknown key since the last call."""
@@ -246,14 +258,14 @@ class JwtVerifier:
 
     def _judge(self, request: Request, asked: JwtRequirement, edit: HeadEdit) -> _Verified | None:
         refused: JwtRejected | None = None
+        unknown: tuple[UnknownKey, ...] = ()
         for use in asked.providers:
             try:
                 found = self._judge_by(request, use, edit)
             except JwtRejected as error:
-                if error.unknown_key and use.name not in self._unknown:
-                    self._unknown.add(use.name)
-                    if self.on_unknown_key is not None:
-                        self.on_unknown_key()
+                if error.unknown_key is not None and not request.in_flight:
+                    unknown = (*unknown, (use.name, error.unknown_key))
+                    self._request_refresh(use.name)
                 if refused is None or error.reached > refused.reached:
                     refused = error
                 continue
@@ -262,7 +274,15 @@ class JwtVerifier:
             refused = JwtRejected("no JWT provider is specified", _UNSIGNED, UNAVAILABLE)
         if refused.reached == _MISSING and asked.allow_missing:
             return None
+        if unknown and refused.reached == _UNSIGNED:
+            refused.wait = self._refreshes.wait_for(unknown)
         raise refused
+
+    def _request_refresh(self, provider: str) -> None:
+        if provider not in self._unknown:
+            self._unknown.add(provider)
+            if self.on_unknown_key is not None:
+                self.on_unknown_key()
 
     def _judge_by(self, request: Request, use: ProviderUse, edit: HeadEdit) -> _Verified:
         provider = self._providers.get(use.name)

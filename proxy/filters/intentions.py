@@ -5,10 +5,13 @@ Where permissions apply, trailers are dropped. If they match on paths, the path 
 
 from __future__ import annotations
 
+from functools import partial
+
 from proxy.authz import Decision, Request
 from proxy.filters.context import FilterContext, RequestAuthorizer
+from proxy.filters.key_wait import pause_for_keys
 from proxy.http.exchange import Exchange
-from proxy.http.pipeline import Filter
+from proxy.http.pipeline import Filter, Pause
 from proxy.message.local_reply import BAD_REQUEST, INTENTION_DENIED, LocalReply
 from raftstate.model.normalization import RequestNormalization
 
@@ -23,11 +26,13 @@ class IntentionsFilter(Filter):
         self._service = service
         self._authorizer = authorizer
 
-    def on_request(self, exchange: Exchange) -> LocalReply | None:
+    def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
         request = exchange.request()
         request.normalization = self._normalization
         decision = self._authorizer.authorize_request(exchange.client.identity, request)
         if not decision.allowed:
+            if decision.key_wait is not None:
+                return pause_for_keys(decision.key_wait, partial(self.on_request, exchange))
             if decision.jwt_reply is not None:
                 return decision.jwt_reply
             if decision.ambiguous:

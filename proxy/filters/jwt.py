@@ -5,10 +5,13 @@ The JWTs that intentions require are part of their decision (:mod:`proxy.filters
 
 from __future__ import annotations
 
+from functools import partial
+
 from proxy.authz.jwt import JwtRejected, JwtVerifier
 from proxy.filters.context import FilterContext
+from proxy.filters.key_wait import pause_for_keys
 from proxy.http.exchange import Exchange
-from proxy.http.pipeline import Filter
+from proxy.http.pipeline import Filter, Pause
 from proxy.message.local_reply import LocalReply
 
 
@@ -20,7 +23,7 @@ class JwtFilter(Filter):
         self._router = context.router
         self._on_rejected = context.on_rejected
 
-    def on_request(self, exchange: Exchange) -> LocalReply | None:
+    def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
         route = exchange.route
         if route is None:
             return None
@@ -32,6 +35,8 @@ class JwtFilter(Filter):
             request = exchange.verified = exchange.request()
             edit = self._tokens.verify(request, route.jwt)
         except JwtRejected as error:
+            if error.wait is not None:
+                return pause_for_keys(error.wait, partial(self.on_request, exchange))
             reply = error.reply()
             if self._on_rejected is not None:
                 self._on_rejected(exchange, reply)

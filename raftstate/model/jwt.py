@@ -105,6 +105,8 @@ class SidecarJwtProvider(Wire, frozen=True):
     """A JSON Web Key Set; empty while there is none."""
     problem: str = ""
     """Why there are no keys."""
+    refreshes: int = 0
+    """Changes whenever the agent has looked for an unknown key; 0 if it cannot, so that requests do not wait."""
 
 
 def provider_names(requirements: tuple[JwtRequirement | None, ...]) -> tuple[str, ...]:

@@ -14,6 +14,9 @@ When you add something that the last release cannot apply, declare its level whe
         field_levels: ClassVar[Mapping[str, int]] = {"peer": 1}
         peer: str = ""
 
+    class ProviderEntry(Entry, frozen=True):            # an entry that omits a field which was required
+        def needed_level(self) -> Needed: …
+
     API_GATEWAY = Kind("api-gateway", …, level=1)       # a kind of configuration entry, in `raftstate.chain.kinds`
 
 Nothing else is needed: no check in a handler, and none in the state machine. A new table needs no level, as only new
@@ -64,6 +67,8 @@ def _parts(value: Any) -> Iterator[Needed]:
     if isinstance(value, msgspec.Struct):
         if level := getattr(type(value), "since_level", 0):
             yield Needed(level, type(value).__name__)
+        if (needed_level := getattr(value, "needed_level", None)) is not None:
+            yield needed_level()
         for field, level in _fields(type(value)):
             each = getattr(value, field.name)
             if level and each != _default(field):

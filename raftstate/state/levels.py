@@ -44,10 +44,9 @@ def _needed_by_entry(command: SetConfigEntry) -> Needed:
     kind, name = command.kind, command.name
     if kind not in KINDS:
         return NOTHING  # the state machine rejects it, like any other invalid entry
-    if level := KINDS[kind].level:
-        return Needed(level, f"the kind {kind}")
+    of_kind = Needed(KINDS[kind].level, f"the kind {kind}") if KINDS[kind].level else NOTHING
     try:
         needed = newest_part(read_entry(kind, name, check_entry(kind, name, command.entry)))
     except BadEntry:
-        return NOTHING
-    return Needed(needed.level, f"{needed.by} of {kind}") if needed.level else NOTHING
+        return of_kind
+    return Needed(needed.level, f"{needed.by} of {kind}") if needed.level > of_kind.level else of_kind

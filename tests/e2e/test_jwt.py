@@ -76,7 +76,7 @@ async def test_callers_show_tokens_whose_keys_change(
                 asked = "The intention from web to api requires a token for GET /orders"
                 await stand.expect("token", f"api rejects requests from web: {asked}, and {said}", "web", "api")
                 login.signer = Signer()
-                await expect(signed(login.signer), 200, '"x-user": "jo"')
+                assert (await curl(port, signed(login.signer)))[0] == 200, "the first request waits for the key"
                 assert (await curl(port, signed(first)))[0] == 401
                 kept = signed(login.signer)
             assert kept not in caplog.text

@@ -18,6 +18,7 @@ from raftstate.chain.form import Duration, Entry, Part, Problems, count
 from raftstate.chain.http_parts import TOKEN
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.jwt import DEFAULT_LOCATIONS, JwtForwarding, JwtLocation
+from raftstate.model.levels import NOTHING, Needed
 from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS
 from raftstate.model.wire import Wire
 
@@ -116,6 +117,7 @@ class RemoteKeys(Part, frozen=True):
     """``JSONWebKeySet.Remote``"""
 
     uri: str = ""
+    """If empty, it is found through the issuer's OpenID Connect discovery document."""
     request_timeout_ms: int = 0
     cache_duration: Duration = 0
     fetch_asynchronously: bool = False
@@ -126,12 +128,7 @@ class RemoteKeys(Part, frozen=True):
     jwks_cluster: KeyServer | None = msgspec.field(default=None, name="JWKSCluster")
 
     def problems(self) -> Problems:
-        try:
-            url = urlsplit(self.uri)
-            good = url.scheme in ("http", "https") and bool(url.hostname) and url.username is None
-        except ValueError:
-            good = False
-        if not good:
+        if self.uri and not _is_url(self.uri):
             yield "URI", "must be a URL such as https://login.example.com/keys, without credentials"
         if self.request_timeout_ms < 0:
             yield "RequestTimeoutMs", "must not be negative"
@@ -162,10 +159,28 @@ class ProviderEntry(Entry, frozen=True):
     cache_config: CacheConfig | None = None
     hash: int = 0
 
+    @property
+    def key_source(self) -> KeySource:
+        """Where the keys come from."""
+        return self.json_web_key_set or KeySource(remote=RemoteKeys())
+
+    @property
+    def uses_discovery(self) -> bool:
+        """Whether the JWKS endpoint is found through the issuer."""
+        return self.key_source.remote is not None and not self.key_source.remote.uri
+
+    def needed_level(self) -> Needed:
+        """Return the feature level that the entry needs."""
+        return Needed(2, "OIDC discovery") if self.uses_discovery else NOTHING
+
     def problems(self) -> Problems:
-        source = self.json_web_key_set
-        if source is None or (source.local is None) == (source.remote is None):
+        if (self.key_source.local is None) == (self.key_source.remote is None):
             yield "JSONWebKeySet", "must have either Local or Remote"
+        elif self.uses_discovery and (not _is_url(self.issuer) or set(self.issuer) & set("?#")):
+            yield (
+                "JSONWebKeySet",
+                "must have either Local or Remote.URI, unless Issuer is a URL such as https://login.example.com",
+            )
         yield from count(self.locations, "Locations")
         for number, location in enumerate(self.locations):
             given = [one for one in (location.header, location.query_param, location.cookie) if one is not None]
@@ -208,6 +223,14 @@ def key_set_text(jwks: str) -> str:
         raise ValueError("is not valid base64") from None
 
 
+def _is_url(text: str) -> bool:
+    try:
+        url = urlsplit(text)
+        return url.scheme in ("http", "https") and bool(url.hostname) and url.username is None
+    except ValueError:
+        return False
+
+
 def _header_name(name: str, at: str) -> Problems:
     if name and not TOKEN.fullmatch(name):
         yield at, f"{name[:80]!r} is not a valid header name"
@@ -244,7 +267,7 @@ JWT_PROVIDER = Kind(
         label="JWT provider",
         what="An issuer of JWTs. Intentions, listeners and routes require its tokens through their JWT field.",
         fields={
-            "JSONWebKeySet": "the keys: Remote.URI, Local.Filename, or Local.JWKS in base64",
+            "JSONWebKeySet": "the keys: Remote.URI, Local.Filename, or Local.JWKS in base64; default: from Issuer",
             "Issuer": "the required iss claim",
             "Audiences": "the aud claim must contain one of these",
             "Locations": "where the token is; defaults to Authorization: Bearer and the access_token parameter",

@@ -1,0 +1,79 @@
+"""Decides whether a request whose JWT is signed by an unknown key waits for the keys to be fetched again.
+
+An issuer may sign with a key as soon as it has published it (OpenID Connect Core, section 10.1.1). Anyone can send
+a JWT with an unknown key, so the number of waiting requests is limited, and a key that a refresh did not find is not
+waited for again for a while.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from raftstate.model.jwt import SidecarJwtProvider
+
+WAITING_MAX = 256
+ABSENT_S, ABSENT_MAX = 10.0, 1024
+"""How long, and for how many keys, it is remembered that a refresh did not find them."""
+
+UnknownKey = tuple[str, str]
+"""(provider name, key ID)"""
+
+
+class KeyRefreshes:
+    """Follows the refreshes of all providers' keys."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._versions: dict[str, tuple[int, str]] = {}
+        self._absent_until: dict[UnknownKey, float] = {}
+        self.listeners: set[Callable[[], None]] = set()
+        """One for each waiting request. They are called when the providers change."""
+
+    def use(self, providers: Sequence[SidecarJwtProvider]) -> None:
+        """Replace the providers."""
+        self._versions = {one.name: (one.refreshes, one.key_set) for one in providers if one.refreshes}
+        for listener in self.listeners:
+            listener()
+
+    def version(self, provider: str) -> tuple[int, str] | None:
+        """Return a value that changes with each refresh; None if the provider's keys cannot be refreshed."""
+        return self._versions.get(provider)
+
+    def wait_for(self, keys: Sequence[UnknownKey]) -> KeyWait | None:
+        """Return what a request with these unknown keys waits for; None if it is rejected at once."""
+        now = self._clock()
+        awaited = [key for key in keys if key[0] in self._versions and self._absent_until.get(key, 0.0) <= now]
+        return KeyWait(self, awaited) if awaited and len(self.listeners) < WAITING_MAX else None
+
+    def note_awaited(self, key: UnknownKey) -> None:
+        """Record that waiting for a key has ended, so that it is absent if it is still unknown."""
+        self._absent_until.pop(key, None)
+        self._absent_until[key] = self._clock() + ABSENT_S
+        if len(self._absent_until) > ABSENT_MAX:
+            del self._absent_until[next(iter(self._absent_until))]
+
+
+class KeyWait:
+    """One request's wait for a refresh."""
+
+    def __init__(self, refreshes: KeyRefreshes, keys: Sequence[UnknownKey]) -> None:
+        self._refreshes = refreshes
+        self._versions = {key: refreshes.version(key[0]) for key in keys}
+        self._listener: Callable[[], None] | None = None
+
+    @property
+    def is_over(self) -> bool:
+        """Whether all awaited providers have been refreshed."""
+        return all(self._refreshes.version(name) != version for (name, _), version in self._versions.items())
+
+    def begin(self, listener: Callable[[], None]) -> None:
+        """Call ``listener`` whenever `is_over` may have changed, until `end`."""
+        self._listener = listener
+        self._refreshes.listeners.add(listener)
+
+    def end(self, *, completed: bool) -> None:
+        """Stop waiting. ``completed`` is false if the client has left first."""
+        if self._listener is not None:
+            self._refreshes.listeners.discard(self._listener)
+        for key in self._versions if completed else ():
+            self._refreshes.note_awaited(key)

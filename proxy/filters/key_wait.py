@@ -1,0 +1,37 @@
+"""Pauses a request until the keys of its JWT's provider have been fetched again."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from proxy.authz.key_refresh import KeyWait
+from proxy.http.pipeline import Pause
+from proxy.message.local_reply import LocalReply
+
+WAIT_S = 7.0
+"""The longest wait. It covers the 5 s by which the agent's rate limit may delay a fetch."""
+
+Retry = Callable[[], LocalReply | Pause | None]
+
+
+def pause_for_keys(wait: KeyWait, retry: Retry) -> Pause:
+    """Return a pause whose outcome is that of ``retry``, which verifies the JWT again."""
+    return Pause(_after_refresh(wait, retry))
+
+
+async def _after_refresh(wait: KeyWait, retry: Retry) -> LocalReply | None:
+    changed, completed = asyncio.Event(), False
+    wait.begin(changed.set)
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(WAIT_S):
+                while not wait.is_over:
+                    await changed.wait()
+                    changed.clear()
+        completed = True
+    finally:
+        wait.end(completed=completed)
+    verdict = retry()
+    return await verdict.outcome if isinstance(verdict, Pause) else verdict
