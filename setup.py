@@ -78,6 +78,7 @@ COMPILED = [
     "proxy/filters/route.py",
     "proxy/filters/session_affinity.py",
     "proxy/filters/tracing.py",
+    "proxy/http/body.py",
     "proxy/http/client.py",
     "proxy/http/counters.py",
     "proxy/http/exchange.py",

@@ -16,6 +16,7 @@ from proxy.router.mirror import Mirrors
 from proxy.router.router import Router
 from proxy.telemetry.access_log import Observer
 from proxy.telemetry.tracing import Tracer
+from raftstate.model.gateway_filters import ClientAddresses
 from raftstate.model.identity import Identity
 from raftstate.model.normalization import RequestNormalization
 from raftstate.model.request_tests import RequestTests
@@ -56,6 +57,10 @@ class FilterContext:
     """Set if requests are routed to the mesh."""
     has_routes: bool = False
     routes_need_jwt: bool = False
+    route_filters: frozenset[object] = frozenset()
+    """The settings of the optional filters that a gateway's routes use."""
+    client_addresses: ClientAddresses | None = None
+    """The address lists of a gateway's listener."""
     tokens: JwtVerifier | None = None
     claim_headers: frozenset[bytes] = frozenset()
     """Headers that carry verified JWT claims to the app."""

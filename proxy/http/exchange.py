@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from proxy.authz.request import Request
+from proxy.http.body import BodyTransform
 from proxy.http.client import Client
 from proxy.http.route import RouteSettings
 from proxy.http.timeouts import Timeouts
@@ -58,6 +59,12 @@ class Exchange(RequestView):
         self.request_complete = False
         self.body_copy: BodyCopy | None = None
         """Set by a filter that needs the request's body."""
+        self.request_transform: BodyTransform | None = None
+        """Set in ``on_request``, before any filter has paused the request."""
+        self.response_transform: BodyTransform | None = None
+        """Set in ``on_response``, for a response from the server that may have a body."""
+        self.trailers_in_body = False
+        """Whether the client gets the response's trailers in its body, and so can call gRPC over HTTP/1.1."""
         self.route: RouteSettings | None = None
         self.hash: int | None = None
         """The key by which a hashing load balancer picks the instance."""

@@ -36,6 +36,8 @@ class Pause:
 class Filter:
     """One step of the pipeline. A filter overrides the hooks that it needs; the others are never called.
 
+    To rewrite a body, see :mod:`proxy.http.body`.
+
     One object serves all requests. The later hooks also run for requests that never reached :meth:`on_request`.
     """
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from proxy.message.headers import HeaderNames, Headers, headers_of
 from proxy.net.mypyc_hints import mypyc_attr
+from raftstate.model.gateway_filters import ClientAddresses, Compression, ForwardAuth
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.plan import HeaderChange, Redirect
 
@@ -43,6 +44,10 @@ class RouteSettings:
         """What the destination speaks. Known at gateways only, whose routes reach services of several protocols."""
         self.jwt: tuple[JwtRequirement, ...] = ()
         self.redirect: Redirect | None = None
+        self.client_addresses: ClientAddresses | None = None
+        self.forward_auth: ForwardAuth | None = None
+        self.compression: Compression | None = None
+        self.grpc_web = False
         self.rewrites: tuple[PrefixRewrite, ...] = ()
         self.request_edits: tuple[HeaderEdit, ...] = ()
         self.response_edits: tuple[HeaderEdit, ...] = ()

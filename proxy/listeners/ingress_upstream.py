@@ -14,14 +14,17 @@ from proxy.http.options import HEAD_BYTES_MAX, HttpOptions
 from proxy.limits.fair_shares import FairShares
 from proxy.listeners.upstream import Upstream
 from proxy.message.local_reply import LocalReply
+from proxy.net.address_lists import AddressLists
 from proxy.net.channel import Channel
 from proxy.net.tasks import Tasks
 from proxy.net.trusted import TrustedProxies
 from proxy.router.ingress_client import IngressClient
 from proxy.router.mirror import Mirrors
+from proxy.router.tcp import TcpCall
 from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.acme import challenge_path
+from raftstate.model.gateway_filters import ClientAddresses
 from raftstate.model.sidecar import GatewayListener, SidecarUpstream
 
 REQUESTS_MAX = 10_000
@@ -53,6 +56,7 @@ class IngressUpstream(Upstream):
         self._listener = GatewayListener()
         self._settings = IngressSettings(FairShares(REQUESTS_MAX))
         self._mirrors = mirrors
+        self._client_addresses: ClientAddresses | None = None
         self._tcp.logs_clients = True
 
     def update(self, spec: SidecarUpstream | None) -> list[Key]:
@@ -62,7 +66,17 @@ class IngressUpstream(Upstream):
                 self.trusted = TrustedProxies(listener.trusted_proxies)
             challenges = {challenge_path(one.token): one.answer for one in listener.challenges}
             self._listener, self._settings = listener, replace(self._settings, acme_challenges=challenges)
+        if spec is not None and spec.plan is not None and spec.plan.client_addresses != self._client_addresses:
+            self._restrict_clients(spec.plan.client_addresses)
         return super().update(spec)
+
+    def _restrict_clients(self, lists: ClientAddresses | None) -> None:
+        """Apply the listener's address lists, also to open TCP connections. HTTP has a filter for them."""
+        self._client_addresses = lists
+        self._tcp.client_addresses = AddressLists(lists) if lists is not None else None
+        for connection in list(self.connections):
+            if isinstance(connection, TcpCall) and (reason := connection.address_problem()):
+                connection.cut(reason)
 
     def _http_options(self, options: HttpOptions) -> HttpOptions:
         return replace(
@@ -81,6 +95,8 @@ class IngressUpstream(Upstream):
         return replace(
             super()._filters(),
             ingress=self._settings,
+            route_filters=self.router.routing.optional_filters() if self.router.routing else frozenset(),
+            client_addresses=self._client_addresses,
             tokens=config.tokens,
             claim_headers=config.claim_headers,
             limiter=config.limiter,

@@ -28,7 +28,7 @@ _NO_TUNNELS: Final = LocalReply(405, BAD_REQUEST, "CONNECT is not supported for 
 
 def _prepare_for_http2(exchange: Exchange, protocol: str) -> LocalReply | None:
     """Drop the request's ``Upgrade``, which HTTP/2 lacks. Return the reply if it cannot be translated at all."""
-    if protocol == "grpc":
+    if protocol == "grpc" and not exchange.trailers_in_body:
         return _GRPC_NEEDS_HTTP2
     exchange.upgrade = b""
     return _NO_TUNNELS if exchange.method == b"CONNECT" else None

@@ -113,6 +113,10 @@ class PlanRoute(RouteSettings):
         number of retries wins.
         """
         self.guards += rule.guards
+        self.client_addresses = self.client_addresses or rule.client_addresses
+        self.forward_auth = self.forward_auth or rule.forward_auth
+        self.compression = self.compression or rule.compression
+        self.grpc_web = self.grpc_web or rule.grpc_web
         if rule.jwt is not None:
             self.jwt = (*self.jwt, rule.jwt)
         if rule.prefix_rewrite:

@@ -149,6 +149,8 @@ class RouteIndex:
         self._wildcards = _Lengths()
         self._with_jwt: set[str] = set()
         self._with_guards: set[str] = set()
+        self.optional_filters: dict[str, list[object]] = {}
+        """By route, for those that have any; see :attr:`~raftstate.model.plan.Route.optional_filters`."""
         self._by_values: set[str] = set()
         self._by_method: set[str] = set()
 
@@ -226,6 +228,8 @@ class RouteIndex:
             self._by_method.add(name)
         if any(rule.action.guards for rule in route.rules):
             self._with_guards.add(name)
+        if used := [one for rule in route.rules for one in rule.action.optional_filters]:
+            self.optional_filters[name] = used
         if not matches:
             return
         shared: _PathTable | None = None
@@ -246,6 +250,7 @@ class RouteIndex:
     def _remove(self, name: str, route: GatewayRoute) -> None:
         self._with_jwt.discard(name)
         self._with_guards.discard(name)
+        self.optional_filters.pop(name, None)
         self._by_values.discard(name)
         self._by_method.discard(name)
         matches = self._matches.pop(name)

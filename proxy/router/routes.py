@@ -75,6 +75,15 @@ class Routing:
         backend = match.backend(self._random) if match is not None else None
         return self._through(self._entrance(backend), asked, match, backend)
 
+    def to_service(self, service: str, asked: RequestView) -> PlanRoute | None:
+        """Return the route of a gateway's own request to a service; None if the plan does not include it."""
+        entrance = self._plan.entrances.get(service)
+        return self._through(entrance, asked, None, None) if entrance is not None else None
+
+    def optional_filters(self) -> frozenset[object]:
+        """Return the settings of the optional filters that a gateway's rules use."""
+        return frozenset([one for used in self._index.optional_filters.values() for one in used])
+
     def selects_one_rule(self, asked: RequestView) -> bool:
         """Whether all readings of a path select the same rule and router route, and stay inside their prefixes."""
         request = DecodedRequest(asked)

@@ -19,6 +19,7 @@ from proxy.errors import ConnectFailed, StreamClosed
 from proxy.mux import frames
 from proxy.mux.core import MuxStream
 from proxy.mux.session import MuxSession
+from proxy.net.address_lists import AddressLists
 from proxy.net.channel import Channel, Data, join
 from proxy.net.trusted import plain_address
 from proxy.router.request_hash import hash_connection
@@ -55,6 +56,8 @@ class TcpCalls:
     def __init__(self, router: Router, connections: set[ClientConnection]) -> None:
         self.router = router
         self.connections = connections
+        self.client_addresses: AddressLists | None = None
+        """The lists of a gateway's listener."""
         self.logs_clients = False
         """Whether the access log has the address of each client."""
         self.deadlines: dict[TcpCall, float] = {}
@@ -156,6 +159,9 @@ class TcpCall:
         """Make the first attempt."""
         router, connections = self._calls.router, self._calls.connections
         connections.add(self)
+        if self._calls.client_addresses is not None and (problem := self.address_problem()):
+            asyncio.get_running_loop().call_soon(self._fail, "denied", problem)
+            return
         reason, most = router.unavailable(), self._cluster.options.connections_max
         if not reason and len(connections) > most:
             reason = f"more than {most} connections"
@@ -169,6 +175,11 @@ class TcpCall:
                 self._picker = destination
                 self._hash = hash_connection(destination.hash_policies, source_address(self.app))
             self._attempt()
+
+    def address_problem(self) -> str:
+        """Return why the listener's address lists reject the client; empty if they do not."""
+        lists, address = self._calls.client_addresses, plain_address(source_address(self.app))
+        return "" if lists is None or lists.admits(address) else f"ClientAddresses does not allow {address}"
 
     # Attempts
 

@@ -36,6 +36,12 @@ PATTERN_CHARS_MAX = 4000
 
 def flat_plan(plan: Plan) -> Plan:
     """Return a plan that routes the same way without ``http_routes``; one with ``error`` if it would be too large."""
+    if plan.client_addresses or any(rule.action.guards for one in plan.http_routes.values() for rule in one.rules):
+        text = (
+            f"listener {plan.service} uses ClientAddresses or ForwardAuth, which release 0.3.0 cannot enforce: "
+            "upgrade the gateway and its agent"
+        )
+        return Plan(plan.service, default=False, error=text)
     if not plan.http_routes:
         return plan
     try:

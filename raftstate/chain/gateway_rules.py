@@ -24,7 +24,11 @@ _NO_FILTERS = Route(Match(), "")
 
 def compiled_rule(rule: Rule) -> GatewayRule:
     """Return a rule as it is at a listener that has no JWT requirement of its own."""
-    return GatewayRule(tuple(map(_match, rule.matches)) or _ALL_REQUESTS, _action(rule), _backends(rule))
+    return GatewayRule(
+        tuple(map(_match, rule.matches)) or _ALL_REQUESTS,
+        _with_optional_filters(_action(rule), rule),
+        _backends(rule),
+    )
 
 
 def with_listener_jwt(rule: GatewayRule, *, overrides: bool) -> GatewayRule:
@@ -77,6 +81,17 @@ def _action(rule: Rule) -> Route:
             retry_on_connect_failure=retry.retry_on_connect_failure or retry.retry_on_connection_failure,
         )
     return replace(route_to("", Match(), to), redirect=filters.request_redirect, jwt=filters.jwt)
+
+
+def _with_optional_filters(action: Route, rule: Rule) -> Route:
+    filters = rule.filters or Filters()
+    return replace(
+        action,
+        client_addresses=filters.client_addresses.compiled() if filters.client_addresses is not None else None,
+        forward_auth=filters.forward_auth.compiled() if filters.forward_auth is not None else None,
+        compression=filters.compression.compiled() if filters.compression is not None else None,
+        grpc_web=filters.grpc_web,
+    )
 
 
 def _backends(rule: Rule) -> tuple[Backend, ...]:

@@ -66,6 +66,7 @@ class _Route:
         rules = tuple(map(compiled_rule, form.rules))
         self.parents = frozenset((one.name, one.section_name) for one in form.parents)
         self.services = tuple({one.service: None for rule in rules for one in rule.backends})
+        self.services += tuple(rule.action.forward_auth.service for rule in rules if rule.action.forward_auth)
         self.at = _Variants(form.hostnames, rules)
 
 
@@ -127,7 +128,9 @@ class ListenerCompiler:
             if (entry := source.lookup(API_GATEWAY.name, gateway)) is not None:
                 if (found := _listener(entry, "Name", name)) is not None:
                     listener = msgspec.convert({**found, "TLS": None}, Listener)
-                    return self._of_api_gateway(service, gateway, listener, source, datacenter)
+                    plan = self._of_api_gateway(service, gateway, listener, source, datacenter)
+                    lists = listener.client_addresses
+                    return plan if lists is None else msgspec.structs.replace(plan, client_addresses=lists.compiled())
             elif (found := _listener(source.lookup(INGRESS, gateway), "Port", name)) is not None:
                 return self._of_ingress(service, msgspec.convert(found, IngressListener), source, datacenter)
             made = _NO_ROUTES if name == ACME_LISTENER else {}

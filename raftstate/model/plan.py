@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from raftstate.model.gateway_filters import GRPC_WEB, ClientAddresses, Compression, ForwardAuth
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
@@ -101,11 +102,22 @@ class Route(Wire, frozen=True):
     """Gateway listeners only: redirect the request instead of forwarding it."""
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     """Gateway listeners only: the JWT that requests must carry."""
+    client_addresses: ClientAddresses | None = None
+    """Gateway listeners only, as are the following filters."""
+    forward_auth: ForwardAuth | None = None
+    compression: Compression | None = None
+    grpc_web: bool = False
+
+    @property
+    def optional_filters(self) -> tuple[object, ...]:
+        """The settings of the filters that a listener's pipeline contains only if a rule uses them."""
+        settings = (self.client_addresses, self.forward_auth, self.compression, self.grpc_web and GRPC_WEB)
+        return tuple(one for one in settings if one)
 
     @property
     def guards(self) -> tuple[object, ...]:
         """The settings other than ``jwt`` that restrict access. No spelling of a request may evade them."""
-        settings: tuple[object, ...] = ()
+        settings = (self.client_addresses, self.forward_auth)
         return tuple(one for one in settings if one)
 
 
@@ -259,6 +271,8 @@ class Plan(Wire, frozen=True):
     """The start node of each backend of ``http_routes``. A service without a plan has none."""
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     """The listener's own requirement; see :attr:`GatewayRule.listener_jwt`."""
+    client_addresses: ClientAddresses | None = None
+    """The listener's own address lists, which apply in addition to those of a rule."""
 
 
 TABLES: Mapping[str, Any] = {"nodes": Node, "targets": Target, "http_routes": GatewayRoute, "entrances": str}

@@ -5,21 +5,28 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from proxy.channels.socket_channel import SocketChannel
 from proxy.errors import StreamClosed
+from proxy.http.body import BodyTransform, transformed_piece
 from proxy.http.client import Client
-from proxy.http.errors import OutOfMemoryBudget, describe_failure, timeout_reply
+from proxy.http.errors import BadRequest, OutOfMemoryBudget, describe_failure, timeout_reply
 from proxy.http.exchange import Exchange
 from proxy.http.h1.head import Http1Response, add_host, asks_for_login, local_response, trailer_lines
 from proxy.http.h1.parser import Message
 from proxy.http.h1.request_reader import RequestReader
+from proxy.http.h1.transformed_response import TransformedResponse
 from proxy.http.h1.tunnel import Tunnel
 from proxy.http.h1.upstream import UpstreamConnection, joined
 from proxy.http.manager import ConnectionManager
 from proxy.http.pipeline import Pause
 from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
+from proxy.message.headers import headers_of
 from proxy.message.local_reply import CUT, HEADERS_TIMEOUT, OUT_OF_MEMORY, LocalReply
 from proxy.net.channel import Data
+
+_CHUNKED: Final = headers_of([(b"transfer-encoding", b"chunked")])
 
 
 class Http1Connection(RequestReader):
@@ -199,7 +206,10 @@ class Http1Connection(RequestReader):
         head = message.head
         assert head is not None
         head.upgrade = exchange.upgrade
-        self._replay = [head.wire(exchange.target, exchange.headers)]
+        headers = exchange.headers
+        if exchange.request_transform is not None and head.length:
+            headers = headers.plus(_CHUNKED)
+        self._replay = [head.wire(exchange.target, headers)]
         self._replay_bytes = 0
         exchange.request_complete = message.complete
         if exchange.timeouts is not None:
@@ -234,6 +244,8 @@ class Http1Connection(RequestReader):
     def _forward(self, message: Message, out: list[bytes]) -> None:
         """Send ``out``, then what was received of the active request's body."""
         server, exchange = self._server, self._exchange
+        if server is not None and exchange is not None and exchange.request_transform is not None:
+            self._transform_body(message, exchange.request_transform)
         if message.refusal is not None:
             responding = server is not None and server.head is not None
             self._drop_server()
@@ -255,9 +267,20 @@ class Http1Connection(RequestReader):
             for piece in joined(out):
                 server.channel.write(piece)
 
+    def _transform_body(self, message: Message, transform: BodyTransform) -> None:
+        """Replace what has arrived of the body by its transformed form, or refuse the request."""
+        try:
+            output = transformed_piece(transform, b"".join(message.body), end=message.complete and not message.sent)
+        except BadRequest as error:
+            message.refusal = error
+            return
+        message.body.clear()
+        if output:
+            message.body.append(output)
+
     def _take_body(self, message: Message, exchange: Exchange) -> list[bytes]:
         """Return what has arrived of the body since the last call, framed for the server."""
-        chunked = message.head is not None and message.head.chunked
+        chunked = message.head is not None and (message.head.chunked or exchange.request_transform is not None)
         fresh: list[bytes] = []
         if message.body:
             for piece in message.body:
@@ -355,7 +378,13 @@ class Http1Connection(RequestReader):
             exchange.timeouts.response_started()
         if self._pipeline.edits_responses:
             self._pipeline.on_response(exchange, head)
+            if exchange.response_transform is not None:
+                TransformedResponse(self, exchange.response_transform).start(server, head)
         return True
+
+    def client_is_full(self) -> bool:
+        """Whether the client is applying backpressure."""
+        return self._full
 
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
         exchange = self._exchange

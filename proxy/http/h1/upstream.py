@@ -147,6 +147,12 @@ class UpstreamConnection(ChannelProtocol):
         self._chunks = self._until_eof = self._interim = False
         self._head_text = b""
 
+    def remove_framing(self) -> list[bytes]:
+        """Treat the response whose head is being handled as translated. Return the output that precedes it."""
+        self._translated = True
+        earlier, self._out = self._out, []
+        return earlier
+
     def end_requests(self) -> bool:
         """Half-close the connection, still expecting the response in flight. Return False if already done."""
         if not self.busy or self._requests_ended:

@@ -115,7 +115,7 @@ class Http2Connection(StreamRelay):
         for exchange in self._exchanges.values():
             if exchange.started > since or exchange.received.grpc:
                 continue
-            if exchange.to_client or self._endpoint.full:
+            if exchange.to_client or exchange.transformed is not None or self._endpoint.full:
                 return True
             sized = exchange.headers.first(b"content-length") is not None
             if sized and not exchange.request_complete and not exchange.to_server:

@@ -6,6 +6,7 @@ from typing import Final
 
 from h2.errors import ErrorCodes
 
+from proxy.http.body import TURN_BYTES
 from proxy.http.client import Client
 from proxy.http.exchange import Exchange
 from proxy.http.h2.fields import FieldList
@@ -147,6 +148,10 @@ class StreamExchange(Exchange):
         """How often a server did not process the request."""
         self.to_server: list[Part] = []
         self.to_client: list[Part] = []
+        self.transformed: Part | None = None
+        """Output of the response's transform that waits for the client."""
+        self.transform_budget = TURN_BYTES
+        """Bytes that may be transformed before the event loop gets a turn; -1 while it has that turn."""
 
     @property
     def response_received(self) -> bool:

@@ -11,8 +11,9 @@ from typing import Final
 
 from h2.errors import ErrorCodes
 
+from proxy.http.body import TURN_BYTES, BodyTransform, transformed_piece
 from proxy.http.client import Client
-from proxy.http.errors import timeout_reply
+from proxy.http.errors import BadRequest, timeout_reply
 from proxy.http.h2.endpoint import Http2Endpoint
 from proxy.http.h2.events import (
     DataReceived,
@@ -20,6 +21,7 @@ from proxy.http.h2.events import (
 from proxy.http.h2.exchange import ExchangeOwner, Part, StreamExchange, Upstream, add_data, pump
 from proxy.http.h2.fields import FieldList
 from proxy.http.h2.response import grpc_ending, grpc_status_of, local_response, response_fields, response_head
+from proxy.http.h2.transformed_response import transform_waiting
 from proxy.http.manager import ConnectionManager
 from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
 from proxy.message.headers import headers_of
@@ -107,6 +109,13 @@ class StreamRelay(ExchangeOwner):
 
     def _request_data(self, exchange: StreamExchange, event: DataReceived) -> None:
         data = event.data
+        if exchange.request_transform is not None:
+            try:
+                data = transformed_piece(exchange.request_transform, data, end=event.end)
+            except BadRequest as error:
+                self._endpoint.acknowledge(exchange.client_stream_id, event.flow)
+                self._revoke(exchange, error.reply())
+                return
         size = len(data)
         if exchange.body_copy is not None and exchange.paused is None:
             exchange.body_copy.add(data)
@@ -161,7 +170,28 @@ class StreamRelay(ExchangeOwner):
                 exchange.request_ended = True
         self._account(exchange)
 
+    def _transform(self, exchange: StreamExchange, transform: BodyTransform) -> None:
+        if exchange.server is not None:
+            self._unflushed.add(exchange.server)
+        transform_waiting(exchange, transform, self._endpoint)
+        if exchange.transform_budget == 0:
+            exchange.transform_budget = -1
+            self._manager.loop.call_soon(self._continue_transform, exchange)
+        self._account(exchange)
+
+    def _continue_transform(self, exchange: StreamExchange) -> None:
+        exchange.transform_budget = TURN_BYTES
+        if not exchange.over:
+            self.now = monotonic()
+            self._pump_to_client(exchange)
+            self.flush()
+
     def _pump_to_client(self, exchange: StreamExchange) -> None:
+        transform = exchange.response_transform
+        if transform is not None:
+            self._transform(exchange, transform)
+            if exchange.response_transform is not None:
+                return
         if not exchange.to_client:
             return
         server = exchange.server
@@ -225,6 +255,10 @@ class StreamRelay(ExchangeOwner):
                 exchange.pipeline.on_response(exchange, head)
                 if head.headers is not headers:
                     message = response_fields(head)
+                if end and exchange.response_transform is not None and not exchange.grpc_status:
+                    self._endpoint.send_fields(exchange.client_stream_id, message, end=False)
+                    self.response_data(exchange, b"", 0, end=True)
+                    return
         self._update_timeouts(exchange)
         self._endpoint.send_fields(exchange.client_stream_id, message, end=end)
         if end:
@@ -243,6 +277,7 @@ class StreamRelay(ExchangeOwner):
         elif (
             server is not None
             and not exchange.to_client
+            and exchange.response_transform is None
             and client.send_whole(exchange.client_stream_id, data, end=end)
         ):
             # The common case: nothing waits.
@@ -258,7 +293,7 @@ class StreamRelay(ExchangeOwner):
 
     def response_trailers(self, exchange: StreamExchange, trailers: FieldList) -> None:
         exchange.grpc_status = trailers.grpc_status
-        if exchange.to_client:
+        if exchange.to_client or exchange.response_transform is not None:
             exchange.to_client.append(Part(b"", 0, end=True, trailers=trailers))
             exchange.waiting_bytes += trailers.size
             self._pump_to_client(exchange)

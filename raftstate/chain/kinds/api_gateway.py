@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, ClassVar
 
 import msgspec
 
 from raftstate.chain.form import Form, Part, Problems, StatusEntry, count, repeated
+from raftstate.chain.gateway_filters import ClientAddressesFilter
 from raftstate.chain.http_parts import HOSTNAME
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.address import is_network
@@ -71,6 +73,8 @@ class ListenerPolicy(Wire, frozen=True):
 class Listener(Part, frozen=True):
     """One of a gateway's ``Listeners``."""
 
+    field_levels: ClassVar[Mapping[str, int]] = {"client_addresses": 2}
+
     name: str = ""
     port: int = 0
     hostname: str = ""
@@ -82,6 +86,7 @@ class Listener(Part, frozen=True):
     """Applies to routes that have no policy of their own."""
     override: ListenerPolicy | None = None
     """Applies to all routes, in place of their own policies."""
+    client_addresses: ClientAddressesFilter | None = None
 
     def problems(self) -> Problems:
         if "/" in self.name:

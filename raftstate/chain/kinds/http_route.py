@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, ClassVar
 
 import msgspec
 
 from raftstate.chain.form import Duration, Form, Part, Problems, StatusEntry, count
+from raftstate.chain.gateway_filters import ClientAddressesFilter, CompressionFilter, ForwardAuthFilter
 from raftstate.chain.http_parts import (
     METHODS,
     regex_problem,
@@ -125,6 +127,13 @@ class TimeoutFilter(Wire, frozen=True):
 class Filters(Wire, frozen=True):
     """The filters applied to a request."""
 
+    field_levels: ClassVar[Mapping[str, int]] = {
+        "client_addresses": 2,
+        "forward_auth": 2,
+        "compression": 2,
+        "grpc_web": 2,
+    }
+
     headers: tuple[HeaderChange, ...] = ()
     url_rewrite: Rewrite | None = msgspec.field(default=None, name="URLRewrite")
     retry_filter: RetryFilter | None = None
@@ -132,6 +141,10 @@ class Filters(Wire, frozen=True):
     request_redirect: Redirect | None = None
     """A Lictor extension, modelled on Kubernetes' HTTPRoute."""
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
+    client_addresses: ClientAddressesFilter | None = None
+    forward_auth: ForwardAuthFilter | None = None
+    compression: CompressionFilter | None = None
+    grpc_web: bool = False
 
 
 class ResponseFilters(Wire, frozen=True):
@@ -196,6 +209,10 @@ class Rule(Part, frozen=True):
                     "TimeoutFilter": filters.timeout_filter,
                     "RequestRedirect": filters.request_redirect,
                     "JWT": filters.jwt,
+                    "ClientAddresses": filters.client_addresses,
+                    "ForwardAuth": filters.forward_auth,
+                    "Compression": filters.compression,
+                    "GRPCWeb": filters.grpc_web,
                     "URLRewrite": filters.url_rewrite if len(self.services) > 1 else None,
                 }
             )
@@ -222,7 +239,10 @@ HTTP_ROUTE = Kind(
     read="mesh",
     write="mesh",
     level=1,
-    leads_to=("Rules.Services.Name",),
+    leads_to=(
+        "Rules.Services.Name",
+        "Rules.Filters.ForwardAuth.Service",
+    ),
     page=Page(
         label="HTTP route",
         what="Routes HTTP requests from a gateway to services.",

@@ -1,0 +1,130 @@
+"""Forward authentication: asks a mesh service whether each request may pass.
+
+The service gets a GET request with the client's headers and a description of the original request, under the names
+that Traefik and nginx use. A 2xx response admits the request. A 3xx or 4xx response goes to the client, so that the
+service can redirect to its login page. Anything else, and every failure, rejects the request.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+from urllib.parse import quote, unquote_to_bytes
+
+from proxy.filters.context import FilterContext
+from proxy.http.exchange import Exchange
+from proxy.http.pipeline import Filter, Pause
+from proxy.message.head import ResponseHead
+from proxy.message.headers import HeaderNames, Headers, folded, headers_of
+from proxy.message.local_reply import AUTH_DENIED, AUTH_UNAVAILABLE, BAD_REQUEST, LocalReply
+from proxy.router.subrequest import Subrequest, SubrequestFailed, Subrequests
+from raftstate.model.gateway_filters import ForwardAuth
+
+_CREDENTIALS: Final = (b"authorization", b"cookie")
+"""The service needs these from the client even if it replaces them."""
+_NOT_SENT: Final = HeaderNames(
+    (
+        b"expect", b"te", b"trailer", b"range", b"accept-encoding", b"forwarded", b"x-real-ip",
+        b"x-forwarded-for", b"x-forwarded-proto", b"x-forwarded-host", b"x-forwarded-method", b"x-forwarded-uri",
+    ),
+    prefixes=(b"content-", b"if-", b"sec-websocket-", b"x-auth-request-"),
+)  # fmt: skip
+_NOT_RELAYED: Final = HeaderNames((b"content-length", b"transfer-encoding", b"connection", b"upgrade", b"date"))
+_OVERRIDES: Final = (b"x-http-method-override", b"x-http-method", b"x-method-override")
+_PARENT_SEGMENT: Final = re.compile(rb"[/\\]\.\.(?:[/\\;]|$)")
+_AMBIGUOUS_PATH: Final = LocalReply(400, BAD_REQUEST, "this route does not accept a path with a '..' segment")
+_AMBIGUOUS_METHOD: Final = LocalReply(400, BAD_REQUEST, "this route does not accept method-override headers")
+
+
+class ForwardAuthFilter(Filter):
+    """Removes identity headers from all of a listener's requests, and authenticates those whose route asks for it."""
+
+    def __init__(self, subrequests: Subrequests, identity_headers: HeaderNames) -> None:
+        self._subrequests = subrequests
+        self._identity_headers = identity_headers
+
+    def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
+        exchange.headers = exchange.headers.without(self._identity_headers)
+        settings = exchange.route.forward_auth if exchange.route is not None else None
+        if settings is None:
+            return None
+        # The service may have rules for paths and methods, and must not read them differently from the app.
+        if _PARENT_SEGMENT.search(unquote_to_bytes(unquote_to_bytes(exchange.target.partition(b"?")[0]))):
+            return _AMBIGUOUS_PATH
+        if any(exchange.headers.values_folded(name) for name in _OVERRIDES):
+            return _AMBIGUOUS_METHOD
+        exchange.keep_trailers = False
+        return Pause(self._authenticate(exchange, settings))
+
+    async def _authenticate(self, exchange: Exchange, settings: ForwardAuth) -> LocalReply | None:
+        try:
+            response = await self._subrequests.get(
+                settings.service, settings.path.encode(), _auth_request_headers(exchange), settings.timeout_s
+            )
+        except SubrequestFailed as error:
+            return _unavailable(settings, str(error))
+        if response.status >= 500:
+            return _unavailable(settings, f"it responded with {response.status}")
+        cookies = headers_of(field for field in response.fields if field[0] == b"set-cookie")
+        if response.status >= 300:
+            return _sign_in(exchange, settings, response.status, cookies) or _relayed(response)
+        names = {name.lower().encode() for name in settings.copy_headers}
+        identity = headers_of(field for field in response.fields if field[0] in names)
+        exchange.headers = exchange.headers.without(HeaderNames(names)).plus(identity)
+        if cookies.fields():
+            exchange.remember(self, cookies)
+        return None
+
+    def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
+        cookies = exchange.recall(self)  # the service may have refreshed the session
+        if isinstance(cookies, Headers):
+            response.headers = response.headers.plus(cookies)
+
+
+def _url_of(exchange: Exchange) -> bytes:
+    return b"%b://%b%b" % (exchange.scheme, exchange.headers.first(b"host") or b"", exchange.target)
+
+
+def _auth_request_headers(exchange: Exchange) -> Headers:
+    """Return the client's headers, with a description of the request that only the gateway can have made."""
+    address = exchange.client_address.encode()
+    description = [
+        (b"x-forwarded-method", exchange.method),
+        (b"x-forwarded-proto", exchange.scheme),
+        (b"x-forwarded-host", exchange.headers.first(b"host") or b""),
+        (b"x-forwarded-uri", exchange.target),
+        (b"x-forwarded-for", address),
+        (b"x-real-ip", address),
+        (b"x-original-method", exchange.method),
+        (b"x-original-url", _url_of(exchange)),
+    ]
+    return exchange.headers.without(_NOT_SENT).plus(headers_of(description))
+
+
+def _unavailable(settings: ForwardAuth, failure: str) -> LocalReply:
+    return LocalReply(503, AUTH_UNAVAILABLE, f"the authentication service {settings.service!r} failed: {failure}")
+
+
+def _sign_in(exchange: Exchange, settings: ForwardAuth, status: int, cookies: Headers) -> LocalReply | None:
+    """Return the redirect to the login page, if a browser that is loading a page got a 401."""
+    url = settings.sign_in_url
+    if status != 401 or not url or b"text/html" not in (exchange.headers.first(b"accept") or b""):
+        return None
+    location = f"{url}{'&' if '?' in url else '?'}rd={quote(_url_of(exchange), safe='')}"
+    headers = headers_of([(b"location", location.encode()), (b"cache-control", b"no-store")])
+    return LocalReply(302, AUTH_DENIED, "the request is not authenticated", headers.plus(cookies), b"")
+
+
+def _relayed(response: Subrequest) -> LocalReply:
+    headers = headers_of(response.fields).without(_NOT_RELAYED)
+    message = f"the authentication service responded with {response.status}"
+    return LocalReply(response.status, AUTH_DENIED, message, headers, bytes(response.body))
+
+
+def build(context: FilterContext) -> Filter | None:
+    """Return the filter if a route has forward authentication."""
+    used = [each for each in context.route_filters if isinstance(each, ForwardAuth)]
+    if not used or context.router is None:
+        return None
+    names = {folded(name.encode()) for each in used for name in each.copy_headers}
+    return ForwardAuthFilter(Subrequests(context.router), HeaderNames(names.difference(_CREDENTIALS)))

@@ -1,0 +1,88 @@
+"""``ClientAddresses``, ``ForwardAuth`` and ``Compression`` in gateway entries: schemas and validation. Pure."""
+
+from __future__ import annotations
+
+import re
+
+import msgspec
+
+from raftstate.chain.form import Duration, Part, Problems, count
+from raftstate.chain.http_parts import header_changes
+from raftstate.chain.listener_name import is_listener
+from raftstate.model.address import is_network
+from raftstate.model.durations import parse_duration_s
+from raftstate.model.gateway_filters import ClientAddresses, Compression, ForwardAuth
+from raftstate.model.plan import HeaderChange
+
+AUTH_TIMEOUT_S = 5.0
+_TARGET = re.compile(r'/[!"$-~]{0,2048}')
+_URL = re.compile(r'(?:https?:/)?/[!"$-~]{0,2048}')
+_MEDIA_TYPE = re.compile(r"[\w.+-]+/(?:[\w.+-]+|\*)", re.ASCII)
+
+
+class ClientAddressesFilter(Part, frozen=True):
+    """``ClientAddresses`` of a rule or a listener."""
+
+    allow: tuple[str, ...] = ()
+    deny: tuple[str, ...] = ()
+
+    def problems(self) -> Problems:
+        if not self.allow and not self.deny:
+            yield "", "must list an address in Allow or Deny"
+        for field, networks in (("Allow", self.allow), ("Deny", self.deny)):
+            yield from count(networks, field)
+            for each in networks:
+                if not is_network(each):
+                    yield field, f"{each[:80]!r} is neither an IP address nor a network such as 10.0.0.0/8"
+
+    def compiled(self) -> ClientAddresses:
+        """Return the lists as a gateway receives them."""
+        return ClientAddresses(self.allow, self.deny)
+
+
+class ForwardAuthFilter(Part, frozen=True):
+    """``ForwardAuth`` of a rule."""
+
+    service: str = ""
+    path: str = "/"
+    timeout: Duration = 0
+    copy_headers: tuple[str, ...] = ()
+    sign_in_url: str = msgspec.field(default="", name="SignInURL")
+
+    needed = ("Service",)
+
+    def problems(self) -> Problems:
+        if self.service == "*" or is_listener(self.service):
+            yield "Service", f"{self.service[:80]!r} is not the name of a service"
+        if not _TARGET.fullmatch(self.path):
+            yield "Path", f"{self.path[:80]!r} must begin with '/' and have no spaces, '#' or non-ASCII characters"
+        if self.sign_in_url and not _URL.fullmatch(self.sign_in_url):
+            yield "SignInURL", f"{self.sign_in_url[:80]!r} is neither a path nor an http or https URL"
+        yield from count(self.copy_headers, "CopyHeaders")
+        for _, text in header_changes(HeaderChange(remove=self.copy_headers)):
+            yield "CopyHeaders", text
+
+    def compiled(self) -> ForwardAuth:
+        """Return the settings as a gateway receives them."""
+        timeout_s = parse_duration_s(self.timeout) or AUTH_TIMEOUT_S
+        return ForwardAuth(self.service, self.path, timeout_s, self.copy_headers, self.sign_in_url)
+
+
+class CompressionFilter(Part, frozen=True):
+    """``Compression`` of a rule."""
+
+    min_size: int = 1024
+    content_types: tuple[str, ...] = ()
+    authenticated: bool = False
+
+    def problems(self) -> Problems:
+        if self.min_size < 0:
+            yield "MinSize", f"{self.min_size} must not be negative"
+        yield from count(self.content_types, "ContentTypes")
+        for each in self.content_types:
+            if not _MEDIA_TYPE.fullmatch(each):
+                yield "ContentTypes", f"{each[:80]!r} is not a media type such as application/json or text/*"
+
+    def compiled(self) -> Compression:
+        """Return the settings as a gateway receives them."""
+        return Compression(self.min_size, tuple(each.lower() for each in self.content_types), self.authenticated)
