@@ -54,8 +54,14 @@ async def respond(request: web.Request) -> web.StreamResponse:
             seen = " ".join(request.headers[f"x-forwarded-{name}"] for name in ("method", "uri", "for"))
             return web.Response(status=202, headers={"X-User": f"ann {seen}", "Set-Cookie": "session=new"})
         return web.Response(status=500 if session else 401, text="log in")
+    if request.path == "/stream":
+        response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
+        await response.prepare(request)
+        await response.write(b"first\n")
+        await asyncio.Event().wait()
     if request.path == "/text":
-        return web.Response(body=TEXT, headers={"Content-Type": "text/plain", "ETag": '"1"', **request.query})
+        body = TEXT * int(request.query.get("copies", 1))
+        return web.Response(body=body, headers={"Content-Type": "text/plain", "ETag": '"1"', **request.query})
     return web.Response(text=f"{request.headers.getall('x-user', [])} {await request.text()}")
 
 
@@ -149,6 +155,26 @@ async def test_compression_and_its_exceptions(version: str) -> None:
             ("/small",),
         ):
             assert "content-encoding" not in (await fetch(edge, version, path, *accept, *options))[1], path
+
+
+@both_versions
+async def test_a_slow_client_gets_the_whole_compressed_response(version: str) -> None:
+    async with serving({"Compression": {}}) as edge:
+        _, headers, body = await fetch(edge, version, "/text?copies=8", "--compressed", "--limit-rate", "12M")
+        assert headers["content-encoding"] == "gzip"
+        assert body == TEXT * 8
+
+
+@both_versions
+async def test_a_compressed_stream_is_not_delayed(version: str) -> None:
+    async with serving({"Compression": {}}) as edge:
+        command = ("curl", "-sN", "--compressed", version, f"http://127.0.0.1:{edge.port}/stream")
+        process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+        try:
+            assert await asyncio.wait_for(process.stdout.readline(), 20) == b"first\n"
+        finally:
+            process.kill()
+            await process.communicate()
 
 
 def test_accept_encoding_has_weights() -> None:
