@@ -70,6 +70,7 @@ COMPILED = [
     "proxy/filters/intentions.py",
     "proxy/filters/jwt.py",
     "proxy/filters/mirror.py",
+    "proxy/filters/misdirected.py",
     "proxy/filters/no_route.py",
     "proxy/filters/path_rewrite.py",
     "proxy/filters/rate_limit.py",
@@ -117,11 +118,16 @@ COMPILED = [
     "proxy/http/timeouts.py",
     "proxy/limits/fair_shares.py",
     "proxy/limits/rate_limiter.py",
+    "proxy/listeners/handshake_slots.py",
     "proxy/listeners/http_connection.py",
     "proxy/listeners/ingress.py",
+    "proxy/listeners/ingress_port.py",
     "proxy/listeners/local.py",
     "proxy/listeners/port.py",
+    "proxy/listeners/preread.py",
+    "proxy/listeners/proxied_connection.py",
     "proxy/matching/conditions.py",
+    "proxy/matching/hostnames.py",
     "proxy/matching/method_override.py",
     "proxy/matching/patterns.py",
     "proxy/message/head.py",
@@ -154,6 +160,7 @@ COMPILED = [
     "proxy/router/router.py",
     "proxy/router/routes.py",
     "proxy/router/tcp.py",
+    "proxy/router/virtual_hosts.py",
 ]
 """Compiled together, as one library. Classes in these modules may only inherit from each other."""
 

@@ -25,16 +25,20 @@ def ingress_listener(
     listener: Listener, certificates: tuple[ListenerCertificate, ...], challenges: tuple[AcmeChallenge, ...] = ()
 ) -> GatewayListener:
     """Return the configuration that a gateway needs to serve a listener with these certificates."""
-    tls = listener.tls
-    if tls is not None and not any(msgspec.structs.astuple(tls)):
-        tls = None  # an empty block
+    tls = listener.tls if listener.uses_tls and not listener.is_passthrough else None
     return GatewayListener(
-        tls=ListenerTls(certificates, tls.min_version, tls.max_version, tls.cipher_suites, tls.client_validation)
+        tls=ListenerTls(
+            certificates, tls.min_version, tls.max_version, tls.cipher_suites, tls.client_validation, tls.alpn
+        )
         if tls is not None
         else None,
         head_bytes_max=listener.max_request_headers_kb * 1024,
         trusted_proxies=listener.trusted_proxies,
         challenges=challenges,
+        hostname=listener.host_pattern,
+        tls_passthrough=listener.is_passthrough,
+        accept_proxy_protocol=listener.accepts_proxy_protocol,
+        send_proxy_protocol=listener.proxy_protocol.send if listener.proxy_protocol is not None else "",
     )
 
 

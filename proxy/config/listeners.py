@@ -28,7 +28,7 @@ class LocalListenerSpec:
 
 @dataclass(frozen=True)
 class IngressListenerSpec:
-    """A gateway port for clients outside the mesh. Its routes are those of the upstream of the same name."""
+    """A gateway listener for clients outside the mesh. Its routes are those of the upstream of the same name."""
 
     name: str
     host: str
@@ -38,6 +38,10 @@ class IngressListenerSpec:
     """None: plaintext."""
     challenges: tuple[AcmeChallenge, ...]
     """Pending ACME challenges."""
+    hostname: str = ""
+    """Selects the listener among those on its port; empty matches all."""
+    passthrough: bool = False
+    accepts_proxy_protocol: bool = False
 
 
 ListenerSpec = LocalListenerSpec | IngressListenerSpec
@@ -52,6 +56,17 @@ class ListenerSpecs:
     mirror_targets: dict[str, str] = field(default_factory=dict)
     """Upstreams without a listener, which only receive mirrored requests: their names by service."""
 
+    def ingress_by_port(self) -> dict[int, list[IngressListenerSpec]]:
+        """Return the ingress listeners that share each port."""
+        found: dict[int, list[IngressListenerSpec]] = {}
+        for spec in self.ingress:
+            found.setdefault(spec.port, []).append(spec)
+        return found
+
+    def sockets(self) -> list[ListenerSpec]:
+        """Return one listener for each socket. A shared port has the name of its first listener."""
+        return [*self.local, *(specs[0] for specs in self.ingress_by_port().values())]
+
 
 def listener_specs(upstreams: Iterable[SidecarUpstream]) -> ListenerSpecs:
     """Return the listeners and mirror targets that the ``upstreams`` section describes."""
@@ -62,7 +77,19 @@ def listener_specs(upstreams: Iterable[SidecarUpstream]) -> ListenerSpecs:
             specs.mirror_targets.setdefault(upstream.service, name)
         elif (gateway := upstream.listener) is not None:
             http = upstream.protocol in HTTP_PROTOCOLS
-            specs.ingress.append(IngressListenerSpec(name, host, port, http, gateway.tls, gateway.challenges))
+            specs.ingress.append(
+                IngressListenerSpec(
+                    name,
+                    host,
+                    port,
+                    http,
+                    gateway.tls,
+                    gateway.challenges,
+                    gateway.hostname,
+                    gateway.tls_passthrough,
+                    gateway.accept_proxy_protocol,
+                )
+            )
         else:
             specs.local.append(LocalListenerSpec(name, host, port))
     return specs

@@ -20,6 +20,7 @@ from proxy.filters import (
     intentions,
     jwt,
     mirror,
+    misdirected,
     no_route,
     path_rewrite,
     rate_limit,
@@ -42,6 +43,7 @@ FILTERS: list[FilterFactory] = [
     request_normalization.build,
     # Decide.
     acme_challenge.build,
+    misdirected.build,
     client_concurrency.build,
     exposed_paths.build,
     intentions.build,

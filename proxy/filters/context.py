@@ -11,6 +11,7 @@ from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
 from proxy.limits.fair_shares import FairShares
 from proxy.limits.rate_limiter import RequestLimiter
+from proxy.matching.hostnames import Hostnames
 from proxy.message.local_reply import LocalReply
 from proxy.router.mirror import Mirrors
 from proxy.router.router import Router
@@ -38,6 +39,9 @@ class IngressSettings:
     """The requests in flight, by client."""
     acme_challenges: Mapping[bytes, str] = field(default_factory=dict)
     """The responses to pending HTTP-01 challenges, by path."""
+    hostname: str = ""
+    port_hostnames: Hostnames | None = None
+    """The hostnames of all listeners on its port, if there are several."""
 
 
 @dataclass(frozen=True)

@@ -62,6 +62,9 @@ class ChallengeCertificates:
     def __bool__(self) -> bool:
         return bool(self._answers)
 
+    def __contains__(self, host: str) -> bool:
+        return host in self._answers
+
     def context_of(self, host: str) -> ssl.SSLContext | None:
         """Return the TLS context for a host's challenge; None if it has no pending challenge."""
         if host not in self._answers:

@@ -46,6 +46,8 @@ class IngressTlsObject(ssl.SSLObject):
 
     chosen: tuple[IngressCertificates, int] | None = None
     """The listener's certificates and the index of the selected one; None if the client sent no SNI."""
+    server_name = ""
+    """The SNI in lower case; empty if the client sent none."""
     hello: ClientHello | None = None
     """Set while ACME challenges are pending."""
 
@@ -246,7 +248,8 @@ class IngressCertificates:
     def choose(self, connection: Any, name: str | None) -> None:
         """Select a connection's certificate by its SNI."""
         if name and not select_challenge(connection, name) and self._shown:
-            index = self.index_for(host_name(name))
+            connection.server_name = host_name(name)
+            index = self.index_for(connection.server_name)
             connection.chosen = self, index
             connection.context = self._shown[index].context
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-import os
+import ssl
 import time
 from collections.abc import Iterable
 from itertools import takewhile
@@ -15,12 +15,14 @@ from proxy.identity.challenge_tls import ChallengeCertificates, ClientHello
 from proxy.identity.contexts import explain_handshake_failure
 from proxy.identity.ingress_tls import HTTP_ALPN, IngressCertificates, challenge_context
 from proxy.limits.fair_shares import FairShares, client_of
+from proxy.listeners import handshake_slots
+from proxy.listeners.handshake_slots import HandshakeSlots
 from proxy.listeners.http_connection import HttpAppConnection
 from proxy.listeners.ingress_upstream import IngressUpstream
-from proxy.listeners.port import Port
+from proxy.listeners.preread import Arrival
 from proxy.listeners.slow_clients import SlowClients
 from proxy.logs.limited_log import BurstLog
-from proxy.net.acceptor import Acceptor
+from proxy.net.hello import BadClientHello
 from proxy.net.poller import Poller
 from proxy.net.tcp import TcpTransport
 from proxy.net.tls import TlsTransport
@@ -36,13 +38,10 @@ CONNECTIONS_MAX = 20_000
 COUNTED_FROM = CONNECTIONS_MAX // 8
 """Below this number, connections are not counted per client."""
 RECOUNT_S = 1.0
-HANDSHAKES_MAX = 512
-"""TLS handshakes at a time; further connections wait in the kernel's backlog."""
-HANDSHAKE_TIMEOUT_S = 10.0
 
 
 class IngressListener:
-    """Admits the connections to one gateway port, and passes them to the upstream that has its routes."""
+    """Admits the connections of one listener, and passes them to the upstream that has its routes."""
 
     def __init__(self, upstream: IngressUpstream, poller: Poller, metrics: Metrics, ticket_keys: bytes) -> None:
         self.certificates: IngressCertificates | None = None
@@ -52,22 +51,15 @@ class IngressListener:
         self._challenge_certificates = ChallengeCertificates(())
         """Certificates for pending TLS-ALPN-01 challenges."""
         self._speaks_http = True
-        self._upstream, self._poller, self._metrics, self._ticket_keys = upstream, poller, metrics, ticket_keys
+        self.upstream, self._poller, self._metrics, self._ticket_keys = upstream, poller, metrics, ticket_keys
         self._connections = FairShares(CONNECTIONS_MAX)
         self._counted_s = float("-inf")
-        self._handshakes = FairShares(HANDSHAKES_MAX)
-        self._handshaking: dict[TlsTransport, tuple[float, str]] = {}
-        """Handshakes in progress, each with its deadline and client; the earliest first."""
+        self._handshaking: dict[TlsTransport, tuple[float, str, HandshakeSlots]] = {}
+        """Handshakes in progress, each with its deadline, client and slot; the earliest first."""
         self._counted = "lictor_public_handshakes_total", (("listener", upstream.name),)
         """The counter of handshakes."""
-        self._acceptor: Acceptor | None = None
         self._log = BurstLog(log)
-        self._slow = SlowClients(upstream, self._refused)
-
-    def listen_on(self, port: Port) -> None:
-        """Accept the connections of ``port``, and pause it while too many handshakes are in progress."""
-        port.assign(self.accept)
-        self._acceptor = port.acceptor
+        self._slow = SlowClients(upstream, self.refused)
 
     def update(self, spec: IngressListenerSpec) -> None:
         """Apply the listener's configuration. Call before the first connection."""
@@ -76,7 +68,7 @@ class IngressListener:
             self._challenges, self._challenge_certificates = challenges, ChallengeCertificates(challenges)
         if tls != self._tls or speaks_http is not self._speaks_http:
             self._tls, self._speaks_http = tls, speaks_http
-            alpn = HTTP_ALPN if speaks_http else ()
+            alpn = tls.alpn if tls is not None and tls.alpn else HTTP_ALPN if speaks_http else ()
             before = self.certificates
             self.certificates = None if tls is None else IngressCertificates(tls, alpn, self._ticket_keys, before)
 
@@ -84,7 +76,7 @@ class IngressListener:
     def certificate_error(self) -> str:
         """What is wrong with the listener's certificates; empty if nothing is."""
         found = self.certificates.warnings(time.time()) if self.certificates is not None else ()
-        return f"listener {self._upstream.name}: {'; '.join(found)}" if found else ""
+        return f"listener {self.upstream.name}: {'; '.join(found)}" if found else ""
 
     def tick(self) -> None:
         """Reload changed certificate files, and close slow connections. Called every second."""
@@ -92,34 +84,46 @@ class IngressListener:
         self._end_handshakes(now)
         self._slow.tick(now)
         if self.certificates is not None and (renewed := self.certificates.renewed()) is not None:
-            log.info("listener %s: certificates reloaded", self._upstream.name)
+            log.info("listener %s: certificates reloaded", self.upstream.name)
             self.certificates = renewed
 
-    def accept(self, fd: int, address: tuple[Any, ...]) -> None:
-        """Serve a connection, or close it if its client is over its share. Raises OSError."""
-        client = client_of(str(address[0]))
-        many = str(address[0]) in self._upstream.trusted
-        if not self._may_connect(client, many=many):
-            os.close(fd)
-            self._refused("too-many-connections")
-        elif self._tls is None:
-            TcpTransport(self._poller, self._protocol()).accepted(fd, address)
-        elif not self._handshakes.take(client, many=many):
-            os.close(fd)
-            self._refused("too-many-handshakes")
-        else:
-            if self._handshakes.taken >= HANDSHAKES_MAX and self._acceptor is not None:
-                self._acceptor.stop()  # the end of a handshake starts it again
-            self._start_handshake(fd, address, client)
+    def trusts(self, arrival: Arrival) -> bool:
+        """Whether a connection comes from one of the listener's trusted proxies."""
+        return str(arrival.address[0]) in self.upstream.trusted
 
-    def _protocol(self) -> AppConnection | HttpAppConnection:
-        protocol = self._upstream.new_connection()
+    def has_challenge(self, host: str) -> bool:
+        """Whether the listener can respond to a pending TLS-ALPN-01 challenge for ``host``."""
+        return self._tls is not None and host in self._challenge_certificates
+
+    def accept(self, arrival: Arrival, slots: HandshakeSlots) -> None:
+        """Serve a connection, or close it if its client is over its share. Raises OSError."""
+        client, many = client_of(str(arrival.address[0])), self.trusts(arrival)
+        if not self._may_connect(client, many=many):
+            arrival.close()
+            self.refused("too-many-connections")
+        elif self._tls is None:
+            TcpTransport(self._poller, self._protocol(arrival)).accepted(arrival.fd, arrival.address)
+        elif (context := self._context()) is None:
+            arrival.close()
+            self._failed("no-certificate-here", "the listener has no usable certificate")
+        elif not slots.take(client, many=many):
+            arrival.close()
+            self.refused("too-many-handshakes")
+        else:
+            self._start_handshake(arrival, context, slots, client)
+
+    def _context(self) -> ssl.SSLContext | None:
+        context = self.certificates.context if self.certificates is not None else None
+        return challenge_context() if context is None and self._challenge_certificates else context
+
+    def _protocol(self, arrival: Arrival) -> AppConnection | HttpAppConnection:
+        protocol = self.upstream.connection_for(arrival)
         if isinstance(protocol, HttpAppConnection):
             self._slow.add(protocol, time.monotonic())
         return protocol
 
     def _may_connect(self, client: str, *, many: bool) -> bool:
-        if len(self._upstream.connections) < COUNTED_FROM:
+        if len(self.upstream.connections) < COUNTED_FROM:
             return True
         now = time.monotonic()
         if now - self._counted_s > RECOUNT_S:
@@ -128,24 +132,15 @@ class IngressListener:
         return self._connections.take(client, many=many)
 
     def _clients(self) -> Iterable[str]:
-        for connection in self._upstream.connections:
+        for connection in self.upstream.connections:
             channel: Any = connection.app if isinstance(connection, TcpCall) else connection
             yield client_of(source_address(channel))
 
-    def _start_handshake(self, fd: int, address: tuple[Any, ...], client: str) -> None:
-        context = self.certificates.context if self.certificates is not None else None
-        if context is None and self._challenge_certificates:
-            context = challenge_context()
-        if context is None:
-            os.close(fd)
-            self._failed("no-certificate-here", "the listener has no usable certificate")
-            self._handshakes.give_back(client)
-            return
-        poller, protocol = self._poller, self._protocol()
+    def _start_handshake(self, arrival: Arrival, context: ssl.SSLContext, slots: HandshakeSlots, client: str) -> None:
         hello = ClientHello(self._challenge_certificates) if self._challenge_certificates else None
         transport = TlsTransport(
-            poller,
-            protocol,
+            self._poller,
+            self._protocol(arrival),
             context,
             server=True,
             on_shaken=self._handshake_done,
@@ -153,9 +148,9 @@ class IngressListener:
         )
         if hello is not None:
             transport.get_extra_info("ssl_object").hello = hello
-        self._handshaking[transport] = (time.monotonic() + HANDSHAKE_TIMEOUT_S, client)
+        self._handshaking[transport] = (time.monotonic() + handshake_slots.HANDSHAKE_TIMEOUT_S, client, slots)
         try:
-            transport.accepted(fd, address)
+            transport.accepted(arrival.fd, arrival.address)
         except OSError:
             self._ended(transport)
             raise
@@ -166,39 +161,45 @@ class IngressListener:
         if error is None:
             self._metrics.counters[self._counted] += 1
         else:
-            self._failed(*explain_handshake_failure(error if in_time else TimeoutError()))
+            self.handshake_failed(error if in_time else TimeoutError())
+
+    def handshake_failed(self, error: Exception) -> None:
+        """Count and log a failed handshake."""
+        if isinstance(error, BadClientHello):
+            self._failed("not-tls", str(error))
+        else:
+            self._failed(*explain_handshake_failure(error))
 
     def _ended(self, transport: TlsTransport) -> bool:
         """Release a handshake's slot; return False if it timed out."""
-        due, client = self._handshaking.pop(transport)
-        if self._handshakes.taken >= HANDSHAKES_MAX and self._acceptor is not None:
-            self._acceptor.start()
-        self._handshakes.give_back(client)
+        due, client, slots = self._handshaking.pop(transport)
+        slots.give_back(client)
         return due > 0
 
     def _end_handshakes(self, now: float) -> None:
         """Abort the handshakes that are overdue at ``now``."""
         late = list(takewhile(lambda each: each[1][0] <= now, self._handshaking.items()))
-        for transport, (_, client) in late:
-            self._handshaking[transport] = (0.0, client)
+        for transport, (_, client, slots) in late:
+            self._handshaking[transport] = (0.0, client, slots)
             transport.abort()
 
     @property
     def busy(self) -> bool:
         """Whether there are clients."""
-        return bool(self._handshaking or self._upstream.connections)
+        return bool(self._handshaking or self.upstream.connections)
 
     def close(self) -> None:
         """Abort the handshakes in progress."""
         self._end_handshakes(float("inf"))
 
-    def _refused(self, reason: str) -> None:
+    def refused(self, reason: str, detail: str = "") -> None:
+        """Count and log a connection that was closed."""
         self._metrics.count("lictor_refused_total", direction="outbound", reason=reason)
-        self._log.warning(f"listener {self._upstream.name} is closing connections: {reason}")
+        self._log.warning(f"listener {self.upstream.name} is closing connections: {detail or reason}")
 
     def _failed(self, cause: str, text: str) -> None:
-        self._metrics.count("lictor_public_handshake_failures_total", listener=self._upstream.name, cause=cause)
+        self._metrics.count("lictor_public_handshake_failures_total", listener=self.upstream.name, cause=cause)
         if cause in ("no-certificate-here", "no-certificate", "untrusted-certificate", "expired-certificate"):
-            self._log.warning(f"listener {self._upstream.name} closed a connection: {text}")
+            self._log.warning(f"listener {self.upstream.name} closed a connection: {text}")
         else:
-            log.debug("listener %s closed a connection: %s", self._upstream.name, text)
+            log.debug("listener %s closed a connection: %s", self.upstream.name, text)

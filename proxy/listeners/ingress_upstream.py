@@ -10,9 +10,14 @@ from proxy.config.configuration import Configuration
 from proxy.filters.context import FilterContext, IngressSettings
 from proxy.http.client import Client
 from proxy.http.exchange import Exchange
+from proxy.http.manager import DownstreamConnection
 from proxy.http.options import HEAD_BYTES_MAX, HttpOptions
 from proxy.limits.fair_shares import FairShares
+from proxy.listeners.http_connection import HttpAppConnection
+from proxy.listeners.preread import Arrival
+from proxy.listeners.proxied_connection import ProxiedConnection
 from proxy.listeners.upstream import Upstream
+from proxy.matching.hostnames import Hostnames
 from proxy.message.local_reply import LocalReply
 from proxy.net.address_lists import AddressLists
 from proxy.net.channel import Channel
@@ -20,7 +25,8 @@ from proxy.net.tasks import Tasks
 from proxy.net.trusted import TrustedProxies
 from proxy.router.ingress_client import IngressClient
 from proxy.router.mirror import Mirrors
-from proxy.router.tcp import TcpCall
+from proxy.router.tcp import AppConnection, TcpCall
+from proxy.router.virtual_hosts import IngressHttp1Connection, IngressHttp2Connection, VirtualHost
 from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.acme import challenge_path
@@ -58,12 +64,15 @@ class IngressUpstream(Upstream):
         self._mirrors = mirrors
         self._client_addresses: ClientAddresses | None = None
         self._tcp.logs_clients = True
+        self.virtual_host = VirtualHost(self.router, self._manager, self._client)
 
     def update(self, spec: SidecarUpstream | None) -> list[Key]:
         listener = spec.listener if spec is not None else None
         if listener is not None and listener is not self._listener:
             if listener.trusted_proxies != self._listener.trusted_proxies:
                 self.trusted = TrustedProxies(listener.trusted_proxies)
+            if _connection_settings(listener) != _connection_settings(self._listener):
+                self._drain_connections()
             challenges = {challenge_path(one.token): one.answer for one in listener.challenges}
             self._listener, self._settings = listener, replace(self._settings, acme_challenges=challenges)
         if spec is not None and spec.plan is not None and spec.plan.client_addresses != self._client_addresses:
@@ -77,6 +86,33 @@ class IngressUpstream(Upstream):
         for connection in list(self.connections):
             if isinstance(connection, TcpCall) and (reason := connection.address_problem()):
                 connection.cut(reason)
+
+    def _drain_connections(self) -> None:
+        """Make HTTP clients connect again, after their requests in flight."""
+        for connection in list(self.connections):
+            if isinstance(connection, HttpAppConnection):
+                if connection.served is None:
+                    connection.cut("the listener has changed")
+                else:
+                    connection.served.drain()
+
+    def share_port(self, hostname: str, hostnames: Hostnames | None, hosts: dict[str, VirtualHost]) -> None:
+        """Record the hostnames on the listener's port; None if it is alone there.
+
+        ``hosts``: the listeners of a plaintext port, among which each request selects one.
+        """
+        self.virtual_host.hostnames, self.virtual_host.by_hostname = hostnames if hosts else None, hosts
+        self._settings = replace(self._settings, hostname=hostname, port_hostnames=hostnames)
+
+    def connection_for(self, arrival: Arrival) -> AppConnection | HttpAppConnection:
+        """Return the protocol for a client's connection."""
+        if self._listener.send_proxy_protocol:
+            return ProxiedConnection(self._tcp, self._listener.send_proxy_protocol, arrival)
+        return self.new_connection()
+
+    def serve_http(self, channel: Channel, http2: bool) -> DownstreamConnection:
+        connection = IngressHttp2Connection if http2 else IngressHttp1Connection
+        return connection(self.virtual_host, channel)
 
     def _http_options(self, options: HttpOptions) -> HttpOptions:
         return replace(
@@ -113,3 +149,10 @@ class IngressUpstream(Upstream):
 
     def _client(self, channel: Channel) -> Client:
         return IngressClient(channel, self.http_counters, self.trusted)
+
+
+def _connection_settings(listener: GatewayListener) -> tuple[object, ...]:
+    """Return the settings that are enforced when a connection is established."""
+    tls = listener.tls
+    checks = None if tls is None else (tls.client_validation, tls.min_version, tls.cipher_suites)
+    return checks, listener.tls_passthrough, listener.trusted_proxies, listener.accept_proxy_protocol

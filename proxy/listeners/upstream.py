@@ -151,17 +151,16 @@ class Upstream:
     def _accepts_http2(self) -> bool:
         return self.speaks_http2
 
-    def _client(self, channel: Channel) -> Client:
-        return Client(channel, self.http_counters)
-
-    def serve_http(self, channel: Channel, http2: bool) -> DownstreamConnection:
-        """Serve the requests of a connection."""
+    def _manager(self) -> ConnectionManager:
         if self._http is None:
             self._http = ConnectionManager(self.cluster.options.http, memory=self.cluster.memory)
             self.configure_http()
-        if http2:
-            return RoutedHttp2Connection(self._http, self._client(channel), self.router)
-        return RoutedHttp1Connection(self._http, self._client(channel), self.router)
+        return self._http
+
+    def serve_http(self, channel: Channel, http2: bool) -> DownstreamConnection:
+        """Serve the requests of a connection."""
+        connection = RoutedHttp2Connection if http2 else RoutedHttp1Connection
+        return connection(self._manager(), Client(channel, self.http_counters), self.router)
 
     def _gone(self, instance: Instance) -> str:
         return f"{instance.key.instance} is no longer an instance of {self.name}"

@@ -1,24 +1,31 @@
-"""Reads the application protocols (ALPN) that a TLS ClientHello offers, before the handshake. Pure.
+"""Reads the application protocols (ALPN) and the server name (SNI) of a TLS ClientHello, before the handshake. Pure.
 
-They only select the queue in which a connection waits for its handshake; authorization depends on its certificate.
-Source: RFC 8446, sections 4.1.2 and 5.1; RFC 7301, section 3.1.
+They only select who handles a connection; authorization depends on the handshake.
+Source: RFC 8446, sections 4.1.2 and 5.1; RFC 7301, section 3.1; RFC 6066, section 3.
 """
 
 from __future__ import annotations
+
+from proxy.errors import ProxyError
 
 HELLO_BYTES_MAX = 4096
 """Bytes of a connection's first data that are read."""
 ALERT_BUSY = bytes((21, 3, 3, 0, 2, 2, 80))
 """An unencrypted fatal alert `internal_error` (RFC 8446, section 6). Lictor's clients treat it as "busy, retry"."""
-ALERT_OTHER_CLUSTER = bytes((21, 3, 3, 0, 2, 2, 112))
-"""An unencrypted fatal alert `unrecognized_name`.
+ALERT_UNRECOGNIZED_NAME = bytes((21, 3, 3, 0, 2, 2, 112))
+"""An unencrypted fatal alert `unrecognized_name`."""
+ALERT_OTHER_CLUSTER = ALERT_UNRECOGNIZED_NAME
+"""To Lictor's nodes, that alert means that the server is in another cluster."""
+MESSAGE_BYTES_MAX, RECORDS_MAX = 16 * 1024, 64
+"""The largest ClientHello whose SNI is read, and the most records that it may be split into."""
 
-To Lictor's nodes, it means that the server is in another cluster.
-"""
-
-_HANDSHAKE, _CLIENT_HELLO, _ALPN = 22, 1, 16
+_HANDSHAKE, _CLIENT_HELLO, _SERVER_NAME, _ALPN = 22, 1, 0, 16
 _HEAD_BYTES = 5
 """The size of a record header: type, version and length."""
+
+
+class BadClientHello(ProxyError):
+    """A connection does not start with a valid ClientHello."""
 
 
 class _Cut(Exception):
@@ -71,18 +78,68 @@ def alpn_offered(data: bytes) -> tuple[str, ...]:
         handshake = _Bytes(record.field(2))
         if handshake.number(1) != _CLIENT_HELLO:
             return ()
-        hello = _Bytes(handshake.field(3))
-        hello.take(2 + 32)
-        for length_size in (1, 2, 1):  # session id, cipher suites, compression methods
-            hello.field(length_size)
-        extensions = _Bytes(hello.field(2))
-        while extensions.left:
-            kind, body = extensions.number(2), extensions.field(2)
-            if kind == _ALPN:
-                return _names(body)
+        body = _extension(handshake.field(3), _ALPN)
+        return _names(body) if body else ()
     except _Cut:
-        pass
-    return ()
+        return ()
+
+
+def server_name(data: bytes) -> str | None:
+    """Return the SNI of the ClientHello at the start of ``data``, in lower case and without a trailing dot.
+
+    It is empty if the client sent none, and None if more data is needed. Raises :class:`BadClientHello`.
+    """
+    hello = _reassembled(data)
+    if hello is None:
+        return None
+    try:
+        body = _extension(hello, _SERVER_NAME)
+        if not body:
+            return ""
+        names = _Bytes(_Bytes(body).field(2))
+        names.take(1)  # the type; only host_name is defined
+        name = names.field(2)
+    except _Cut:
+        raise BadClientHello("its ClientHello is malformed") from None
+    if len(name) > 255 or not name.isascii():
+        raise BadClientHello("its SNI is not a hostname")
+    return name.decode().lower().rstrip(".")
+
+
+def _reassembled(data: bytes) -> bytes | None:
+    """Return the body of the ClientHello, which may span several records; None if more data is needed."""
+    records, message = _Bytes(data), b""
+    try:
+        for _ in range(RECORDS_MAX):
+            if records.number(1) != _HANDSHAKE:
+                raise BadClientHello("it does not speak TLS")
+            records.take(2)
+            if (length := records.number(2)) > MESSAGE_BYTES_MAX:
+                break
+            message += records.take(length)
+            if len(message) >= 4:
+                size = 4 + int.from_bytes(message[1:4])
+                if message[0] != _CLIENT_HELLO or size > MESSAGE_BYTES_MAX:
+                    break
+                if len(message) >= size:
+                    return message[4:size]
+    except _Cut:
+        return None
+    raise BadClientHello("its ClientHello is malformed or too large")
+
+
+def _extension(body: bytes, wanted: int) -> bytes:
+    """Return an extension of a ClientHello; empty if it is absent."""
+    hello = _Bytes(body)
+    hello.take(2 + 32)
+    for length_size in (1, 2, 1):  # session id, cipher suites, compression methods
+        hello.field(length_size)
+    extensions = _Bytes(hello.field(2) if hello.left else b"")
+    while extensions.left:
+        kind, content = extensions.number(2), extensions.field(2)
+        if kind == wanted:
+            return content
+    return b""
 
 
 def _names(body: bytes) -> tuple[str, ...]:

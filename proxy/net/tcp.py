@@ -614,12 +614,12 @@ def _tcp_info(fd: int) -> bytes:
         sock.detach()
 
 
-def with_socket(fd: int, use: Any) -> None:
-    """Call ``use`` with a socket object for a descriptor that stays open. Raises what ``use`` raises."""
+def with_socket(fd: int, use: Any) -> Any:
+    """Call ``use`` with a socket object for a descriptor that stays open. Returns or raises what ``use`` does."""
     # Given family and type, the constructor needs no system calls; the calls made here do not depend on the family.
     sock = socket.SocketType(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, 0, fd)
     try:
-        use(sock)
+        return use(sock)
     finally:
         sock.detach()
 

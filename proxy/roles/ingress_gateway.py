@@ -1,14 +1,16 @@
 """The ingress gateway role.
 
-client -> ingress listener (connection limits, TLS termination) -> upstream (filters, router) -> mesh cluster
+client -> port (PROXY protocol, SNI) -> listener (connection limits, TLS) -> upstream (filters, router) -> cluster
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 
 from proxy.config import configuration as sections
 from proxy.listeners.ingress import IngressListener
+from proxy.listeners.ingress_port import IngressPort
 from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
@@ -22,6 +24,7 @@ class IngressGatewayRole(Role):
     def __init__(self, context: ProxyContext) -> None:
         self._context = context
         self.listeners: dict[str, IngressListener] = {}
+        self._ports: dict[int, IngressPort] = {}
         self._removed: list[IngressListener] = []
         """Removed listeners that may still have clients."""
         context.metrics.gauges["lictor_public_certificate_expiry_seconds"] = self._certificate_expiries
@@ -37,22 +40,36 @@ class IngressGatewayRole(Role):
 
     def _update_listeners(self) -> None:
         context = self._context
-        before, self.listeners = self.listeners, {}
-        for spec in context.config.listeners.ingress:
-            if (port := context.ports.by_name.get(spec.name)) is None:
+        listeners_before, self.listeners = self.listeners, {}
+        ports_before, self._ports = self._ports, {}
+        for number, specs in context.config.listeners.ingress_by_port().items():
+            if (bound := context.ports.by_name.get(specs[0].name)) is None:
                 continue
-            listener = before.pop(spec.name, None) or IngressListener(
-                context.upstreams.ingress(spec.name), context.poller, context.metrics, context.options.ticket_keys
-            )
-            listener.update(spec)
-            listener.listen_on(port)
-            self.listeners[spec.name] = listener
-        self._removed += before.values()
+            for spec in specs:
+                self.listeners[spec.name] = listeners_before.pop(spec.name, None) or self._new_listener(spec.name)
+                self.listeners[spec.name].update(spec)
+            members = [(spec, self.listeners[spec.name]) for spec in specs]
+            if (port := ports_before.pop(number, None)) is None:
+                port = IngressPort(context.poller, members)
+            else:
+                port.update(members)
+            port.listen_on([bound])
+            self._ports[number] = port
+        self._removed += listeners_before.values()
+        for port in ports_before.values():
+            port.close()
+
+    def _new_listener(self, name: str) -> IngressListener:
+        context = self._context
+        upstream = context.upstreams.ingress(name)
+        return IngressListener(upstream, context.poller, context.metrics, context.options.ticket_keys)
 
     def _all(self) -> list[IngressListener]:
         return [*self.listeners.values(), *self._removed]
 
     def tick(self, now: float, *, sweep: bool) -> None:
+        for port in self._ports.values():
+            port.tick(time.monotonic())
         for listener in self._all():
             listener.tick()
         if sweep:
@@ -72,5 +89,7 @@ class IngressGatewayRole(Role):
                     yield (("listener", name), ("host", host)), expires_s
 
     async def close(self) -> None:
+        for port in self._ports.values():
+            port.close()
         for listener in self._all():
             listener.close()

@@ -28,10 +28,11 @@ from proxy.router.router import Router
 class RoutedExchange(StreamExchange):
     """An exchange with its attempts."""
 
-    def __init__(self, owner: RoutedHttp2Connection, stream_id: int, source: Http2Source) -> None:
+    def __init__(self, owner: RoutedHttp2Connection, stream_id: int, router: Router) -> None:
         super().__init__(owner, owner.client, stream_id)
         self.attempts: Attempts | None = None
-        self.source = source
+        self.router = router
+        self.source: Http2Source = router.pools.http2
         """Provides the connections for the request."""
 
     def admitted(self) -> None:
@@ -48,11 +49,11 @@ class RoutedHttp2Connection(Http2Connection):
         super().__init__(manager, client)
 
     def _new_exchange(self, stream_id: int) -> StreamExchange:
-        return RoutedExchange(self, stream_id, self._router.pools.http2)
+        return RoutedExchange(self, stream_id, self._router)
 
     def _route(self, exchange: StreamExchange) -> None:
         assert isinstance(exchange, RoutedExchange)
-        router = self._router
+        router = exchange.router
         reply = router.admit(exchange.route)
         if reply is not None:
             self._reply(exchange, reply)

@@ -34,7 +34,7 @@ class Roles:
         context = self._context
         config = context.config
         if sections.UPSTREAMS in changed:
-            context.ports.update([*config.listeners.local, *config.listeners.ingress])
+            context.ports.update(config.listeners.sockets())
         if changed & {sections.UPSTREAMS, sections.SELF}:
             context.upstreams.update()
         context.upstreams.block_if_revoked()

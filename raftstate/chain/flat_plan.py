@@ -42,6 +42,12 @@ def flat_plan(plan: Plan) -> Plan:
             "upgrade the gateway and its agent"
         )
         return Plan(plan.service, default=False, error=text)
+    if plan.port_feature:
+        text = (
+            f"listener {plan.service} uses {plan.port_feature}, which release 0.3.0 does not support: "
+            "upgrade the gateway and its agent"
+        )
+        return Plan(plan.service, default=False, error=text)
     if not plan.http_routes:
         return plan
     try:

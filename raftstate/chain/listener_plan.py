@@ -129,6 +129,8 @@ class ListenerCompiler:
                 if (found := _listener(entry, "Name", name)) is not None:
                     listener = msgspec.convert({**found, "TLS": None}, Listener)
                     plan = self._of_api_gateway(service, gateway, listener, source, datacenter)
+                    if feature := _port_feature(entry, found):
+                        plan = msgspec.structs.replace(plan, port_feature=feature)
                     lists = listener.client_addresses
                     return plan if lists is None else msgspec.structs.replace(plan, client_addresses=lists.compiled())
             elif (found := _listener(source.lookup(INGRESS, gateway), "Port", name)) is not None:
@@ -192,6 +194,18 @@ _NO_ROUTES: Mapping[str, Entry] = {DEFAULTS: {"Protocol": "http"}, ROUTER: {}}
 def _listener(entry: Entry | None, field: str, name: str) -> Entry | None:
     listeners: Iterable[Entry] = (entry or {}).get("Listeners") or ()
     return next((one for one in listeners if str(one.get(field, "")) == name), None)
+
+
+def _port_feature(gateway: Entry, listener: Entry) -> str:
+    """Return the value of `Plan.port_feature`."""
+    tls = listener.get("TLS") or {}
+    used = {
+        "a shared port": sum(one.get("Port") == listener.get("Port") for one in gateway["Listeners"]) > 1,
+        "ProxyProtocol": any((listener.get("ProxyProtocol") or {}).values()),
+        "TLS passthrough": (tls.get("Mode") or "").lower() == "passthrough",
+        "TLS.ALPN": bool(tls.get("ALPN")),
+    }
+    return next((name for name, is_used in used.items() if is_used), "")
 
 
 def _jwt_of(listener: Listener) -> tuple[int, JwtRequirement | None]:

@@ -273,6 +273,8 @@ class Plan(Wire, frozen=True):
     """The listener's own requirement; see :attr:`GatewayRule.listener_jwt`."""
     client_addresses: ClientAddresses | None = None
     """The listener's own address lists, which apply in addition to those of a rule."""
+    port_feature: str = ""
+    """A feature of the listener's port that gateways of release 0.3.0 would ignore; empty if it uses none."""
 
 
 TABLES: Mapping[str, Any] = {"nodes": Node, "targets": Target, "http_routes": GatewayRoute, "entrances": str}

@@ -184,6 +184,8 @@ class ListenerTls(Wire, frozen=True):
     """For TLS 1.2, by IANA or OpenSSL name; empty uses OpenSSL's defaults."""
     client_validation: ClientValidation | None = None
     """None requests no client certificate."""
+    alpn: tuple[str, ...] = msgspec.field(default=(), name="ALPN")
+    """The application protocols, preferred first. Empty: HTTP/2 and HTTP/1.1 on an HTTP listener, else none."""
 
 
 class GatewayListener(Wire, frozen=True):
@@ -197,6 +199,14 @@ class GatewayListener(Wire, frozen=True):
     """Addresses and networks of the load balancers that are trusted to report the client's address."""
     challenges: tuple[AcmeChallenge, ...] = ()
     """The pending ACME challenges and their responses."""
+    hostname: str = ""
+    """Selects the listener among those on its port: a name or wildcard in lower case; empty matches all."""
+    tls_passthrough: bool = False
+    """Clients must speak TLS, which is relayed without being terminated."""
+    accept_proxy_protocol: bool = False
+    """Connections from ``trusted_proxies`` start with a PROXY protocol header."""
+    send_proxy_protocol: str = ""
+    """``v1`` or ``v2``: the header that the app gets ahead of a TCP connection's data."""
 
 
 class SidecarUpstream(Wire, frozen=True):

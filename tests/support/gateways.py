@@ -6,7 +6,7 @@ import asyncio
 import datetime
 import ipaddress
 import json
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -17,7 +17,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
+from node.agent.gateway_listeners import ingress_listener
 from raftstate.chain import check_entry
+from raftstate.chain.checks import read_entry
 from raftstate.chain.listener_plan import ListenerCompiler
 from raftstate.model.plan import Plan
 from raftstate.model.sidecar import Endpoint, GatewayListener, ListenerCertificate, ListenerTls, SidecarUpstream
@@ -141,6 +143,37 @@ class Gateway:
         reached = {name: member.endpoint for name, member in services.items()}
         self.spec = listener_upstream(self.port, entries, reached, listener, protocol)
         await self.member.push(upstreams=(self.spec,))
+
+    async def serve_listeners(
+        self,
+        listeners: Sequence[dict[str, Any]],
+        entries: Entries,
+        services: dict[str, Member],
+        certificates: Mapping[str, Sequence[ListenerCertificate]] = {},
+    ) -> None:
+        """Serve the ``Listeners`` of an entry on the gateway's port, each with the certificates under its name."""
+        entry = {"Listeners": [{"Port": self.port, **one} for one in listeners]}
+        upstreams = []
+        for one in read_entry("api-gateway", "edge", check_entry("api-gateway", "edge", entry)).listeners:
+            plan = listener_plan({("api-gateway", "edge"): entry, **entries}, one.name)
+            targets = {
+                id: (services[to.service].endpoint,) if to.service in services else ()
+                for id, to in plan.targets.items()
+            }
+            listener = ingress_listener(one, tuple(certificates.get(one.name, ())))
+            upstreams.append(
+                SidecarUpstream(
+                    one.name,
+                    plan.service,
+                    "127.0.0.1",
+                    one.port,
+                    one.protocol,
+                    plan=plan,
+                    targets=targets,
+                    listener=listener,
+                )
+            )
+        await self.member.push(upstreams=tuple(upstreams))
 
     async def curl(self, path: str, *options: str, host: str = "shop.example") -> tuple[int, str, str]:
         """Return status, version of HTTP and body; status 0 where there is no answer."""

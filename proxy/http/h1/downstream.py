@@ -20,7 +20,7 @@ from proxy.http.h1.transformed_response import TransformedResponse
 from proxy.http.h1.tunnel import Tunnel
 from proxy.http.h1.upstream import UpstreamConnection, joined
 from proxy.http.manager import ConnectionManager
-from proxy.http.pipeline import Pause
+from proxy.http.pipeline import Pause, Pipeline
 from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
 from proxy.message.headers import headers_of
 from proxy.message.local_reply import CUT, HEADERS_TIMEOUT, OUT_OF_MEMORY, LocalReply
@@ -171,13 +171,13 @@ class Http1Connection(RequestReader):
 
     def _begin(self, message: Message) -> None:
         exchange = self._exchange = Exchange(self.client, "http/1.1", self._now())
-        pipeline = self._pipeline = self._manager.pipeline
         self.deadline = NEVER
         head = message.head
         if head is not None:
             if head.http10:
                 add_host(head, self._options.service)
             exchange.receive(head)
+        pipeline = self._pipeline = self._select_pipeline(exchange)
         if message.refusal is not None:
             self._reject(message)
             return
@@ -189,6 +189,10 @@ class Http1Connection(RequestReader):
             pipeline.wait(exchange, verdict, self._resume)
         else:
             self._reply(verdict)
+
+    def _select_pipeline(self, exchange: Exchange) -> Pipeline:
+        """Return the pipeline for a new request."""
+        return self._manager.pipeline
 
     def _resume(self, exchange: Exchange, reply: LocalReply | None) -> None:
         message = self._active

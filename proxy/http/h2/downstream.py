@@ -32,7 +32,7 @@ from proxy.http.h2.exchange import StreamExchange
 from proxy.http.h2.flood_guard import FloodGuard
 from proxy.http.h2.relay import StreamRelay
 from proxy.http.manager import ConnectionManager
-from proxy.http.pipeline import Pause
+from proxy.http.pipeline import Pause, Pipeline
 from proxy.http.timeouts import NEVER
 from proxy.message.local_reply import CUT, MALFORMED, LocalReply
 from proxy.net.channel import Channel
@@ -255,12 +255,13 @@ class Http2Connection(StreamRelay):
         if event.end:
             exchange.no_body = True
             exchange.request_complete = True
-        pipeline = exchange.pipeline = self._manager.pipeline
         head = event.head
         if head.rejection is not None:
+            exchange.pipeline = self._manager.pipeline
             self._reply(exchange, head.rejection.reply())
             return
         exchange.receive(head)
+        pipeline = exchange.pipeline = self._select_pipeline(exchange)
         if self._client_knows or self._manager.memory.scarce:
             self._refuse(exchange)
             return
@@ -275,6 +276,10 @@ class Http2Connection(StreamRelay):
             pipeline.wait(exchange, verdict, self._resume)
         else:
             self._reply(exchange, verdict)
+
+    def _select_pipeline(self, exchange: Exchange) -> Pipeline:
+        """Return the pipeline for a new request."""
+        return self._manager.pipeline
 
     def _resume(self, exchange: Exchange, reply: LocalReply | None) -> None:
         assert isinstance(exchange, StreamExchange)

@@ -13,10 +13,12 @@ from raftstate.chain.http_parts import HOSTNAME
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.address import is_network
 from raftstate.model.jwt import JwtRequirement
+from raftstate.model.levels import NOTHING, Needed
 from raftstate.model.sidecar import ClientValidation
 from raftstate.model.wire import Wire
 
 CERTIFICATE_KINDS = ("inline-certificate", "file-system-certificate", "acme-certificate")
+ALPN_MAX = 16
 TLS_VERSIONS = ("", "TLS_AUTO", "TLSv1_2", "TLSv1_3")
 
 
@@ -34,7 +36,9 @@ class CertificateRef(Form, frozen=True):
 
 
 class ListenerTls(Part, frozen=True):
-    """``TLS`` of a listener. With ``Certificates``, it terminates TLS for HTTP or TCP."""
+    """``TLS`` of a listener. It terminates TLS for HTTP or TCP, unless ``Mode`` is ``passthrough``."""
+
+    field_levels: ClassVar[Mapping[str, int]] = {"mode": 2, "alpn": 2}
 
     certificates: tuple[CertificateRef, ...] = ()
     min_version: str = ""
@@ -42,8 +46,21 @@ class ListenerTls(Part, frozen=True):
     cipher_suites: tuple[str, ...] = ()
     sds: dict[str, Any] | None = None
     client_validation: ClientValidation | None = None
+    mode: str = ""
+    alpn: tuple[str, ...] = msgspec.field(default=(), name="ALPN")
+
+    @property
+    def is_passthrough(self) -> bool:
+        """Whether TLS is relayed to the service instead of being terminated."""
+        return self.mode.lower() == "passthrough"
 
     def problems(self) -> Problems:
+        if self.mode.lower() not in ("", "terminate", "passthrough"):
+            yield "Mode", f"{self.mode!r} is neither terminate nor passthrough"
+        if self.is_passthrough and any(msgspec.structs.astuple(msgspec.structs.replace(self, mode=""))):
+            yield "Mode", "passthrough leaves TLS to the service: remove the other TLS settings"
+        if len(self.alpn) > ALPN_MAX or not all(one.isascii() and 0 < len(one) < 256 for one in self.alpn):
+            yield "ALPN", f"must be up to {ALPN_MAX} protocol names of 1 to 255 ASCII characters"
         for field, version in (("MinVersion", self.min_version), ("MaxVersion", self.max_version)):
             if version not in TLS_VERSIONS:
                 yield field, f"{version!r} is not one of {', '.join(TLS_VERSIONS[1:])}"
@@ -70,6 +87,21 @@ class ListenerPolicy(Wire, frozen=True):
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
 
 
+class ProxyProtocol(Part, frozen=True):
+    """``ProxyProtocol`` of a listener."""
+
+    since_level: ClassVar[int] = 2
+
+    accept: bool = False
+    """Connections from ``TrustedProxies`` must start with a header of version 1 or 2."""
+    send: str = ""
+    """The version of the header that the service gets."""
+
+    def problems(self) -> Problems:
+        if self.send not in ("", "v1", "v2"):
+            yield "Send", f"{self.send!r} is neither v1 nor v2"
+
+
 class Listener(Part, frozen=True):
     """One of a gateway's ``Listeners``."""
 
@@ -87,6 +119,27 @@ class Listener(Part, frozen=True):
     override: ListenerPolicy | None = None
     """Applies to all routes, in place of their own policies."""
     client_addresses: ClientAddressesFilter | None = None
+    proxy_protocol: ProxyProtocol | None = None
+
+    @property
+    def uses_tls(self) -> bool:
+        """Whether clients must speak TLS. An empty ``TLS`` block means that they do not."""
+        return self.tls is not None and any(msgspec.structs.astuple(self.tls))
+
+    @property
+    def is_passthrough(self) -> bool:
+        """Whether TLS is relayed to the service instead of being terminated."""
+        return self.tls is not None and self.tls.is_passthrough
+
+    @property
+    def host_pattern(self) -> str:
+        """``Hostname`` in lower case; empty if it matches all hosts."""
+        return "" if self.hostname == "*" else self.hostname.lower()
+
+    @property
+    def accepts_proxy_protocol(self) -> bool:
+        """Whether trusted proxies send a PROXY protocol header."""
+        return self.proxy_protocol is not None and self.proxy_protocol.accept
 
     def problems(self) -> Problems:
         if "/" in self.name:
@@ -100,6 +153,18 @@ class Listener(Part, frozen=True):
         for each in self.trusted_proxies:
             if not is_network(each):
                 yield "TrustedProxies", f"{each!r} is neither an IP address nor a network such as 10.0.0.0/8"
+        if self.accepts_proxy_protocol and not self.trusted_proxies:
+            yield "ProxyProtocol.Accept", "requires TrustedProxies: list the load balancers that send the header"
+        if self.protocol == "http":
+            yield from self._tcp_settings()
+
+    def _tcp_settings(self) -> Problems:
+        if self.is_passthrough:
+            yield "TLS.Mode", "passthrough requires Protocol tcp: the gateway cannot read encrypted requests"
+        if self.tls is not None and not set(self.tls.alpn) <= {"h2", "http/1.1"}:
+            yield "TLS.ALPN", "an http listener speaks only h2 and http/1.1: use Protocol tcp for other protocols"
+        if self.proxy_protocol is not None and self.proxy_protocol.send:
+            yield "ProxyProtocol.Send", "requires Protocol tcp: HTTP services get the address in X-Forwarded-For"
 
     def unserved(self) -> Problems:
         for field, value in (("Default", self.default), ("Override", self.override)):
@@ -120,12 +185,37 @@ class GatewayEntry(StatusEntry, frozen=True):
         for number in repeated(one.name for one in self.listeners):
             name = self.listeners[number].name
             yield f"Listeners[{number}].Name", f"{name!r} is the name of an earlier listener"
-        for number in repeated(one.port for one in self.listeners):
+        first: dict[int, Listener] = {}
+        for number, listener in enumerate(self.listeners):
+            if (other := first.setdefault(listener.port, listener)) is not listener:
+                yield from ((f"Listeners[{number}].{at}", text) for at, text in _port_conflicts(listener, other))
+        for number in repeated((one.port, one.host_pattern) for one in self.listeners):
             text = (
-                f"{self.listeners[number].port} is the port of an earlier listener: use routes to serve several "
-                "hosts on one port"
+                f"{self.listeners[number].port} is the port of an earlier listener with the same Hostname: give "
+                "each listener on a port its own Hostname"
             )
             yield f"Listeners[{number}].Port", text
+
+    def needed_level(self) -> Needed:
+        """Servers of level 1 reject listeners that share a port."""
+        shared = len({one.port for one in self.listeners}) < len(self.listeners)
+        return Needed(2, "sharing a port among Listeners") if shared else NOTHING
+
+
+def _port_conflicts(listener: Listener, other: Listener) -> Problems:
+    """Yield why a listener cannot share the port of an earlier one."""
+    taken = f"{listener.port} is the port of an earlier listener, {other.name!r}"
+    if listener.uses_tls != other.uses_tls:
+        yield "Port", f"{taken}: either all listeners on a port use TLS, or none does"
+    if not listener.uses_tls and "tcp" in (listener.protocol, other.protocol):
+        yield "Port", f"{taken}: a tcp listener without TLS has no hostname to be selected by, so use another port"
+    same = f"must be the same as that of {other.name!r}, which has the same port"
+    if set(listener.trusted_proxies) != set(other.trusted_proxies):
+        yield "TrustedProxies", same
+    if listener.accepts_proxy_protocol != other.accepts_proxy_protocol:
+        yield "ProxyProtocol.Accept", same
+    if not listener.uses_tls and listener.max_request_headers_kb != other.max_request_headers_kb:
+        yield "MaxRequestHeadersKB", same
 
 
 def hostname(name: str, at: str) -> Problems:
@@ -145,6 +235,9 @@ API_GATEWAY = Kind(
         what="The ports on which a gateway accepts ingress traffic. Attach an http-route or tcp-route to forward it.",
         fields={
             "Listeners": "Name, Port, Protocol (http or tcp), Hostname",
+            "Hostname": "selects the listener, by SNI or Host, if several share a Port",
+            "ProxyProtocol": "Accept (from TrustedProxies), and Send (v1 or v2, to a TCP service)",
+            "TLS.Mode": "passthrough relays TLS to the service; the default is terminate",
             "TrustedProxies": "load balancers whose X-Forwarded-For header is trusted",
             "Default.JWT": "the JWT that requests must carry: Providers, each with a Name",
             "TLS.Certificates": "for HTTPS: Kind and Name of each certificate entry",

@@ -1,0 +1,34 @@
+"""Limits the connections of one gateway port that have not finished their handshake."""
+
+from __future__ import annotations
+
+from proxy.limits.fair_shares import FairShares
+from proxy.net.acceptor import Acceptor
+
+HANDSHAKES_MAX = 512
+"""TLS and PROXY protocol handshakes at a time; further connections wait in the kernel's backlog."""
+HANDSHAKE_TIMEOUT_S = 10.0
+
+
+class HandshakeSlots:
+    """Shares the slots fairly among clients, and pauses the port while none is free."""
+
+    def __init__(self) -> None:
+        self.acceptors: list[Acceptor] = []
+        self._shares = FairShares(HANDSHAKES_MAX)
+
+    def take(self, client: str, *, many: bool) -> bool:
+        """Acquire a slot; return False if the client is at its share. ``many``: it is a load balancer."""
+        if not self._shares.take(client, many=many):
+            return False
+        if self._shares.taken >= HANDSHAKES_MAX:
+            for acceptor in self.acceptors:
+                acceptor.stop()
+        return True
+
+    def give_back(self, client: str) -> None:
+        """Release a slot."""
+        if self._shares.taken >= HANDSHAKES_MAX:
+            for acceptor in self.acceptors:
+                acceptor.start()
+        self._shares.give_back(client)

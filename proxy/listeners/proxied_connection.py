@@ -1,0 +1,32 @@
+"""An ingress TCP connection whose app learns the client's address from a PROXY protocol header."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from proxy.listeners.preread import Arrival
+from proxy.net.proxy_protocol import header_v1, header_v2
+from proxy.router.tcp import AppConnection, TcpCalls
+
+
+class ProxiedConnection(AppConnection):
+    """Sends the header ahead of the client's data, without waiting for any: the app may be the first to speak."""
+
+    def __init__(self, calls: TcpCalls, version: str, arrival: Arrival) -> None:
+        """``version``: ``v1`` or ``v2``."""
+        self._source = (str(arrival.address[0]), int(arrival.address[1]))
+        self._destination = arrival.local_address()
+        self._version = version
+        self._server_name = arrival.server_name
+        super().__init__(calls)
+
+    def connection_made(self, transport: Any) -> None:
+        super().connection_made(transport)
+        self.call.write(self._header(transport.get_extra_info("ssl_object")))
+
+    def _header(self, tls: Any) -> bytes:
+        if self._version == "v1":
+            return header_v1(self._source, self._destination)
+        if tls is None:
+            return header_v2(self._source, self._destination, self._server_name)
+        return header_v2(self._source, self._destination, tls.server_name, tls.selected_alpn_protocol() or "")
