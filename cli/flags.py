@@ -101,6 +101,10 @@ class Args:
         """Return the same flags with different positional arguments."""
         return Args(self._values, words, self.rest)
 
+    def with_defaults(self, values: Mapping[str, Any]) -> Args:
+        """Return the same arguments, with these values for flags that were not given."""
+        return Args({**values, **self._values}, self.words, self.rest)
+
     def given(self, name: str) -> bool:
         """Return whether the flag was given."""
         return name in self._values

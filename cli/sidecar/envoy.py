@@ -311,6 +311,7 @@ their instances, certificates, and intentions as RBAC rules. It interoperates wi
 uses the same ports and flags as lictor connect. Arguments after -- are passed to Envoy.
 
 -bootstrap only prints the bootstrap configuration. Use it with Envoy 1.39.1 or later, and pass --drain-time-s 1.
+With -gateway, it prints a file for lictor gateway -bootstrap-file instead.
 """
 COMMAND = Command(
     "Run Envoy as the sidecar of one service instance",

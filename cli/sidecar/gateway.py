@@ -11,6 +11,7 @@ from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import note, say
 from cli.sidecar.forward_proxy import FORWARD_PROXY_FLAGS, forward_proxy_of
+from cli.sidecar.gateway_bootstrap import read_bootstrap, render_bootstrap
 from cli.sidecar.registered import kept, registered, sidecar_of
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
 from cli.sidecar.startup import RetryingApi, briefly, is_temporary, note_cached, startup_of
@@ -27,14 +28,19 @@ from raftstate.model.catalog import (
 
 commands = Commands()
 
-
-@commands.add(
-    "gateway",
+_IDENTITY_FLAGS = (
     Flag("name", "the gateway's name, instead of the NAME argument", "NAME"),
     Flag("kind", "api, ingress or terminating (default: the kind of the configuration entry with its name)", "KIND"),
     Flag("id", "this instance's id (default: the name)", "ID"),
     Flag("address", "address advertised to clients (default: the agent's address)", "ADDRESS"),
     Flag("port", "port to register in the catalog; a terminating gateway also listens on it", "PORT", parse=port),
+)
+
+
+@commands.add(
+    "gateway",
+    *_IDENTITY_FLAGS,
+    Flag("bootstrap-file", "run the gateway that Nomad registered, from the task's envoy_bootstrap.json", "FILE"),
     Flag("bind-address", "IP address to listen on (default: all)", "IP"),
     *FORWARD_PROXY_FLAGS,
     *SERVING_FLAGS,
@@ -45,6 +51,8 @@ commands = Commands()
 @serving_output()
 def gateway(args: Args) -> int:
     """Run an ingress or egress gateway, configured by the configuration entry with the same name."""
+    if args.given("bootstrap-file"):
+        return _run_from_bootstrap(args)
     name = args.words[0] if args.words else args.text("name")
     if not name:
         raise UsageError("lictor gateway: NAME is required; use the name of the gateway's configuration entry")
@@ -53,6 +61,15 @@ def gateway(args: Args) -> int:
         raise UsageError(f"lictor gateway: -kind {given}: must be one of {', '.join(_KINDS)}")
     address = Address(args.text("address"), args.number("port"), args.text("bind-address"))
     return run_gateway(args, name, args.text("id") or name, address, kind=_KINDS.get(given, ""))
+
+
+def _run_from_bootstrap(args: Args) -> int:
+    args.refuse(_IDENTITY_FLAGS, "not with -bootstrap-file, which runs a gateway that is already registered")
+    if args.words:
+        raise UsageError("lictor gateway: omit NAME, because -bootstrap-file names the gateway")
+    bootstrap = read_bootstrap(args.text("bootstrap-file"))
+    address = Address("", 0, args.text("bind-address") or bootstrap.bind_host, bootstrap.bind_port)
+    return run_gateway(bootstrap.applied_to(args), "", bootstrap.id, address, kind=bootstrap.kind, registers=False)
 
 
 def _kind_of(api: Api, name: str, last: str) -> str:
@@ -78,6 +95,8 @@ class Address(NamedTuple):
     host: str
     port: int
     bind_host: str
+    bind_port: int = 0
+    """The port on which a terminating gateway listens; 0 for the registered one."""
 
 
 def run_gateway(
@@ -103,7 +122,9 @@ def run_gateway(
     there = registered(api, instance)
     if there is not None and there.get("Kind") not in ALL_GATEWAYS:
         raise CliError(f"{instance} is already registered as another service: give the gateway another -id")
-    if not registers and there is not None:
+    if not registers:
+        if there is None:
+            raise CliError(f"the agent has no gateway {instance}: register it first, or add -register")
         name = str(there["Service"])
     startup = startup_of(api, name, instance)
     kind = kind or _kind_of(api, name, startup.gateway_kind or (there or {}).get("Kind", ""))
@@ -118,12 +139,11 @@ def run_gateway(
         before = {key: there[key] for key in ("Address", "Port") if there is not None and there.get(key)}
         api.put("/v1/agent/service/register", {**kept(there or {}), **before, **definition, **given})
         say(f"Registered gateway: {name} ({instance})")
-    elif there is None:
-        raise CliError(f"the agent has no gateway {instance}: register it first, or add -register")
     register_check(api, instance, deregister_after)
-    config = {"bind_address": address.bind_host} if address.bind_host else {}
+    config: dict[str, Any] = {"bind_address": address.bind_host} if address.bind_host else {}
     public = PublicAddress()
     if kind == KIND_TERMINATING_GATEWAY:  # callers' sidecars connect to it
+        config |= {"bind_port": address.bind_port} if address.bind_port else {}
         row = api.get(f"/v1/agent/service/{quote(instance)}")
         host, number = str(row.json().get("Address") or ""), int(row.json().get("Port") or 0)
         public = public_address(config, host, number, row.headers.get("X-Lictor-Node-Address", ""))
@@ -170,14 +190,20 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
         absent = "mesh gateways are not supported"
         reason = absent if given == "mesh" else "must be api, ingress or terminating"
         raise UsageError(f"lictor connect envoy: -gateway {given}: {reason}")
-    if args.on("bootstrap"):
-        raise UsageError("lictor connect envoy: gateways do not use Envoy and have no bootstrap: omit -bootstrap")
     if other := next((name for name in _FOR_SIDECARS if args.given(name)), ""):
         raise UsageError(f"lictor connect envoy: -{other} applies only to sidecars, not to gateways")
-    unused = [f"-{name}" for name in _ENVOYS if args.given(name)]
+    name, proxy_id = args.text("service") or kind, args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
+    if args.on("bootstrap"):
+        if args.on("register") or not proxy_id:
+            raise UsageError(
+                "lictor connect envoy: only a registered gateway has a bootstrap: use -proxy-id instead of -register,"
+                " or omit -bootstrap"
+            )
+        print(render_bootstrap(Api.of(args), proxy_id, kind))
+        return 0
+    unused = [f"-{flag}" for flag in _ENVOYS if args.given(flag)]
     if unused or args.rest:
         note(f"Lictor's gateway does not use Envoy; ignoring {', '.join((*unused, *args.rest))}")
-    name, proxy_id = args.text("service") or kind, args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
     host, _, number = args.text("address").rpartition(":")
     if not args.on("register") and not proxy_id:
         raise UsageError(

@@ -1,5 +1,5 @@
-"""Nomad with Lictor in Consul's place: `nomad setup consul`, and a job with sidecars, upstreams, checks and exposed
-paths, on an agent with access control.
+"""Nomad with Lictor in Consul's place: `nomad setup consul`, and a job with sidecars, upstreams, checks, exposed
+paths and gateways, on an agent with access control.
 
 Runs where ``NOMAD_PROGRAM`` names Nomad, and Debian's ``containernetworking-plugins`` and ``iptables`` are installed;
 `.ci/run` installs them where it can. With ``NOMAD_MINUTES=10`` the job has to stay healthy for so long.
@@ -23,9 +23,12 @@ from tests.support.hosts import Host, Network
 
 NOMAD, PLUGINS = os.environ.get("NOMAD_PROGRAM", ""), Path("/usr/lib/cni")
 HELD_S = 60 * float(os.environ.get("NOMAD_MINUTES", "0"))
+OWN_PROCESSES = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
+"""Ends the tasks together with Nomad. They outlive it by design, in networks that the test does not clean up."""
 TOKEN = "11111111-2222-3333-4444-555555555555"
 ACL = f"""
     node_name = "n1"
+    addresses {{ http = "127.0.0.1 unix://HERE/http.sock" }}
     acl {{
       enabled = true
       default_policy = "deny"
@@ -64,6 +67,17 @@ SIDECAR = """
                 "--disable-hot-restart"]
       }
       env { CONSUL_GRPC_ADDR = "unix://${NOMAD_ALLOC_DIR}/tmp/consul_grpc.sock" }
+    }
+"""
+GATEWAY = """
+    sidecar_task {
+      driver = "raw_exec"
+      user = "root"
+      config {
+        command = "HERE/bin/lictor"
+        args = ["gateway", "-bootstrap-file", "${NOMAD_SECRETS_DIR}/envoy_bootstrap.json", %s]
+      }
+      resources { memory = 256 }
     }
 """
 JOB = """
@@ -108,6 +122,45 @@ JOB = """
           }
         }
       }
+      group "edge" {
+        network {
+          mode = "host"
+          port "http" { static = 8088 }
+        }
+        service {
+          name = "edge"
+          port = "http"
+          connect {
+            gateway {
+              ingress {
+                listener {
+                  port = 8088
+                  service { name = "api" }
+                }
+                listener {
+                  port = 8089
+                  service { name = "legacy" }
+                }
+              }
+            }
+            ON_THE_HOST
+          }
+        }
+      }
+      group "egress" {
+        network { mode = "bridge" }
+        service {
+          name = "egress"
+          connect {
+            gateway {
+              terminating {
+                service { name = "legacy" }
+              }
+            }
+            ON_THE_BRIDGE
+          }
+        }
+      }
       group "web" {
         network { mode = "bridge" }
         service {
@@ -141,10 +194,14 @@ JOB = """
 """  # noqa: E501 - HCL has no line continuation
 
 
-def asked(host: Host, path: str) -> Any:
-    """Return what the host's agent answers to a GET; None for no answer."""
-    said = host.run("curl", "-s", "-H", f"X-Consul-Token: {TOKEN}", f"http://127.0.0.1:8500{path}", check=False)
-    return json.loads(said.stdout or "null")
+def asked(host: Host, path: str, *options: str) -> Any:
+    """Return the response of the host's agent; None if there is none. ``options`` are for curl."""
+    url = f"http://127.0.0.1:8500{path}"
+    return json.loads(curl(host, "-H", f"X-Consul-Token: {TOKEN}", *options, url) or "null")
+
+
+def curl(host: Host, *arguments: str) -> str:
+    return host.run("curl", "-s", *arguments, check=False).stdout
 
 
 def stays_healthy(host: Host, answers: Path) -> None:
@@ -163,7 +220,7 @@ def stays_healthy(host: Host, answers: Path) -> None:
 
 
 @pytest.mark.timeout(240 + HELD_S)
-def test_nomad_runs_a_job_with_sidecars_and_exposed_paths() -> None:
+def test_nomad_runs_a_job_with_sidecars_exposed_paths_and_gateways() -> None:
     if not NOMAD:
         pytest.skip("NOMAD_PROGRAM names no program")
     if not PLUGINS.is_dir():
@@ -176,9 +233,8 @@ def test_nomad_runs_a_job_with_sidecars_and_exposed_paths() -> None:
         for name in ("health", "metrics"):
             (here / "pages" / name).write_text(name)
         (here / "bin").mkdir()
-        (here / "bin" / "consul").symlink_to(
-            Path(sys.executable).parent / "lictor"
-        )  # Nomad runs `consul connect envoy`
+        for name in ("lictor", "consul"):  # Nomad runs `consul connect envoy`
+            (here / "bin" / name).symlink_to(Path(sys.executable).parent / "lictor")
         shell = environment() | {
             "CONSUL_HTTP_TOKEN": TOKEN,
             "NOMAD_ADDR": f"http://{host.address}:4646",
@@ -188,6 +244,7 @@ def test_nomad_runs_a_job_with_sidecars_and_exposed_paths() -> None:
 
         def filled(text: str) -> str:
             for name, value in {
+                "ON_THE_HOST": GATEWAY % "", "ON_THE_BRIDGE": GATEWAY % '"-http-addr", "unix://HERE/http.sock"',
                 "SIDECAR": SIDECAR, "ENVOY": find_binary(""), "PYTHON": sys.executable, "ADDRESS": host.address,
                 "TOKEN": TOKEN, "HERE": str(here),
             }.items():  # fmt: skip
@@ -203,10 +260,14 @@ def test_nomad_runs_a_job_with_sidecars_and_exposed_paths() -> None:
             options: dict[str, Any] = {"env": shell, "cwd": here, "stdout": log, "stderr": log}
             host.start(*LICTOR, "agent", "-dev", "-config-file", "acl.hcl", **options)
             wait_until(lambda: bool(asked(host, "/v1/status/leader")))
-            host.start(NOMAD, "agent", "-config", "nomad.hcl", **options)
+            host.start(*OWN_PROCESSES, NOMAD, "agent", "-config", "nomad.hcl", **options)
             wait_until(lambda: " ready" in nomad("node", "status", check=False))
             nomad("setup", "consul", "-y", "-jwks-url", f"{shell['NOMAD_ADDR']}/.well-known/jwks.json")
-            host.run(*LICTOR, "intentions", "create", "web", "api", env=shell)
+            host.start(sys.executable, "-m", "http.server", "9003", "--directory", str(here / "pages"))
+            legacy = {"Node": "legacy", "Address": host.address, "Service": {"Service": "legacy", "Port": 9003}}
+            asked(host, "/v1/catalog/register", "-X", "PUT", "-d", json.dumps(legacy))
+            for pair in (("web", "api"), ("edge", "api"), ("edge", "legacy")):
+                host.run(*LICTOR, "intentions", "create", *pair, env=shell)
             try:
                 nomad("job", "run", "job.hcl")  # returns when its deployment is healthy, or has failed
                 assert "b'health'" in host.run("sh", "-c", f"cat {here}/a/*/alloc/logs/web.stdout.0").stdout
@@ -220,11 +281,16 @@ def test_nomad_runs_a_job_with_sidecars_and_exposed_paths() -> None:
                     assert host.run("curl", "-s", f"http://{address}{path}").stdout == path[1:]
                     other = host.run("curl", "-s", "-o", os.devnull, "-w", "%{http_code}", f"http://{address}/")
                     assert other.stdout == "404"
+                wait_until(lambda: curl(host, f"http://{host.address}:8088/health") == "health")
+                wait_until(lambda: curl(host, f"http://{host.address}:8089/health") == "health")  # both gateways
                 (answers,) = here.glob("a/*/alloc/logs/web.stdout.0")
                 stays_healthy(host, answers)
             except AssertionError:
                 print((here / "log").read_text()[-8000:])
+                print(*(path.read_text()[-2000:] for path in here.glob("a/*/alloc/logs/connect-*.0")), sep="\n")
                 raise
             finally:
-                nomad("job", "stop", "-purge", "shop", check=False)  # its tasks have networks of their own
-                wait_until(lambda: "api" not in (asked(host, "/v1/catalog/services") or {}))
+                nomad("job", "stop", "-detach", "-no-shutdown-delay", "shop", check=False)
+                states = ("job", "allocs", "-t", "{{range .}}{{.ClientStatus}} {{end}}", "shop")
+                wait_until(lambda: not {"pending", "running"} & set(nomad(*states, check=False).split()))
+                wait_until(lambda: not any("_nomad-task" in id for id in asked(host, "/v1/agent/services")))

@@ -8,7 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from cli.client import Api
+from cli.flags import Args
 from cli.main import main
+from cli.sidecar.gateway_bootstrap import read_bootstrap
 from tests.support.certs import TestCA
 from tests.support.http_api import serving
 
@@ -64,3 +67,28 @@ async def test_nomad_gets_a_bootstrap_for_a_task_in_a_network_of_its_own(
     assert endpoint["endpoint"]["address"] == {"pipe": {"path": SOCKET}}
     assert made["admin"]["address"]["socket_address"] == {"address": "127.0.0.2", "port_value": 19001}
     assert "lictor.agent" not in made["node"]["metadata"]
+
+
+@pytest.mark.parametrize(("port", "bind_port"), [(25000, 25000), (-1, 0)])
+async def test_a_gateways_bootstrap_has_its_agent_token_and_bind_address(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], port: int, bind_port: int
+) -> None:
+    config = {"envoy_gateway_bind_addresses": {"default": {"Address": "0.0.0.0", "Port": port}}}
+    gateway = {"ID": "_nomad-1", "Name": "out", "Kind": "terminating-gateway", "Port": 1, "Proxy": {"Config": config}}
+    async with serving(tmp_path) as node:
+        await node.put("/v1/agent/service/register", gateway)
+        command = ["connect", "envoy", "-http-addr", node.url, "-token", "t", "-proxy-id", "_nomad-1", "-bootstrap"]
+        assert await asyncio.to_thread(main, [*command, "-gateway", "ingress"]) == 1
+        assert "has no ingress-gateway" in capsys.readouterr().err
+        assert await asyncio.to_thread(main, [*command, "-gateway", "terminating"]) == 0
+    (tmp_path / "file").write_text(capsys.readouterr().out)
+    made = read_bootstrap(str(tmp_path / "file"))
+    assert (made.id, made.bind_host, made.bind_port) == ("_nomad-1", "0.0.0.0", bind_port)
+    api = Api.of(made.applied_to(Args({"http-addr": "unix:///agent"}, (), ())))
+    assert (api.address, api.token) == ("unix:///agent", "t")
+
+
+def test_envoys_bootstrap_is_not_a_gateways(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "file").write_text('{"admin": {}}')
+    assert main(["gateway", "-bootstrap-file", str(tmp_path / "file")]) == 1
+    assert "consul on its PATH must be Lictor" in capsys.readouterr().err

@@ -1,0 +1,102 @@
+"""The bootstrap file of a gateway that is already registered, as Nomad's are.
+
+Before it starts a gateway's task, Nomad runs ``consul connect envoy -gateway KIND -proxy-id ID -bootstrap`` and saves
+the output. The task then runs ``lictor gateway -bootstrap-file``, which finds its registration, its agent and its ACL
+token there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from cli.client import Api
+from cli.errors import CliError
+from cli.flags import Args
+from cli.output import note
+from cli.sidecar.registered import registered
+from raftstate.model.address import is_ip
+
+BIND_ADDRESSES = "envoy_gateway_bind_addresses"
+_SET_BY_NOMAD = (BIND_ADDRESSES, "envoy_gateway_no_default_bind", "connect_timeout_ms")
+
+
+class GatewayBootstrap(msgspec.Struct, frozen=True):
+    """What a gateway needs to start."""
+
+    id: str
+    kind: str
+    connection: dict[str, str]
+    """The flags with which it reaches its agent, including the ACL token."""
+    bind_host: str = ""
+    bind_port: int = 0
+    """The port on which a terminating gateway listens; 0 for the registered one."""
+
+    def applied_to(self, args: Args) -> Args:
+        """Return the arguments with the connection flags that they lack."""
+        flags = dict(self.connection)
+        if args.given("token-file"):
+            flags.pop("token", None)
+        return args.with_defaults(flags)
+
+
+class _File(msgspec.Struct):
+    gateway: GatewayBootstrap = msgspec.field(name="run_lictor_gateway_with_this_bootstrap_file_instead_of_envoy")
+    """An Envoy that is given the file exits, and quotes this name in its error."""
+
+
+def render_bootstrap(api: Api, instance: str, kind: str) -> str:
+    """Return the file for a registered gateway. Raises CliError."""
+    row = registered(api, instance)
+    if row is None or row.get("Kind") != kind:
+        raise CliError(f"the agent has no {kind} with the id {instance}: register it first")
+    config = (row.get("Proxy") or {}).get("Config") or {}
+    if unused := sorted(config.keys() - _SET_BY_NOMAD):
+        note(f"Lictor's gateway does not use Envoy; ignoring {', '.join(unused)} in Proxy.Config")
+    connection = {
+        "http-addr": api.address,
+        "token": api.token,
+        "ca-file": api.tls.ca_file,
+        "ca-path": api.tls.ca_path,
+        "client-cert": api.tls.cert_file,
+        "client-key": api.tls.key_file,
+        "tls-server-name": api.tls.server_name,
+    }
+    given = {flag: text for flag, text in connection.items() if text}
+    gateway = GatewayBootstrap(instance, kind, given, *_bind_address(instance, config))
+    return msgspec.json.format(msgspec.json.encode(_File(gateway))).decode()
+
+
+def read_bootstrap(path: str) -> GatewayBootstrap:
+    """Read a file that :func:`render_bootstrap` made. Raises CliError."""
+    try:
+        return msgspec.json.decode(Path(path).read_bytes(), type=_File).gateway
+    except OSError as error:
+        raise CliError(f"-bootstrap-file {path} cannot be read: {error.strerror}") from None
+    except msgspec.DecodeError:
+        raise CliError(
+            f"-bootstrap-file {path} is not the output of lictor connect envoy -gateway KIND -bootstrap."
+            " With Nomad, the command consul on its PATH must be Lictor"
+        ) from None
+
+
+class _BindAddress(msgspec.Struct, rename="pascal"):
+    address: str
+    port: int = 0
+
+
+def _bind_address(instance: str, config: Mapping[str, Any]) -> tuple[str, int]:
+    """Return the IP address and port from a gateway's ``Proxy.Config``; empty and 0 where it has none."""
+    problem = f"{BIND_ADDRESSES} of {instance} must have the same IP address in every Address"
+    try:
+        binds = msgspec.convert(config.get(BIND_ADDRESSES) or {}, dict[str, _BindAddress])
+    except msgspec.ValidationError as error:
+        raise CliError(f"{problem}: {error}") from None
+    hosts = {bind.address for bind in binds.values()}
+    if len(hosts) > 1 or not all(map(is_ip, hosts)):
+        raise CliError(problem)
+    first = next(iter(binds.values()), _BindAddress(""))
+    return first.address, max(first.port, 0)  # Nomad leaves -1 if the job names the service's port
