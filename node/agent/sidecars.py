@@ -398,18 +398,22 @@ class SidecarFeed:
 
     def _current_upstreams(self) -> list[UpstreamFeed]:
         if self._listeners is not None:
-            return [*self._listeners.feeds(), *self._mirror_targets()]
+            feeds = list(self._listeners.feeds())
+            for feed in feeds:
+                feed.resolve(None)  # its plan names the mirror targets
+            return feeds + self._mirror_targets(*(one for feed in feeds for one in feed.mirror_targets))
         if self._sources is None and any(one.destination_port for one in self._proxy.upstreams):
             self._sources = self._held.hold("intentions.match", self._match("source"))
         port = self._proxy.local_service_port
         return self._registered_upstreams.follow(self._proxy.upstreams, port) + self._mirror_targets()
 
-    def _mirror_targets(self) -> list[UpstreamFeed]:
+    def _mirror_targets(self, *of_routes: str) -> list[UpstreamFeed]:
         """Return the upstreams that receive mirrored requests, including those to a gateway's external services."""
         services = [self._proxy.destination_service_name]
         if self._external is not None:
             services += filter(self._external.includes, self._rules.tested_services())
-        targets = sorted({one for service in services for one in self._rules.mirror_targets(service, time.time())})
+        of_tests = (one for service in services for one in self._rules.mirror_targets(service, time.time()))
+        targets = sorted({*of_tests, *of_routes})
         upstreams = [Upstream(one, upstream_name=f"copies for {one}") for one in targets]
         return self._mirrors.follow(upstreams, self._proxy.local_service_port)
 

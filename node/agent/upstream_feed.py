@@ -58,6 +58,12 @@ class UpstreamFeed:
         """Its name in the sidecar's configuration."""
         return self._upstream.label
 
+    @property
+    def mirror_targets(self) -> tuple[str, ...]:
+        """The services to which a listener's routes mirror requests."""
+        plan = self._chain.plan(flat=False) if self._chain is not None else None
+        return plan.mirror_targets if plan is not None else ()
+
     def use(self, upstream: Upstream, app_port: int) -> None:
         """Update what can change while the destination stays the same: the listener, settings and app port."""
         self._upstream, self._app_port = upstream, app_port

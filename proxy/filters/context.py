@@ -65,6 +65,8 @@ class FilterContext:
     """The settings of the optional filters that a gateway's routes use."""
     client_addresses: ClientAddresses | None = None
     """The address lists of a gateway's listener."""
+    routes_use_cors: bool = False
+    routes_mirror: bool = False
     tokens: JwtVerifier | None = None
     claim_headers: frozenset[bytes] = frozenset()
     """Headers that carry verified JWT claims to the app."""

@@ -45,6 +45,9 @@ class MirrorFilter(Filter):
         self._mirrors, self._random, self._clock = mirrors, random, clock
 
     def on_request(self, exchange: Exchange) -> None:
+        of_route = exchange.route.mirrors if exchange.route is not None else ()
+        if not (of_route or self._rules):
+            return
         if exchange.upgrade or exchange.method == b"CONNECT" or exchange.headers.values_folded(MARK):
             return
         now, request = self._clock(), exchange.request()
@@ -55,6 +58,7 @@ class MirrorFilter(Filter):
             and (conditions.always or conditions.hold(for_conditions(request)))
             and self._random() * 100 < mirror.percent
         ]
+        services += [one.service for one in of_route if self._random() * 100 < one.percent]
         if services:
             head = RequestView(
                 exchange.method, exchange.target, exchange.headers.without(_NOT_MIRRORED).plus(self._mark)
@@ -73,6 +77,7 @@ class MirrorFilter(Filter):
 
 def build(context: FilterContext) -> Filter | None:
     """Return the filter if mirrors are configured."""
-    if context.mirrors is None or context.me is None or not any(entry.mirrors for entry in context.tests):
+    configured = context.routes_mirror or any(entry.mirrors for entry in context.tests)
+    if context.mirrors is None or context.me is None or not configured:
         return None
     return MirrorFilter(context.me.service, context.tests, context.mirrors, random.random, time.time)

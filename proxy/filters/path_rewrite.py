@@ -1,4 +1,4 @@
-"""Rewrites the path prefix that a route matched. The result never leaves the new prefix."""
+"""Rewrites a request's host and path. The path never leaves its new prefix."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ class PathRewriteFilter(Filter):
 
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         route = exchange.route
+        if route is not None and route.host_rewrite:
+            exchange.headers = exchange.headers.with_host(route.host_rewrite)
         if route is not None and route.rewrites:
             try:
                 exchange.target = rewritten(exchange.target, route.rewrites)

@@ -13,7 +13,7 @@ from raftstate.model.plan import Redirect
 
 
 def location(to: Redirect, scheme: bytes, host: bytes, target: bytes) -> str:
-    """Return the URL that a request is redirected to; empty if it arrived by that URL, which would be a loop.
+    """Return the URL that a request is redirected to.
 
     ``host`` is the request's, with its port if it has one. A change of scheme leads to that scheme's default port,
     unless the redirect names one.
@@ -23,9 +23,7 @@ def location(to: Redirect, scheme: bytes, host: bytes, target: bytes) -> str:
     after = to.scheme or before
     new_port = str(to.port) if to.port else port if after == before else ""
     where = f"{after}://{to.hostname or name}{_port_suffix(after, new_port)}"
-    if where.lower() == f"{before}://{name}{_port_suffix(before, port)}".lower():
-        return ""
-    return where + target.decode("latin-1")
+    return where + (target.decode("latin-1") if target.startswith(b"/") else "/")
 
 
 def _split_port(host: str) -> tuple[str, str]:
@@ -50,8 +48,6 @@ class RedirectFilter(Filter):
         except BadRequest as error:
             return error.reply()
         url = location(route.redirect, exchange.scheme, exchange.headers.first(b"host") or b"", target)
-        if not url:
-            return None
         headers = headers_of([(b"location", url.encode("latin-1"))])
         return LocalReply(route.redirect.status_code or 308, REDIRECT, url, headers)
 

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+from proxy.http.cors import CorsPolicy
 from proxy.message.headers import HeaderNames, Headers, headers_of
 from proxy.net.mypyc_hints import mypyc_attr
 from raftstate.model.gateway_filters import ClientAddresses, Compression, ForwardAuth
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.plan import HeaderChange, Redirect
+from raftstate.model.route_filters import RouteMirror
 
 
 class HeaderEdit:
     """A compiled :class:`~raftstate.model.plan.HeaderChange`."""
 
-    def __init__(self, change: HeaderChange) -> None:
+    def __init__(self, change: HeaderChange, repeated: tuple[tuple[str, str], ...] = ()) -> None:
+        """``repeated``: further values of the headers that ``change`` adds."""
         removed = [name.encode() for name in (*change.remove, *change.set)]
-        added = [(name.encode(), value.encode()) for name, value in (*change.set.items(), *change.add.items())]
+        pairs = [*change.set.items(), *repeated, *change.add.items()]
+        added = [(name.encode(), value.encode()) for name, value in pairs]
         self._removed = HeaderNames(removed) if removed else None
         self._added = headers_of(added) if added else None
 
@@ -49,10 +53,16 @@ class RouteSettings:
         self.compression: Compression | None = None
         self.grpc_web = False
         self.rewrites: tuple[PrefixRewrite, ...] = ()
+        self.host_rewrite = b""
+        self.cors: CorsPolicy | None = None
+        self.mirrors: tuple[RouteMirror, ...] = ()
         self.request_edits: tuple[HeaderEdit, ...] = ()
         self.response_edits: tuple[HeaderEdit, ...] = ()
         self.request_timeout_s = 0.0
         self.idle_timeout_s = 0.0
+        self.attempt_timeout_s = 0.0
+        """Limits each attempt, until its response is complete."""
+        self.retry_backoff_s = 0.0
         self.attempts_max = 0
         """0: as the upstream's options specify."""
         self.retry_statuses: frozenset[int] = frozenset()

@@ -20,6 +20,8 @@ class Timeouts:
     def __init__(self, request_s: float, attempt_s: float, idle_s: float, now: float) -> None:
         self._request_s = request_s
         self._attempt_s = attempt_s
+        self.whole_attempts = False
+        """Whether the limit of an attempt runs until its response is complete."""
         self.idle_s = idle_s
         self.active_at = now
         """When either side last sent something."""
@@ -38,7 +40,9 @@ class Timeouts:
         self._respond_by = NEVER
 
     def response_started(self) -> None:
-        """Stop the attempt's limit for good."""
+        """Stop the attempt's limit for good, or apply it to the rest of the response."""
+        if self.whole_attempts and self._respond_by < self.finish_by:
+            self.finish_by = self._respond_by
         self._attempt_s, self._respond_by = 0.0, NEVER
 
     def upgraded(self) -> None:

@@ -131,6 +131,8 @@ class Upstream:
             router=self.router,
             has_routes=routing is not None,
             routes_need_jwt=routing is not None and routing.asks_tokens,
+            routes_use_cors=routing is not None and routing.uses_cors,
+            routes_mirror=routing is not None and routing.mirrors,
             tracer=self._tracer,
             observer=self.router.telemetry.observer,
         )

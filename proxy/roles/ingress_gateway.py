@@ -34,7 +34,11 @@ class IngressGatewayRole(Role):
             self._update_listeners()
         if changed & {sections.SELF, sections.JWT, sections.LIMITS, sections.TESTS, sections.UPSTREAMS}:
             upstreams = self._context.upstreams
-            upstreams.ingress_mirrors.use(self._context.config.tests if self.listeners else ())
+            config = self._context.config
+            if self.listeners:
+                upstreams.ingress_mirrors.use(config.tests, config.listeners.mirror_targets)
+            else:
+                upstreams.ingress_mirrors.use(())
             for name in self.listeners:
                 upstreams.ingress(name).configure_http()
 

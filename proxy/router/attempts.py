@@ -10,7 +10,8 @@ The methods that handle a failure return the client's reply, or None if the requ
 
 from __future__ import annotations
 
-from asyncio import Task
+from asyncio import Task, TimerHandle
+from random import random
 from time import monotonic
 from typing import Final
 
@@ -27,6 +28,8 @@ from proxy.router.router import Router
 
 REPLAY_BYTES: Final = 64 * 1024
 """Bytes of a request that are buffered for a retry; a longer request is sent once."""
+BACKOFF_FACTOR_MAX: Final = 10.0
+"""The pause between attempts grows to at most this many times a route's backoff."""
 _RETRIABLE_REFUSALS: Final = frozenset({frames.DRAINING, frames.NOT_READY, frames.TOO_MANY})
 """Refusals that say nothing about the other instances."""
 _GRPC_AS_HTTP: Final = {b"2": 500, b"4": 504, b"13": 500, b"14": 503, b"15": 500, b"8": 503}
@@ -62,6 +65,8 @@ class Attempts:
         self._has_slot = False
         self.dial: Task[None] | None = None
         """Establishes the connection that the current attempt waits for; cancelled if the attempt ends first."""
+        self.backoff: TimerHandle | None = None
+        """Starts the next attempt; cancelled if the request ends first."""
         self._connecting = False
         self._closed = False
         router.limits.in_flight += 1
@@ -86,6 +91,12 @@ class Attempts:
     def slot_granted(self) -> None:
         """Record that the queued request has been given a slot."""
         self.queued, self._has_slot = None, True
+
+    def backoff_s(self) -> float:
+        """Return the pause before the next attempt: at least the route's backoff, with exponential jitter."""
+        base_s = self._route.retry_backoff_s if self._route is not None else 0.0
+        spread = min(float(1 << min(self.number, 4)), BACKOFF_FACTOR_MAX) - 1.0
+        return base_s * (1.0 + random() * spread) if base_s else 0.0
 
     def pick(self) -> Instance | None:
         """Start an attempt, preferably at an instance that was not tried yet. None: send :meth:`no_instance`."""
@@ -168,6 +179,9 @@ class Attempts:
         if not self._connecting:
             self._cluster.report_no_response(self.instance, failure)
         self._fail(failure, may_repeat_instance=True)
+        route = self._route
+        if route is not None and route.attempt_timeout_s and not route.attempts_max:
+            return False
         return self.repeatable and self._may_retry(replayable) and self._take_retry()
 
     def retries_reset(self, *, replayable: bool) -> bool:
@@ -262,6 +276,9 @@ class Attempts:
         if self._closed:
             return
         self._closed = True
+        backoff, self.backoff = self.backoff, None
+        if backoff is not None:
+            backoff.cancel()
         self._release_instance()
         limits = self._router.limits
         limits.in_flight -= 1

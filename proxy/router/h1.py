@@ -126,10 +126,25 @@ class RoutedHttp1Connection(Http1Connection):
     def _continue(self, message: Message, reply: LocalReply | None) -> None:
         """Send the reply to a failed attempt or, without one, start the next attempt."""
         if reply is None:
-            self._connect(message)
+            self._next_attempt(message)
         else:
             self._reply(reply)
         self._advance()
+
+    def _next_attempt(self, message: Message) -> None:
+        attempts = self._attempts
+        assert attempts is not None
+        if pause_s := attempts.backoff_s():
+            self._connecting = True
+            attempts.backoff = self._manager.loop.call_later(pause_s, self._after_backoff, message)
+        else:
+            self._connect(message)
+
+    def _after_backoff(self, message: Message) -> None:
+        if message is self._active and not self._closing:
+            self._connecting = False
+            self._connect(message)
+            self._advance()
 
     def _discards(self, status: int) -> bool:
         attempts = self._attempts
@@ -159,7 +174,7 @@ class RoutedHttp1Connection(Http1Connection):
         attempts = self._attempts
         if attempts is None or not attempts.retries_timeout(expired, replayable=self._replay is not None):
             return False
-        self._connect(message)
+        self._next_attempt(message)
         return True
 
     def _release_server(self, server: UpstreamConnection, status: int) -> None:

@@ -125,11 +125,21 @@ class RoutedHttp2Connection(Http2Connection):
 
     def _continue(self, exchange: RoutedExchange, attempts: Attempts, reply: LocalReply | None) -> None:
         """Send the reply to a failed attempt or, without one, start the next attempt."""
-        if reply is None:
-            exchange.rewind()
-            self._connect(exchange, attempts)
-        else:
+        if reply is not None:
             self._reply(exchange, reply)
+            return
+        exchange.rewind()
+        if pause_s := attempts.backoff_s():
+            self._update_timeouts(exchange)
+            attempts.backoff = self._manager.loop.call_later(pause_s, self._after_backoff, exchange, attempts)
+        else:
+            self._connect(exchange, attempts)
+
+    def _after_backoff(self, exchange: RoutedExchange, attempts: Attempts) -> None:
+        if not self._done:
+            self.now = monotonic()
+            self._connect(exchange, attempts)
+            self.flush()
 
     def _retry_timeout(self, exchange: StreamExchange, expired: int) -> bool:
         assert isinstance(exchange, RoutedExchange)

@@ -55,9 +55,9 @@ class Mirrors:
         self._counts: dict[str, MirrorCounts] = {}
         self.in_flight: set[_MirrorClient] = set()
 
-    def use(self, entries: Iterable[RequestTests]) -> None:
-        """Count for the services that ``entries`` mirror to, and forget the others."""
-        services = [mirror.service for entry in entries for mirror in entry.mirrors]
+    def use(self, entries: Iterable[RequestTests], more: Iterable[str] = ()) -> None:
+        """Count for the services that ``entries`` mirror to and for ``more``, and forget the others."""
+        services = [*(mirror.service for entry in entries for mirror in entry.mirrors), *more]
         self._counts = {service: self._counts.get(service, MirrorCounts(service)) for service in services}
 
     def counts(self) -> tuple[MirrorCounts, ...]:

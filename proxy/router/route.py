@@ -10,11 +10,14 @@ from collections.abc import Collection
 from typing import Final, Protocol
 
 from proxy.clusters.balancer import Balancer, Instance, Key
+from proxy.http.cors import CorsPolicy
 from proxy.http.route import HeaderEdit, PrefixRewrite, RouteSettings
 from raftstate.chain.listener_name import is_listener
-from raftstate.model.plan import HeaderChange, ResolverNode, Route
+from raftstate.model.plan import Backend, HeaderChange, ResolverNode, Route
+from raftstate.model.route_filters import PathModifier, RouteFilters
 
 _RESETS: Final = frozenset(("5xx", "reset", "reset-before-request"))
+_NO_FILTERS: Final = RouteFilters()
 _STATUSES: Final = {
     "5xx": frozenset(range(500, 600)),
     "gateway-error": frozenset((502, 503, 504)),
@@ -87,8 +90,10 @@ class HeaderEdits:
     def __init__(self) -> None:
         self._compiled: dict[int, tuple[HeaderChange, HeaderEdit]] = {}
 
-    def of(self, change: HeaderChange) -> HeaderEdit:
+    def of(self, change: HeaderChange, repeated: tuple[tuple[str, str], ...]) -> HeaderEdit:
         """Return a change, compiled."""
+        if repeated:
+            return HeaderEdit(change, repeated)
         if id(change) not in self._compiled:
             self._compiled[id(change)] = change, HeaderEdit(change)
         return self._compiled[id(change)][1]
@@ -106,7 +111,27 @@ class PlanRoute(RouteSettings):
         self._edits = edits
         self._rule_timeout_s = 0.0
 
-    def add_rule(self, rule: Route) -> None:
+    def add_gateway_rule(self, rule: Route, filters: RouteFilters | None, backend: Backend | None) -> None:
+        """Apply a gateway's rule, and then the filters of the backend that it has picked."""
+        self.add_rule(rule, filters)
+        if filters is not None:
+            self.cors = CorsPolicy(filters.cors) if filters.cors is not None else None
+            self.attempt_timeout_s, self.retry_backoff_s = filters.attempt_timeout_s, filters.retry_backoff_s
+            self._add_filters(filters, rule.match.path_prefix)
+        if backend is not None:
+            self.add_header_changes(backend.request_headers, backend.response_headers, backend.filters)
+            self._add_filters(backend.filters or _NO_FILTERS, rule.match.path_prefix)
+            self.redirect = backend.redirect or self.redirect
+        if self.redirect is not None and self.redirect.path is not None:
+            self.rewrites = (_rewrite(self.redirect.path, rule.match.path_prefix),)
+
+    def _add_filters(self, filters: RouteFilters, prefix: str) -> None:
+        if filters.path_rewrite is not None:
+            self.rewrites = (_rewrite(filters.path_rewrite, prefix),)
+        self.host_rewrite = filters.host_rewrite.encode() or self.host_rewrite
+        self.mirrors += filters.mirrors
+
+    def add_rule(self, rule: Route, filters: RouteFilters | None = None) -> None:
         """Apply a rule.
 
         Call it in the order in which a request passes rules and splits: the first rule that sets the timeouts or the
@@ -133,11 +158,22 @@ class PlanRoute(RouteSettings):
             self.retry_resets = self.retry_resets or condition in _RESETS
             if condition in _GRPC_STATUSES:
                 self.retry_grpc |= {_GRPC_STATUSES[condition]}
-        self.add_header_changes(rule.request_headers, rule.response_headers)
+        self.add_header_changes(rule.request_headers, rule.response_headers, filters)
 
-    def add_header_changes(self, request: HeaderChange, response: HeaderChange) -> None:
+    def add_header_changes(
+        self, request: HeaderChange, response: HeaderChange, filters: RouteFilters | None = None
+    ) -> None:
         """Apply the header changes of a rule or a split. Responses meet them in reverse order."""
+        filters = filters or _NO_FILTERS
         if request:
-            self.request_edits = (*self.request_edits, self._edits.of(request))
+            self.request_edits = (*self.request_edits, self._edits.of(request, filters.repeated_request_headers))
         if response:
-            self.response_edits = (self._edits.of(response), *self.response_edits)
+            self.response_edits = (self._edits.of(response, filters.repeated_response_headers), *self.response_edits)
+
+
+def _rewrite(path: PathModifier, prefix: str) -> PrefixRewrite:
+    """Compile a new path for a match with this prefix. The replacement ends with a slash only if the prefix does."""
+    if path.replace_prefix_match is None:
+        return PrefixRewrite("", path.replace_full_path or "/")
+    replacement = path.replace_prefix_match.rstrip("/")
+    return PrefixRewrite(prefix, replacement + "/" if prefix.endswith("/") or not replacement else replacement)

@@ -148,6 +148,7 @@ class RouteIndex:
         self._hosts: dict[str, _Host] = {}
         self._wildcards = _Lengths()
         self._with_jwt: set[str] = set()
+        self._with_cors: set[str] = set()
         self._with_guards: set[str] = set()
         self.optional_filters: dict[str, list[object]] = {}
         """By route, for those that have any; see :attr:`~raftstate.model.plan.Route.optional_filters`."""
@@ -168,6 +169,11 @@ class RouteIndex:
     def by_values(self) -> bool:
         """Whether a rule matches headers or query parameters."""
         return bool(self._by_values)
+
+    @property
+    def uses_cors(self) -> bool:
+        """Whether a rule has a CORS policy."""
+        return bool(self._with_cors)
 
     @property
     def requires_jwt(self) -> bool:
@@ -222,6 +228,8 @@ class RouteIndex:
         self._matches[name] = matches
         if any(rule.listener_jwt or rule.action.jwt is not None for rule in route.rules):
             self._with_jwt.add(name)
+        if any(rule.filters is not None and rule.filters.cors is not None for rule in route.rules):
+            self._with_cors.add(name)
         if any(one.match.by_values for one in matches):
             self._by_values.add(name)
         if any(one.match.methods for one in matches):
@@ -249,6 +257,7 @@ class RouteIndex:
 
     def _remove(self, name: str, route: GatewayRoute) -> None:
         self._with_jwt.discard(name)
+        self._with_cors.discard(name)
         self._with_guards.discard(name)
         self.optional_filters.pop(name, None)
         self._by_values.discard(name)

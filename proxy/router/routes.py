@@ -63,6 +63,16 @@ class Routing:
             self._edits, self._routes, self._only = HeaderEdits(), {}, None
             self._start()
 
+    @property
+    def uses_cors(self) -> bool:
+        """Whether a rule has a CORS policy."""
+        return self._index.uses_cors
+
+    @property
+    def mirrors(self) -> bool:
+        """Whether a rule mirrors requests."""
+        return bool(self._plan.mirror_targets)
+
     def connection(self) -> PlanRoute:
         """Return the route of a connection: the last one, which requires nothing of a request."""
         return self._through(self._plan.start, None, None, None)
@@ -219,7 +229,7 @@ class Routing:
     def _as_forwarded(self, asked: RequestView, match: IndexedMatch, backend: Backend | None) -> RequestView:
         """Return a request after the filters of a gateway's rule, as the service's router sees it."""
         own = self._route(match, backend, None, self._nodes.shares(self._no_route()).shares[0])
-        headers = asked.headers
+        headers = asked.headers.with_host(own.host_rewrite) if own.host_rewrite else asked.headers
         for edit in own.request_edits:
             headers = edit.apply(headers)
         try:
@@ -241,10 +251,9 @@ class Routing:
                 self._routes.clear()
             route = self._routes[key] = PlanRoute(share.destination, self._edits)
             if match is not None:
-                route.add_rule(replace(match.rule.action, match=match.match, jwt=self._jwt_of(match)))
-            if backend is not None:
-                route.add_header_changes(backend.request_headers, backend.response_headers)
-            if rule is not None:
+                action = replace(match.rule.action, match=match.match, jwt=self._jwt_of(match))
+                route.add_gateway_rule(action, match.rule.filters, backend)
+            if rule is not None and (backend is None or backend.redirect is None):
                 route.add_rule(rule)
             if share.split is not None:
                 route.add_header_changes(share.split.request_headers, share.split.response_headers)

@@ -74,6 +74,8 @@ class _Flattener:
             for number, rule in enumerate(route.rules):
                 next_node = self._node_of(rule, f"splitter:{plan.service}/{name}/{number}.default.default")
                 action = replace(rule.action, next_node=next_node)
+                if _changes_url(rule):  # ignoring that would expose other paths of the service
+                    action = replace(action, next_node=self._no_route, redirect=None)
                 ranked += self._routes(rule, replace(action, jwt=plan.jwt) if rule.listener_jwt else action, hosts)
         ranked.sort(key=itemgetter(0))  # stable: equal ones stay in the order of their entries
         own = plan.nodes[plan.start]
@@ -124,6 +126,16 @@ class _Flattener:
             for split in node.splits if isinstance(node, SplitterNode) else ():
                 self._keep(split.next_node)
         return name
+
+
+def _changes_url(rule: GatewayRule) -> bool:
+    """Whether a rule has a rewrite or redirect that release 0.3.0 cannot apply."""
+    redirect = rule.action.redirect
+    return (
+        (redirect is not None and redirect.path is not None)
+        or any(one.redirect is not None for one in rule.backends)
+        or any(one.host_rewrite or one.path_rewrite is not None for one in rule.all_filters)
+    )
 
 
 def _host_conditions(hosts: Iterable[str]) -> Iterator[tuple[Any, tuple[HeaderMatch, ...]]]:

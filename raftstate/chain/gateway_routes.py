@@ -28,24 +28,31 @@ class AttachedRoutes:
 
     def __init__(self, gateway: str, listing: Listing) -> None:
         self._gateway, self._listing = gateway, listing
-        self._by_protocol: dict[str, dict[str, dict[str, Any]]] = {}
+        self._by_protocol: dict[str, dict[tuple[str, int], dict[str, Any]]] = {}
 
     def at(self, listener: Listener) -> list[tuple[str, Any]]:
         """Return the routes of a listener with their names, sorted by name."""
         if listener.protocol not in self._by_protocol:
             self._by_protocol[listener.protocol] = self._by_section(listener.protocol)
         sections = self._by_protocol[listener.protocol]
-        return sorted((sections.get("", {}) | sections.get(listener.name, {})).items())
+        return sorted(
+            {name: one for key in selectors(listener) for name, one in sections.get(key, {}).items()}.items()
+        )
 
-    def _by_section(self, protocol: str) -> dict[str, dict[str, Any]]:
+    def _by_section(self, protocol: str) -> dict[tuple[str, int], dict[str, Any]]:
         kind = ROUTES[protocol]
-        found: dict[str, dict[str, Any]] = {}
+        found: dict[tuple[str, int], dict[str, Any]] = {}
         for name, entry in self._listing(kind.name):
             parents = [one for one in entry.get("Parents") or () if one.get("Name") == self._gateway]
             route = msgspec.convert(entry, kind.form) if parents else None
             for parent in parents:
-                found.setdefault(parent.get("SectionName", ""), {})[name] = route
+                found.setdefault((parent.get("SectionName", ""), parent.get("Port", 0)), {})[name] = route
         return found
+
+
+def selectors(listener: Listener) -> list[tuple[str, int]]:
+    """Return each ``SectionName`` and ``Port`` with which a route's parent selects a listener."""
+    return [(name, port) for name in ("", listener.name) for port in (0, listener.port)]
 
 
 def hosts_of(listener: str, route: Iterable[str]) -> list[str]:

@@ -15,8 +15,10 @@ from raftstate.chain.ingress import host_of
 from raftstate.chain.kinds.http_route import Filters, Matcher, ResponseFilters, RouteMatch, Rule
 from raftstate.chain.kinds.ingress_gateway import IngressService
 from raftstate.chain.kinds.service_router import Destination
+from raftstate.model.durations import parse_duration_s
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import Backend, GatewayRoute, GatewayRule, HeaderChange, Match, QueryCondition, Route
+from raftstate.model.route_filters import PathModifier, RouteFilters, RouteMirror
 
 _ALL_REQUESTS = (Match(path_prefix="/"),)
 _NO_FILTERS = Route(Match(), "")
@@ -28,6 +30,8 @@ def compiled_rule(rule: Rule) -> GatewayRule:
         tuple(map(_match, rule.matches)) or _ALL_REQUESTS,
         _with_optional_filters(_action(rule), rule),
         _backends(rule),
+        filters=_route_filters(rule.filters, rule.response_filters, None),
+        skips_default_jwt=rule.filters is not None and rule.filters.skip_default_jwt,
     )
 
 
@@ -35,7 +39,7 @@ def with_listener_jwt(rule: GatewayRule, *, overrides: bool) -> GatewayRule:
     """Return a rule as it is at a listener with a JWT requirement: its ``Override``, or else its ``Default``."""
     if rule.action.redirect is not None:
         return rule  # browsers follow it before they log in
-    if rule.action.jwt is not None and not overrides:
+    if (rule.action.jwt is not None or rule.skips_default_jwt) and not overrides:
         return rule
     return replace(rule, action=replace(rule.action, jwt=None), listener_jwt=True)
 
@@ -68,7 +72,8 @@ def _action(rule: Rule) -> Route:
     filters = rule.filters or Filters()
     to = Destination(request_headers=_joined(filters), response_headers=_joined(rule.response_filters))
     own = rule.services[0].filters if len(rule.services) == 1 else None
-    if (rewrite := (own.url_rewrite if own is not None else None) or filters.url_rewrite) is not None:
+    rewrite = (own.url_rewrite if own is not None else None) or filters.url_rewrite
+    if rewrite is not None and isinstance(rewrite.path, str):
         to = replace(to, prefix_rewrite=rewrite.path)
     if (limits := filters.timeout_filter) is not None:
         to = replace(to, request_timeout=limits.request_timeout, idle_timeout=limits.idle_timeout)
@@ -99,9 +104,48 @@ def _backends(rule: Rule) -> tuple[Backend, ...]:
     weighted = [(one, one.weight) for one in rule.services if one.weight] or [(one, 1) for one in rule.services]
     total = sum(weight for _, weight in weighted)
     return tuple(
-        Backend(one.name, 100 * weight / total, _joined(one.filters), _joined(one.response_filters))
+        Backend(
+            one.name,
+            100 * weight / total,
+            _joined(one.filters),
+            _joined(one.response_filters),
+            _route_filters(one.filters, one.response_filters, _own_path(one.filters, rule)),
+            one.filters.request_redirect if one.filters is not None else None,
+        )
         for one, weight in weighted
     )
+
+
+def _own_path(filters: Filters | None, rule: Rule) -> PathModifier | None:
+    """Return a service's rewrite in Consul's form. That of a rule's only service is part of the rule's action."""
+    path = filters.url_rewrite.path if filters is not None and filters.url_rewrite is not None else ""
+    return PathModifier(replace_prefix_match=path) if path and isinstance(path, str) and rule.services[1:] else None
+
+
+def _route_filters(
+    request: Filters | None, response: ResponseFilters | None, path: PathModifier | None
+) -> RouteFilters | None:
+    """Return the filters that :class:`Route` has no fields for; None if there are none."""
+    own = request or Filters()
+    rewrite, timeouts, retry = own.url_rewrite, own.timeout_filter, own.retry_filter
+    found = RouteFilters(
+        host_rewrite=rewrite.hostname if rewrite is not None else "",
+        path_rewrite=rewrite.path if rewrite is not None and not isinstance(rewrite.path, str) else path,
+        cors=own.cors,
+        mirrors=tuple(RouteMirror(one.backend_ref.name, one.share_percent) for one in own.request_mirror),
+        attempt_timeout_s=parse_duration_s(timeouts.backend_request_timeout) if timeouts is not None else 0.0,
+        retry_backoff_s=parse_duration_s(retry.backoff) if retry is not None else 0.0,
+        repeated_request_headers=_repeated_adds(own.headers),
+        repeated_response_headers=_repeated_adds(response.headers if response is not None else ()),
+    )
+    return found if found != RouteFilters() else None
+
+
+def _repeated_adds(changes: tuple[HeaderChange, ...]) -> tuple[tuple[str, str], ...]:
+    """Return the added headers that :func:`_joined` drops, because a later change adds the same name."""
+    added = [pair for change in changes for pair in change.add.items()]
+    last = {name: place for place, (name, _) in enumerate(added)}
+    return tuple(pair for place, pair in enumerate(added) if last[pair[0]] != place)
 
 
 def _joined(filters: Filters | ResponseFilters | None) -> HeaderChange:

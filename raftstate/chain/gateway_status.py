@@ -71,10 +71,12 @@ def _bound(kind: str, parent: Parent, hosts: Iterable[str], entries: Entries) ->
     named = [
         Listener(hostname=one.get("Hostname", ""), protocol=one.get("Protocol", "http"))
         for one in entry.get("Listeners") or ()  # not converted: a listener may have thousands of certificates
-        if parent.section_name in ("", one.get("Name", ""))
+        if parent.selects(one.get("Name", ""), one.get("Port", 0))
     ]
     if not named:
-        text = f"api-gateway {parent.name!r} has no listener {parent.section_name!r}"
+        text = f"api-gateway {parent.name!r} has no listener"
+        text += f" {parent.section_name!r}" if parent.section_name or not parent.port else ""
+        text += f" on port {parent.port}" if parent.port else ""
         return _condition("Bound", "ListenerNotFound", "", text, where)
     fitting = [one for one in named if ROUTES[one.protocol].name == kind]
     if not fitting:

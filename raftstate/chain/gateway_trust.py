@@ -142,13 +142,15 @@ def _requirements(entry: Entry, listeners: Mapping[str, tuple[Listener, ...]]) -
         (parent.name, _jwt_of(one.override), _jwt_of(one.default))
         for parent in route.parents
         for one in listeners.get(parent.name, ())
-        if one.protocol != "tcp" and parent.section_name in ("", one.name) and hosts_of(one.hostname, route.hostnames)
+        if one.protocol != "tcp" and parent.selects(one.name, one.port) and hosts_of(one.hostname, route.hostnames)
     }
     for rule in map(compiled_rule, route.rules if policies else ()):
         own = rule.action.jwt
         services = [one.service for one in rule.backends] or [""]
+        services += [mirror.service for filters in rule.all_filters for mirror in filters.mirrors]
         for gateway, override, default in policies:
-            for provider in provider_names((own if rule.action.redirect else override or own or default,)):
+            inherited = None if rule.skips_default_jwt else default
+            for provider in provider_names((own if rule.action.redirect else override or own or inherited,)):
                 yield from (_Requirement(gateway, provider, service) for service in services)
 
 

@@ -138,8 +138,8 @@ def rewritten_path(path: str, field: str) -> Problems:
 
 def redirect_problems(to: Redirect) -> Problems:
     """Validate a redirect."""
-    if not (to.scheme or to.hostname or to.port):
-        yield "", "must set Scheme, Hostname or Port"
+    if to == Redirect():
+        yield "", "must set Scheme, Hostname, Port, Path or StatusCode"
     if to.scheme not in ("", "http", "https"):
         yield "Scheme", f"{to.scheme!r} is neither http nor https"
     if (to.hostname and not HOSTNAME.fullmatch(to.hostname)) or to.hostname.startswith("*"):

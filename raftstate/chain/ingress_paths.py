@@ -111,7 +111,10 @@ def _of_rule(path: IngressPath, rule: Rule, to: Container[str] | None) -> Iterat
     for match in listed:
         for service in services:
             yield msgspec.structs.replace(
-                path, service=service, path=_path(match), only=_joined(_only(match), others)
+                path,
+                service=service,
+                path=_path(match),
+                only=_joined(_only(match), others, rule.name and f"rule {rule.name}"),
             )
 
 

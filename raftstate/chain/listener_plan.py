@@ -14,7 +14,7 @@ import msgspec
 
 from raftstate.chain.compiler import DEFAULTS, GLOBAL, RESOLVER, ROUTER, SPLITTER, compile_plan
 from raftstate.chain.form import BadEntry
-from raftstate.chain.gateway_routes import AttachedRoutes, Entry, hosts_of
+from raftstate.chain.gateway_routes import AttachedRoutes, Entry, hosts_of, selectors
 from raftstate.chain.gateway_rules import compiled_rule, ingress_route, with_listener_jwt
 from raftstate.chain.ingress import INGRESS, exposed, is_plain
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
@@ -64,9 +64,11 @@ class _Route:
     def __init__(self, entry: Entry) -> None:
         form = msgspec.convert(entry, HttpRouteEntry)
         rules = tuple(map(compiled_rule, form.rules))
-        self.parents = frozenset((one.name, one.section_name) for one in form.parents)
+        self.parents = frozenset((one.name, one.section_name, one.port) for one in form.parents)
         self.services = tuple({one.service: None for rule in rules for one in rule.backends})
         self.services += tuple(rule.action.forward_auth.service for rule in rules if rule.action.forward_auth)
+        filters = [one for rule in rules for one in rule.all_filters]
+        self.mirror_targets = tuple({mirror.service for one in filters for mirror in one.mirrors})
         self.at = _Variants(form.hostnames, rules)
 
 
@@ -145,14 +147,17 @@ class ListenerCompiler:
             routes = AttachedRoutes(gateway, source.listing).at(listener)
             return tcp_plan(service, (one.name for _, route in routes for one in route.services), source, dc)
         kind, jwt = _jwt_of(listener)
-        hostname, parents = listener.hostname.lower(), ((gateway, ""), (gateway, listener.name))
+        hostname, parents = listener.hostname.lower(), [(gateway, *one) for one in selectors(listener)]
         found: dict[str, GatewayRoute] = {}
         services: list[str] = []
+        mirror_targets: list[str] = []
         for name, route in self._current_routes(source).items():
             if not route.parents.isdisjoint(parents) and (here := route.at[hostname, kind]).hosts:
                 found[name] = here
                 services += route.services
-        return msgspec.structs.replace(self._of_http(service, found, services, source, dc), jwt=jwt)
+                mirror_targets += route.mirror_targets
+        plan = self._of_http(service, found, services, source, dc)
+        return msgspec.structs.replace(plan, jwt=jwt, mirror_targets=tuple(sorted(set(mirror_targets))))
 
     def _of_ingress(self, service: str, listener: IngressListener, source: Source, datacenter: str) -> Plan:
         if is_plain(listener):

@@ -11,19 +11,24 @@ import msgspec
 from raftstate.chain.form import Duration, Form, Part, Problems, duration
 from raftstate.chain.http_parts import header_changes, match_problems, redirect_problems, unserved_match, variables
 from raftstate.chain.jwt import jwt_problems
+from raftstate.chain.route_filters import cors_problems, cors_warnings, path_modifier_problems
 from raftstate.chain.unserved import asks
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.plan import HeaderChange, Match, Redirect
+from raftstate.model.route_filters import Cors, PathModifier
 
 _PROBLEMS: dict[type, Callable[[Any], Problems]] = {
     HeaderChange: header_changes,
     Match: match_problems,
     Redirect: redirect_problems,
+    Cors: cors_problems,
+    PathModifier: path_modifier_problems,
 }
 _UNSERVED: dict[type, Callable[[Any], Problems]] = {
     HeaderChange: variables,
     Match: unserved_match,
     JwtRequirement: jwt_problems,
+    Cors: cors_warnings,
 }
 """Validators for model types that appear in both entries and plans, and so cannot validate themselves."""
 

@@ -17,6 +17,7 @@ import msgspec
 from raftstate.model.gateway_filters import GRPC_WEB, ClientAddresses, Compression, ForwardAuth
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.jwt import JwtRequirement
+from raftstate.model.route_filters import PathModifier, RouteFilters
 from raftstate.model.wire import Wire
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
@@ -79,6 +80,7 @@ class Redirect(Wire, frozen=True):
     """0 uses the scheme's default port if the scheme changes."""
     status_code: int = 0
     """0 means 308."""
+    path: PathModifier | None = None
 
 
 class Route(Wire, frozen=True):
@@ -217,6 +219,9 @@ class Backend(Wire, frozen=True, omit_defaults=True):
     """Percent."""
     request_headers: HeaderChange = HeaderChange()
     response_headers: HeaderChange = HeaderChange()
+    filters: RouteFilters | None = None
+    redirect: Redirect | None = None
+    """Set if this share of the requests is redirected instead of forwarded."""
 
 
 class GatewayRule(Wire, frozen=True, omit_defaults=True):
@@ -229,6 +234,14 @@ class GatewayRule(Wire, frozen=True, omit_defaults=True):
     """Empty: the request is redirected, or there is no route for it."""
     listener_jwt: bool = False
     """Whether :attr:`Plan.jwt` applies in place of the action's own requirement."""
+    filters: RouteFilters | None = None
+    skips_default_jwt: bool = False
+    """Whether the rule is exempt from a listener's ``Default`` JWT requirement. An ``Override`` still applies."""
+
+    @property
+    def all_filters(self) -> list[RouteFilters]:
+        """The rule's own ``filters``, and those of its backends."""
+        return [one for one in (self.filters, *(each.filters for each in self.backends)) if one is not None]
 
 
 class GatewayRoute(Wire, frozen=True):
@@ -275,6 +288,8 @@ class Plan(Wire, frozen=True):
     """The listener's own address lists, which apply in addition to those of a rule."""
     port_feature: str = ""
     """A feature of the listener's port that gateways of release 0.3.0 would ignore; empty if it uses none."""
+    mirror_targets: tuple[str, ...] = ()
+    """The services to which ``http_routes`` mirror requests."""
 
 
 TABLES: Mapping[str, Any] = {"nodes": Node, "targets": Target, "http_routes": GatewayRoute, "entrances": str}

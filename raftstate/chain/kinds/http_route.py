@@ -7,9 +7,10 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from raftstate.chain.form import Duration, Form, Part, Problems, StatusEntry, count
+from raftstate.chain.form import Duration, Form, Part, Problems, StatusEntry, count, repeated
 from raftstate.chain.gateway_filters import ClientAddressesFilter, CompressionFilter, ForwardAuthFilter
 from raftstate.chain.http_parts import (
+    HOSTNAME,
     METHODS,
     regex_problem,
     retries,
@@ -18,8 +19,13 @@ from raftstate.chain.http_parts import (
 )
 from raftstate.chain.kinds.api_gateway import hostname
 from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.route_filters import MIRRORS_MAX, RequestMirror
+from raftstate.model.durations import parse_duration_s
+from raftstate.model.input_warnings import warn
 from raftstate.model.jwt import JwtRequirement
+from raftstate.model.levels import NOTHING, Needed
 from raftstate.model.plan import HeaderChange, Redirect
+from raftstate.model.route_filters import Cors, PathModifier
 from raftstate.model.wire import Wire
 
 PATH_MATCHES = ("exact", "prefix", "regex")
@@ -33,10 +39,18 @@ class Parent(Form, frozen=True):
     kind: str = ""
     name: str = ""
     section_name: str = ""
+    port: int = 0
 
     needed = ("Name",)
+    field_levels: ClassVar[Mapping[str, int]] = {"port": 2}
+
+    def selects(self, listener: str, port: int) -> bool:
+        """Whether the route is attached to the gateway's listener with this name and port."""
+        return self.section_name in ("", listener) and self.port in (0, port)
 
     def problems(self) -> Problems:
+        if not 0 <= self.port < 65536:
+            yield "Port", f"{self.port} is not a valid port"
         if self.kind not in ("", "api-gateway"):
             yield "Kind", f"{self.kind!r} is not supported: a route's parent must be an api-gateway"
 
@@ -93,12 +107,23 @@ class RouteMatch(Part, frozen=True):
 
 
 class Rewrite(Part, frozen=True):
-    """``URLRewrite``: the replacement for the matched path."""
+    """``URLRewrite``: the path and the host that the service receives."""
 
-    path: str = ""
+    path: str | PathModifier = ""
+    """A string, which is Consul's form, replaces the matched path or prefix."""
+    hostname: str = ""
+
+    field_levels: ClassVar[Mapping[str, int]] = {"hostname": 2}
+
+    def needed_level(self) -> Needed:
+        """Return the feature level that the form of ``Path`` requires."""
+        return NOTHING if isinstance(self.path, str) else Needed(2, "URLRewrite.Path as an object")
 
     def problems(self) -> Problems:
-        return rewritten_path(self.path, "Path")
+        if isinstance(self.path, str):
+            yield from rewritten_path(self.path, "Path")
+        if self.hostname and (self.hostname.startswith("*") or not HOSTNAME.fullmatch(self.hostname)):
+            yield "Hostname", f"{self.hostname!r} is not a valid hostname"
 
 
 class RetryFilter(Part, frozen=True):
@@ -109,6 +134,9 @@ class RetryFilter(Part, frozen=True):
     retry_on_status_codes: tuple[int, ...] = ()
     retry_on_connect_failure: bool = False
     retry_on_connection_failure: bool = False
+    backoff: Duration = 0
+
+    field_levels: ClassVar[Mapping[str, int]] = {"backoff": 2}
 
     def problems(self) -> Problems:
         return retries(self)
@@ -117,14 +145,21 @@ class RetryFilter(Part, frozen=True):
         return unserved_retries(self)
 
 
-class TimeoutFilter(Wire, frozen=True):
+class TimeoutFilter(Part, frozen=True):
     """``TimeoutFilter``"""
 
     request_timeout: Duration = 0
     idle_timeout: Duration = 0
+    backend_request_timeout: Duration = 0
+
+    field_levels: ClassVar[Mapping[str, int]] = {"backend_request_timeout": 2}
+
+    def unserved(self) -> Problems:
+        if 0 < parse_duration_s(self.request_timeout) < parse_duration_s(self.backend_request_timeout):
+            yield "BackendRequestTimeout", "limits one attempt, so it must not be longer than RequestTimeout"
 
 
-class Filters(Wire, frozen=True):
+class Filters(Part, frozen=True):
     """The filters applied to a request."""
 
     field_levels: ClassVar[Mapping[str, int]] = {
@@ -132,6 +167,9 @@ class Filters(Wire, frozen=True):
         "forward_auth": 2,
         "compression": 2,
         "grpc_web": 2,
+        "skip_default_jwt": 2,
+        "cors": 2,
+        "request_mirror": 2,
     }
 
     headers: tuple[HeaderChange, ...] = ()
@@ -145,6 +183,27 @@ class Filters(Wire, frozen=True):
     forward_auth: ForwardAuthFilter | None = None
     compression: CompressionFilter | None = None
     grpc_web: bool = False
+    skip_default_jwt: bool = msgspec.field(default=False, name="SkipDefaultJWT")
+    cors: Cors | None = msgspec.field(default=None, name="CORS")
+    request_mirror: tuple[RequestMirror, ...] = ()
+
+    def needed_level(self) -> Needed:
+        """Return the feature level that the redirect requires."""
+        to = self.request_redirect
+        if to is not None and (to.path is not None or not (to.scheme or to.hostname or to.port)):
+            return Needed(2, "a RequestRedirect by Path or StatusCode")
+        return NOTHING
+
+    def problems(self) -> Problems:
+        if self.skip_default_jwt and self.jwt is not None:
+            yield "SkipDefaultJWT", "cannot be combined with JWT, which replaces the listener's default already"
+        if len(self.request_mirror) > MIRRORS_MAX:
+            yield "RequestMirror", f"has {len(self.request_mirror)} items; the maximum is {MIRRORS_MAX}"
+        if self.request_redirect is not None and self.request_mirror:
+            yield "RequestMirror", "cannot be combined with RequestRedirect: nothing is forwarded"
+        to, rewrite = self.request_redirect, self.url_rewrite
+        if to is not None and rewrite is not None and (to.path is not None or rewrite.hostname):
+            yield "URLRewrite", "cannot be combined with this redirect: set Hostname and Path in RequestRedirect"
 
 
 class ResponseFilters(Wire, frozen=True):
@@ -166,10 +225,15 @@ class RouteService(Form, frozen=True):
 
     fields_unserved = {
         "TLS": ("per-service TLS is not supported: set the certificates on the gateway's listener", ()),
-        "Limits": ("is not supported: set MaxInboundConnections in the service's service-defaults", ()),
+        "Limits": ("is not supported: set UpstreamConfig.Overrides in the gateway's service-defaults", ()),
     }
 
     needed = ("Name",)
+
+    def needed_level(self) -> Needed:
+        """Return the feature level that the service's own redirect requires."""
+        redirects = self.filters is not None and self.filters.request_redirect is not None
+        return Needed(2, "RequestRedirect of a service") if redirects else NOTHING
 
     def problems(self) -> Problems:
         if self.weight < 0:
@@ -185,6 +249,9 @@ class Rule(Part, frozen=True):
     filters: Filters | None = None
     response_filters: ResponseFilters | None = None
     services: tuple[RouteService, ...] = ()
+    name: str = ""
+
+    field_levels: ClassVar[Mapping[str, int]] = {"name": 2}
 
     def problems(self) -> Problems:
         yield from count(self.services, "Services")
@@ -193,31 +260,38 @@ class Rule(Part, frozen=True):
 
     def unserved(self) -> Problems:
         of_services = [(f"Services[{n}].Filters", one.filters) for n, one in enumerate(self.services)]
-        by_regex = any(match.paths.match == "regex" for match in self.matches)
+        kinds = {match.paths.match for match in self.matches}
         for at, filters in (("Filters", self.filters), *of_services):
-            if filters is not None and filters.url_rewrite is not None and by_regex:
-                yield (
-                    f"{at}.URLRewrite",
-                    "replaces the matched path, so it requires an exact or prefix match, not regex",
-                )
+            if filters is not None:
+                yield from _path_problems(filters, kinds, at)
         for at, filters in of_services:
-            of_rules = (
-                {}
-                if filters is None
-                else {
+            if filters is not None:
+                of_rules = {
                     "RetryFilter": filters.retry_filter,
                     "TimeoutFilter": filters.timeout_filter,
-                    "RequestRedirect": filters.request_redirect,
                     "JWT": filters.jwt,
                     "ClientAddresses": filters.client_addresses,
                     "ForwardAuth": filters.forward_auth,
                     "Compression": filters.compression,
                     "GRPCWeb": filters.grpc_web,
-                    "URLRewrite": filters.url_rewrite if len(self.services) > 1 else None,
+                    "SkipDefaultJWT": filters.skip_default_jwt,
+                    "CORS": filters.cors,
                 }
-            )
-            for field in (field for field, value in of_rules.items() if value):
-                yield f"{at}.{field}", "applies to a whole rule: set it in the Filters of the rule"
+                for field in (field for field, value in of_rules.items() if value):
+                    yield f"{at}.{field}", "applies to a whole rule: set it in the Filters of the rule"
+        if any(one.weight for one in self.services):
+            for idle in (one.name for one in self.services if not one.weight):
+                warn(f"service {idle[:80]!r} has Weight 0 and gets no requests; Consul would treat that as Weight 1")
+
+
+def _path_problems(filters: Filters, kinds: set[str], at: str) -> Problems:
+    """Reject a replacement of the matched path if the rule's ``kinds`` of path matches do not define one."""
+    for field, part in (("URLRewrite", filters.url_rewrite), ("RequestRedirect", filters.request_redirect)):
+        path = part.path if part is not None else None
+        if isinstance(path, str) and path and "regex" in kinds:
+            yield f"{at}.{field}", "replaces the matched path, so it requires an exact or prefix match, not regex"
+        if isinstance(path, PathModifier) and path.replace_prefix_match is not None and kinds - {"prefix"}:
+            yield f"{at}.{field}.Path.ReplacePrefixMatch", "requires prefix matches: use ReplaceFullPath"
 
 
 class HttpRouteEntry(StatusEntry, frozen=True):
@@ -229,6 +303,8 @@ class HttpRouteEntry(StatusEntry, frozen=True):
 
     def problems(self) -> Problems:
         yield from count(self.rules, "Rules")
+        for number in repeated(rule.name or place for place, rule in enumerate(self.rules)):
+            yield f"Rules[{number}].Name", f"{self.rules[number].name!r} is the name of an earlier rule"
         for number, name in enumerate(self.hostnames):
             yield from hostname(name, f"Hostnames[{number}]")
 
@@ -242,12 +318,14 @@ HTTP_ROUTE = Kind(
     leads_to=(
         "Rules.Services.Name",
         "Rules.Filters.ForwardAuth.Service",
+        "Rules.Filters.RequestMirror.BackendRef.Name",
+        "Rules.Services.Filters.RequestMirror.BackendRef.Name",
     ),
     page=Page(
         label="HTTP route",
         what="Routes HTTP requests from a gateway to services.",
         fields={
-            "Parents": "Kind (api-gateway), Name, and SectionName for one of its listeners",
+            "Parents": "Kind (api-gateway), Name, and SectionName or Port to select its listeners",
             "Hostnames": "the hostnames to match; omit to match all",
             "Rules": "Matches (Path, Method, Headers, Query), Filters, Services with Weight",
         },

@@ -114,7 +114,7 @@ async def _http1_request(port: int, method: str, path: str, headers: dict[str, s
         status_line, _, rest = (await reader.readuntil(b"\r\n\r\n")).partition(b"\r\n")
         head = parse_head(status_line[:12] + b" -\r\n" + rest)
         fields = {":status": head.target} | {name.lower(): value for name, value in head.headers}
-        return Message(fields, await reader.readexactly(int(fields["content-length"])))
+        return Message(fields, await reader.readexactly(int(fields.get("content-length", 0))))
     finally:
         await hang_up(writer)
 
@@ -159,13 +159,13 @@ class Stage:
         self.external: ExternalService | None = None
         self._upstreams: tuple[SidecarUpstream, ...] = ()
 
-    async def request(self, path: str = "/a", body: bytes = b"", **headers: str) -> Message:
+    async def request(self, path: str = "/a", body: bytes = b"", method: str = "", **headers: str) -> Message:
         """Send one request on a connection of its own."""
         fields = {name.replace("_", "-"): value for name, value in headers.items()}
         if body:
             fields["content-length"] = str(len(body))
         send = _http1_request if self.version == "http" else _http2_request
-        return await send(self.port, "POST" if body else "GET", path, fields, body)
+        return await send(self.port, method or ("POST" if body else "GET"), path, fields, body)
 
     async def intentions(self, *intentions: Intention) -> None:
         await self._configure(self.callee, intentions=intentions)
@@ -200,6 +200,16 @@ class Stage:
             targets = dict.fromkeys(plan.targets, (endpoint,))
             spec = SidecarUpstream("api", "api", "127.0.0.1", self.port, self.protocol, plan=plan, targets=targets)
         self._upstreams = (msgspec.structs.replace(spec, config=config or {}),)
+        await self.caller.push(upstreams=self._upstreams)
+
+    async def rules(self, *rules: dict[str, Any], **listener: Any) -> None:
+        """Serve these rules of an http-route at the ingress gateway, whose listener has the given fields."""
+        entries = {
+            ("api-gateway", "edge"): {"Listeners": [{"Name": "web", "Port": self.port, **listener}]},
+            ("service-defaults", "api"): {"Protocol": self.protocol},
+            ("http-route", "api"): {"Parents": PARENTS, "Rules": list(rules)},
+        }
+        self._upstreams = (listener_upstream(self.port, entries, {"api": self.callee.endpoint}),)
         await self.caller.push(upstreams=self._upstreams)
 
     async def mirror_target(self) -> Server:

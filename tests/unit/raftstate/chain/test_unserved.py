@@ -101,8 +101,8 @@ def served(kind: str, entry: dict[str, Any]) -> None:
          "Rules[0].ResponseFilters.Headers[0].Set['x']"),
         (ROUTE, rules({"Name": "a", "Filters": {"TimeoutFilter": {"IdleTimeout": "1s"}}}),
          "Rules[0].Services[0].Filters.TimeoutFilter"),
-        (ROUTE, rules({"Name": "a"}, {"Name": "b", "Filters": {"URLRewrite": {"Path": "/v2"}}}),
-         "Rules[0].Services[1].Filters.URLRewrite"),
+        (ROUTE, rules({"Name": "a"}, {"Name": "b", "Filters": {"SkipDefaultJWT": True}}),
+         "Rules[0].Services[1].Filters.SkipDefaultJWT"),
         (ROUTE, rules({"Name": "a", "Limits": {"MaxConnections": 5}}), "Rules[0].Services[0].Limits"),
     ],
 )  # fmt: skip

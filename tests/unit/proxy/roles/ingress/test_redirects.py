@@ -26,9 +26,9 @@ def route(**redirect: Any) -> dict[str, Any]:
         (Redirect("https"), (b"http", b"[::1]:8080"), "https://[::1]/x?y=1"),
         (Redirect(hostname="b.example"), (b"http", b"a.example:8080"), "http://b.example:8080/x?y=1"),
         (Redirect("https", port=443), (b"http", b"a.example"), "https://a.example/x?y=1"),
-        (Redirect("https"), (b"https", b"a.example"), ""),
-        (Redirect("https"), (b"https", b"A.example:8443"), ""),
-        (Redirect(hostname="a.example"), (b"http", b"A.example"), ""),
+        (Redirect("https"), (b"https", b"a.example"), "https://a.example/x?y=1"),
+        (Redirect("https"), (b"https", b"A.example:8443"), "https://A.example:8443/x?y=1"),
+        (Redirect(hostname="a.example"), (b"http", b"A.example"), "http://a.example/x?y=1"),
     ],
 )
 def test_the_url_is_that_of_the_request_with_what_the_route_says(
@@ -46,7 +46,7 @@ async def test_clients_are_sent_on(version: str) -> None:
         assert code == 301
         assert f"location: https://new.example:{edge.port}/a?b=c" in head.lower()
         await edge.serve({("http-route", "circle"): route(Scheme="https")}, {}, shown)
-        assert (await edge.curl("/a", version))[0] == 404
+        assert (await edge.curl("/a", version))[0] == 308
 
 
 async def test_plain_requests_are_sent_to_https() -> None:

@@ -1,0 +1,50 @@
+"""The filters of a gateway's rule that a service's router does not have, compiled. Times are in seconds.
+
+Source of the fields and their meaning: the HTTPRoute of Kubernetes' Gateway API.
+"""
+
+from __future__ import annotations
+
+from raftstate.model.wire import Wire
+
+
+class PathModifier(Wire, frozen=True, omit_defaults=True):
+    """The new path of a rewrite or redirect. Exactly one of the replacements is set."""
+
+    type: str = ""
+    """The name of that replacement; optional."""
+    replace_full_path: str | None = None
+    replace_prefix_match: str | None = None
+
+
+class Cors(Wire, frozen=True, omit_defaults=True):
+    """Which cross-origin requests browsers may make. In each list, ``*`` stands for everything."""
+
+    allow_origins: tuple[str, ...] = ()
+    allow_methods: tuple[str, ...] = ()
+    allow_headers: tuple[str, ...] = ()
+    expose_headers: tuple[str, ...] = ()
+    allow_credentials: bool = False
+    max_age: int = 5
+
+
+class RouteMirror(Wire, frozen=True):
+    """A service that receives a copy of some requests."""
+
+    service: str
+    percent: float
+
+
+class RouteFilters(Wire, frozen=True, omit_defaults=True):
+    """The filters of a rule, or of one of its backends. A backend's rewrite takes precedence over the rule's."""
+
+    host_rewrite: str = ""
+    path_rewrite: PathModifier | None = None
+    cors: Cors | None = None
+    mirrors: tuple[RouteMirror, ...] = ()
+    attempt_timeout_s: float = 0.0
+    """Limits each attempt, until its response is complete."""
+    retry_backoff_s: float = 0.0
+    repeated_request_headers: tuple[tuple[str, str], ...] = ()
+    """Added headers whose name a later filter adds too. A ``HeaderChange`` holds only the last value of a name."""
+    repeated_response_headers: tuple[tuple[str, str], ...] = ()

@@ -1,0 +1,115 @@
+"""The filters of an http-route, for every pair of HTTP versions."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import pytest
+
+from tests.support.sidecars import until
+from tests.unit.proxy.authz.test_jwt import provider
+from tests.unit.proxy.filters.stage import CASES, INGRESS, stage
+
+pytestmark = pytest.mark.parametrize("case", [case for case in CASES if case[0] == INGRESS], ids="-".join)
+
+JWT = {"JWT": {"Providers": [{"Name": provider().name}]}}
+APP = "https://app.shop.example"
+
+
+def rule(prefix: str = "/a", method: str = "", own: dict[str, Any] | None = None, **filters: Any) -> dict[str, Any]:
+    return {
+        "Matches": [{"Path": {"Match": "prefix", "Value": prefix}, "Method": method}],
+        "Filters": filters,
+        "Services": [] if "RequestRedirect" in filters else [{"Name": "api", "Filters": own}],
+    }
+
+
+async def test_preflights_need_no_jwt_and_a_401_has_cors_headers(case) -> None:
+    cors = {"AllowOrigins": ["https://*.shop.example"], "AllowMethods": ["*"], "AllowHeaders": ["Authorization"]}
+    async with stage(case) as s:
+        await s.caller.push(jwt_providers=(provider(),))
+        await s.rules(rule(method="PUT", CORS=cors), Default=JWT)
+        allowed = await s.request(method="OPTIONS", origin=APP, access_control_request_method="PUT")
+        assert (allowed.status, allowed.headers["access-control-allow-origin"]) == (204, APP)
+        assert allowed.headers["access-control-allow-methods"] == "PUT"
+        assert allowed.headers["access-control-allow-headers"] == "Authorization"
+        for origin in ("https://evilshop.example", "http://app.shop.example", f"{APP}:8443", "null"):
+            denied = await s.request(method="OPTIONS", origin=origin, access_control_request_method="PUT")
+            assert (denied.status, denied.headers.get("access-control-allow-origin")) == (403, None)
+        rejected = await s.request(method="PUT", origin=APP)
+        assert (rejected.status, rejected.headers["access-control-allow-origin"]) == (401, APP)
+        assert s.server.seen == []
+
+
+async def test_a_rule_skips_the_default_jwt_but_not_the_override(case) -> None:
+    async with stage(case) as s:
+        await s.caller.push(jwt_providers=(provider(),))
+        for policy, expected in (("Default", [200, 401]), ("Override", [401, 401])):
+            await s.rules(rule("/open", SkipDefaultJWT=True), rule("/"), **{policy: JWT})
+            assert [(await s.request(path)).status for path in ("/open", "/closed")] == expected
+
+
+async def test_host_and_path_rewrites(case) -> None:
+    async with stage(case) as s:
+        await s.rules(
+            rule("/full", URLRewrite={"Hostname": "inner.example", "Path": {"ReplaceFullPath": "/new"}}),
+            rule("/strip", URLRewrite={"Path": {"ReplacePrefixMatch": ""}}),
+            rule("/own", own={"URLRewrite": {"Path": {"ReplacePrefixMatch": "/b/"}}}, URLRewrite={"Path": "/c"}),
+        )
+        for path in ("/full/x?q=1", "/strip", "/strip/x", "/own", "/own/x"):
+            await s.request(path)
+        assert [one.path for one in s.server.seen] == ["/new?q=1", "/", "/x", "/b", "/b/x"]
+        headers = s.server.seen[0].headers
+        assert (headers.get("host") or headers[":authority"], headers["x-forwarded-host"]) == ("inner.example", "api")
+
+
+async def test_redirects_by_path_and_status(case) -> None:
+    async with stage(case) as s:
+        await s.rules(
+            rule("/old", RequestRedirect={"Path": {"ReplacePrefixMatch": "/new"}}),
+            rule("/same", RequestRedirect={"StatusCode": 303}),
+            rule("/own", own={"RequestRedirect": {"Path": {"ReplaceFullPath": "/"}, "StatusCode": 302}}),
+        )
+        responses = [await s.request(path) for path in ("/old/x?q", "/same", "/own/x")]
+        assert [(one.status, one.headers["location"]) for one in responses] == [
+            (308, "http://api/new/x?q"),
+            (303, "http://api/same"),
+            (302, "http://api/"),
+        ]
+
+
+async def test_mirrors_copy_their_share(case) -> None:
+    async with stage(case) as s:
+        mirror = {"BackendRef": {"Name": "next"}}
+        await s.rules(
+            rule("/none", RequestMirror=[{**mirror, "Fraction": {"Numerator": 0}}]),
+            rule("/all", RequestMirror=[{"BackendRef": {"Name": "missing"}}, mirror]),
+        )
+        target = await s.mirror_target()
+        assert [(await s.request(path, b"hello")).status for path in ("/none", "/all")] == [200, 200]
+        await until(lambda: bool(target.seen))
+        assert [(one.path, one.body) for one in target.seen] == [("/all", b"hello")]
+
+
+async def test_each_attempt_has_a_timeout(case) -> None:
+    timeouts = {"BackendRequestTimeout": "200ms"}
+    async with stage(case) as s:
+        await s.rules(rule(TimeoutFilter=timeouts), rule("/b", TimeoutFilter=timeouts, RetryFilter={"NumRetries": 1}))
+        s.server.open.clear()
+        assert [(await s.request(path)).status for path in ("/a", "/b")] == [504, 504]
+        await until(lambda: [one.path for one in s.server.seen] == ["/a", "/b", "/b"])
+
+
+async def test_retries_back_off_within_the_request_timeout(case) -> None:
+    retry = {"NumRetries": 1, "RetryOnStatusCodes": [500]}
+    async with stage(case) as s:
+        await s.rules(
+            rule(RetryFilter={**retry, "Backoff": "100ms"}),
+            rule("/b", RetryFilter={**retry, "Backoff": "1m"}, TimeoutFilter={"RequestTimeout": "100ms"}),
+        )
+        s.server.statuses, started = [500, 200, 500], time.monotonic()
+        assert (await s.request(body=b"hello")).status == 200
+        assert time.monotonic() - started >= 0.099
+        assert [one.body for one in s.server.seen] == [b"hello", b"hello"]
+        assert (await s.request("/b")).status == 504
