@@ -331,7 +331,7 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
     routes = {"route_config": _route_table("inbound", types.LOCAL_APP, timeout)}
     denial = json.dumps({"error": f"destination {snapshot.self.service!r} denies this request"}) + "\n"
     more: Rule = {
-        # Always on, because a path policy reaches the old listener before its replacement is active. Escaped slashes
+        # On, because a path policy reaches the old listener before its replacement is active. Escaped slashes
         # are left to the policies, which never allow them.
         "normalize_path": True,
         "merge_slashes": True,
@@ -355,7 +355,14 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
     more["http_protocol_options"] = http1.server_options(snapshot.self.service, trailers=not access.headers)
     more |= own_tracing(snapshot.self)
     options: Rule = {"max_headers_count": http1.REQUEST_FIELDS_MAX}
-    if access.headers:
+    if (settings := snapshot.self.normalization) is not None:
+        if settings.disabled:
+            more |= {"normalize_path": False, "merge_slashes": settings.merge_slashes}
+        if settings.escaped_slashes:
+            more["path_with_escaped_slashes_action"] = settings.escaped_slashes
+        if settings.underscores:
+            options["headers_with_underscores_action"] = settings.underscores
+    if access.headers and "headers_with_underscores_action" not in options:
         options["headers_with_underscores_action"] = "REJECT_REQUEST"
     if shared:
         options["max_connection_duration"] = SHARED_FOR

@@ -9,6 +9,7 @@ The semantics are those of :mod:`proxy.authz.permission`. Where Envoy cannot be 
 - Envoy tests whether *any* value of a header matches, which suits a ``deny``. An ``allow`` requires every value to
   match, so it tests the comma-joined values, which an earlier filter stores in the request's metadata
   (:func:`joined_headers`).
+- A request and its method-override headers must be allowed by the same permission.
 - Envoy joins the values of some headers itself. A value with a comma therefore counts as several, except for an
   ``allow`` with a regex, which may match the comma: then the header must occur only once.
 """
@@ -23,6 +24,7 @@ from urllib.parse import quote
 from node.xds.jwt import has_token
 from node.xds.types import ANY, JOINED_HEADERS_TYPE, Rule, all_of, any_of, in_metadata, negated
 from proxy.authz.permission import compile_permission
+from proxy.matching.method_override import OVERRIDE_HEADERS
 from raftstate.model.intention import DENY, HeaderMatch, HTTPMatch, Permission
 from raftstate.model.jwt import JwtRequirement
 
@@ -119,10 +121,34 @@ def _conditions(http: HTTPMatch, *, deny: bool) -> list[Rule]:
     rules = []
     if http.methods:
         names = [{"header": _exact(":method", method.upper())} for method in sorted(set(http.methods))]
-        rules.append(any_of(names))
+        overrides = _overrides(http.methods, deny=deny)
+        rules += [any_of([*names, *overrides])] if deny else [any_of(names), *overrides]
     if (path := _path(http, deny=deny)) is not None:
         rules.append(path)
     return rules + [_header(match, deny=deny) for match in http.header]
+
+
+def _overrides(methods: tuple[str, ...], *, deny: bool) -> list[Rule]:
+    """Return a condition for each method-override header: it names a denied method, or only allowed ones."""
+    listed = {method.upper() for method in methods}
+    names = [name.decode() for name in OVERRIDE_HEADERS]
+    if deny:
+        return [_value(name, _naming(listed)) for name in names]
+    only = "(?i:" + "|".join(map(re.escape, sorted(listed))) + ")"
+    others = {"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "CONNECT"} - listed
+    return [
+        any_of(
+            [
+                negated({"header": {"name": name, "present_match": True}}),
+                all_of([_value(name, only), negated(_value(name, _naming(others)))]),
+            ]
+        )
+        for name in names
+    ]
+
+
+def _naming(methods: set[str]) -> str:
+    return r"(?:.*,)?\s*(?i:" + "|".join(map(re.escape, sorted(methods))) + r")\s*(?:,.*)?"
 
 
 def _path(http: HTTPMatch, *, deny: bool) -> Rule | None:

@@ -164,7 +164,9 @@ class Policy:
         except JwtRejected as error:
             reason = f"{allowed.reason}, but {error}"
             return Decision(False, allowed.intention, reason, allowed.permissions, error.reply(), key_wait=error.wait)
-        return Decision(True, allowed.intention, allowed.reason, allowed.permissions, None, edit, allowed.by_path)
+        return Decision(
+            True, allowed.intention, allowed.reason, allowed.permissions, edit=edit, by_path=allowed.by_path
+        )
 
     def _find(self, source: Identity, service: str, instance: str) -> _Rule | None:
         asked = self._asked

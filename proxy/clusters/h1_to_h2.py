@@ -42,7 +42,7 @@ class StreamedRequest(ExchangeOwner):
         self._link = link
         self._exchange = StreamExchange(self, NO_CLIENT, 1)
         self._parser: HttpRequestParser | None = HttpRequestParser(self)
-        self._target = self._host = b""
+        self._method = self._target = self._host = b""
         self._fields: list[Field] = []
         """The request's headers, and later its trailers."""
         self._is_head = self._has_body = self._chunked = self._full = self._paused = False
@@ -56,6 +56,10 @@ class StreamedRequest(ExchangeOwner):
         parser = self._parser
         if parser is None:
             return
+        if not self._method:  # the first write has the whole head, whose method or target llhttp may not know
+            line, _, rest = bytes(data).partition(b"\r\n")
+            self._method, self._target = line.split(b" ")[:2]
+            data = b"POST / HTTP/1.1\r\n" + rest
         try:
             parser.feed_data(data)
         except HttpParserError as error:
@@ -81,9 +85,6 @@ class StreamedRequest(ExchangeOwner):
 
     # Callbacks of httptools
 
-    def on_url(self, url: bytes) -> None:
-        self._target += url
-
     def on_header(self, name: bytes, value: bytes) -> None:
         lower = name.lower()
         if lower == b"host":
@@ -94,13 +95,11 @@ class StreamedRequest(ExchangeOwner):
             self._fields.append((lower, value.rstrip(b" \t")))
 
     def on_headers_complete(self) -> None:
-        parser = self._parser
-        assert parser is not None
         head: list[Field] = [
-            (b":method", parser.get_method()), (b":scheme", b"http"), (b":authority", self._host),
+            (b":method", self._method), (b":scheme", b"http"), (b":authority", self._host),
             (b":path", self._target),
         ]  # fmt: skip
-        self._is_head = parser.get_method() == b"HEAD"
+        self._is_head = self._method == b"HEAD"
         self._exchange.no_body = not self._has_body
         self._exchange.sent_fields = FieldList([*head, *self._fields, (b"te", b"trailers")])
         self._fields = []

@@ -29,7 +29,6 @@ from proxy.message.headers import Headers
 from proxy.net.channel import Data
 
 _UNLIMITED: Final = 1 << 30
-_CONTINUE: Final = FieldList([status_field(100)])
 _HEAD: Final = Http1Request(b"HEAD", b"", http10=False, keep_alive=True)
 _NOT_HEAD: Final = Http1Request(b"GET", b"", http10=False, keep_alive=True)
 """All that an upstream connection needs to know of a request is whether its response can have a body."""
@@ -39,10 +38,9 @@ _PLAIN: Final = 0
 _LENGTH: Final = 1
 _COOKIE: Final = 2
 _HOST: Final = 3
-_EXPECT: Final = 4
-_HOP_BY_HOP: Final = 5
+_HOP_BY_HOP: Final = 4
 _KINDS: Final = {
-    b"content-length": _LENGTH, b"cookie": _COOKIE, b"host": _HOST, b"expect": _EXPECT, b"te": _HOP_BY_HOP,
+    b"content-length": _LENGTH, b"cookie": _COOKIE, b"host": _HOST, b"te": _HOP_BY_HOP,
     b"connection": _HOP_BY_HOP, b"upgrade": _HOP_BY_HOP,
 }  # fmt: skip
 
@@ -57,7 +55,7 @@ class TranslatedRequest(Upstream):
         self._instance = instance
         self._flusher = flusher
         self._exchange: StreamExchange | None = None
-        self._chunked = self._expects_continue = False
+        self._chunked = False
         self._request_sent = False
         self._server_full = False
         self._informational_count = 0
@@ -84,8 +82,6 @@ class TranslatedRequest(Upstream):
         self._request_sent = exchange.no_body
         server.begin(_HEAD if exchange.method == b"HEAD" else _NOT_HEAD, keep_client=True, translated=True)
         server.channel.write(self._request_head(exchange))
-        if self._expects_continue and self._exchange is not None:
-            exchange.owner.response_began(exchange, 100, _CONTINUE, end=False)
         return True
 
     def _request_head(self, exchange: StreamExchange) -> bytes:
@@ -103,8 +99,6 @@ class TranslatedRequest(Upstream):
                 cookie = cookie + b"; " + value if cookie else value
             elif kind == _HOST:
                 host = value
-            elif kind == _EXPECT:
-                self._expects_continue = not exchange.no_body
         if cookie:
             _write_line(lines, b"cookie", cookie)
         if self._chunked:

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from raftstate.chain import compile_plan
 from raftstate.model.intention import ALLOW, DENY, HeaderMatch, HTTPMatch, Intention, Permission
+from raftstate.model.normalization import KEEP_UNCHANGED, RequestNormalization
 from raftstate.model.plan import Match, QueryCondition
 from raftstate.model.request_limits import RequestLimit, RequestLimits
 from tests.support import app_readings as readings
@@ -38,7 +39,7 @@ PREFIXES = {"/private/": "/private/", "/caf%C3%A9": "/café", "/na%c3%afve": "/n
 PUBLIC = "/th%C3%A9"
 """Needs no JWT even at the private host."""
 NAMES = ("admin", "private", "café", "naïve", "a:b", "c+d", "assets", "assets..", "files", "x")
-NOISE = ("..", ".", "", "%2e%2e", ".%2E", "%252e%252e", "..;x", ";x", "..%3B", "x")
+NOISE = ("..", ".", "", "%2e%2e", ".%2E", "%252e%252e", "..;x", ";x", "..%3B", "x", "a%2Fb", "a%2Fb%2F..", "a%5Cb")
 SEPARATORS = (*"/" * 24, "//", "\\", "%2f", "%5C", "%252F", "")
 SUFFIXES = (*[""] * 8, ";x", ";", "%3Bx", ";x=1;y", "#x")
 QUERIES = (*[""] * 12, "?do=view", "?do=delete", "?do=view&do=delete", "?do=delete&do=view", "?d%6F=delet%65")
@@ -218,7 +219,16 @@ async def test_a_gateway_forwards_nothing_that_needs_a_jwt_or_leaves_its_prefix(
         await edge.member.push(jwt_providers=(provider(),))
         await check(send, edge.port, app, fault)
         app.seen.clear()
-        harmless = ["/x;jsessionid=1", "/admin/x;y", PUBLIC, "/x?do=view&do=edit"]
+        harmless = [
+            "/x;jsessionid=1",
+            "/admin/x;y",
+            "/@a%2fb",
+            "/x//y/./z",
+            "/x/a\\b",
+            "/x%E9",
+            PUBLIC,
+            "/x?do=view&do=edit",
+        ]
         for target in harmless:
             await send(edge.port, Sent(target, PRIVATE_HOST if target == PUBLIC else HOST))
         assert [seen.target for seen in app.seen] == harmless
@@ -269,3 +279,32 @@ async def test_a_service_router_rewrites_nothing_to_outside_of_its_prefix(send: 
             mesh, site, plan=plan, endpoints=(), targets=dict.fromkeys(plan.targets, (site.endpoint,))
         )
         await check(send, port, app, outside_of_prefix)
+
+
+@both_versions
+async def test_kept_escaped_slashes_evade_no_permission(send: Send) -> None:
+    denied = [Permission(DENY, HTTPMatch(path_exact=one)) for one in EXACT.values()]
+    denied += [Permission(DENY, HTTPMatch(path_prefix=one)) for one in PREFIXES.values()]
+    denied += [Permission(DENY, HTTPMatch(header=(HeaderMatch("x-role", exact="admin"),)))]
+    async with site_in_mesh(send) as (mesh, site, app):
+        me = replace(site.sidecar.config.self, normalization=RequestNormalization(escaped_slashes=KEEP_UNCHANGED))
+        await site.push(self=me, intentions=(Intention("web", "site", permissions=(*denied, Permission(ALLOW))),))
+        await check(send, port := await caller(mesh, site), app, protected_path_or_header)
+        await send(port, Sent("/@a%2fb"))
+        assert app.seen[-1].target == "/@a%2fb"
+
+
+@both_versions
+@pytest.mark.parametrize("hop", ["route", "intention"])
+async def test_an_overriding_method_must_be_allowed_too(send: Send, hop: str) -> None:
+    methods = ("GET", "PUT")
+    rule = {"Matches": [{"Method": one} for one in methods if hop == "route"], "Services": [{"Name": "site"}]}
+    async with site_in_mesh() as (mesh, site, app), gateway(mesh) as edge:
+        await edge.serve({("http-route", "site"): {"Parents": PARENTS, "Rules": [rule]}}, {"site": site})
+        if hop == "intention":
+            allowed = Permission(ALLOW, HTTPMatch(methods=methods))
+            await site.push(intentions=(Intention("edge", "site", permissions=(allowed,)),))
+        for name in ("X-HTTP-Method-Override", "X-HTTP-Method", "x_method_override"):
+            for value in ("put", "delete", "PUT, DELETE"):
+                await send(edge.port, Sent(f"/{value.replace(' ', '')}", headers=((name, value),)))
+        assert [seen.target for seen in app.seen] == ["/put"] * 3

@@ -16,8 +16,10 @@ def paths(target: str) -> set[str]:
     and dots a second time, and they differ in whether they merge slashes and remove dot segments.
     """
     found = set()
-    for drops, twice, backslash, merges, resolves in product(("", "before", "after"), *[(False, True)] * 4):
+    for drops, first, twice, backslash, merges, resolves in product(("", "before", "after"), *[(False, True)] * 5):
         path = re.split(r"[?#]", target)[0]
+        if first:  # dot segments are removed before escaped slashes are decoded
+            path = _resolved(path)
         path = unquote(_without_parameters(path) if drops == "before" else path)
         if twice:
             path = re.sub(r"(?i)%(2e|2f|5c)", lambda escape: unquote(escape[0]), path)

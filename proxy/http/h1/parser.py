@@ -78,6 +78,8 @@ class RequestParser:
         """Whether the head that is parsed was rewritten."""
         self._method = b""
         """The request's method, if the rewritten head has another."""
+        self._target = b""
+        """Likewise for its target."""
         self._scanner = HeadScanner(options.head_bytes_max, options.header_count_max)
         self._scanned: Http1Request | None = None
         """The head that :data:`_CHUNKED_HEAD` stands for."""
@@ -272,11 +274,11 @@ class RequestParser:
             return
         self._refused_head = None
         self._restart()
-        self._method = refused.method
+        self._method, self._target = refused.method, refused.target
         self._rewritten = True
         self._parse(made[0])
         self._rewritten = False
-        self._method = b""
+        self._method = self._target = b""
         if made[1]:
             self._parse(made[1])
 
@@ -305,7 +307,7 @@ class RequestParser:
     def _upgrade(self, parser: HttpRequestParser, rest: Data) -> None:
         """Handle a head with ``Upgrade``, or a CONNECT, after which the parser has stopped."""
         method, version = self._method or parser.get_method(), parser.get_http_version()
-        fields, url, refused = self._fields, self._url, self._bad
+        fields, url, refused = self._fields, self._target or self._url, self._bad
         self._rewritten = False
         try:
             self._check_size(url, fields)
@@ -382,7 +384,8 @@ class RequestParser:
             method, version = self._method or parser.get_method(), parser.get_http_version()
             try:
                 self._check_size(self._url, fields)
-                head = read_request_head(method, self._url, version, fields, keep_alive=parser.should_keep_alive())
+                url = self._target or self._url
+                head = read_request_head(method, url, version, fields, keep_alive=parser.should_keep_alive())
             except BadRequest as error:
                 self._bad = error
                 raise

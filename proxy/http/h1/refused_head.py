@@ -1,6 +1,7 @@
 """Rewrites heads that llhttp rejects, although RFC 9110 and 9112 permit them, into a form that it accepts.
 
 - An unknown request method is replaced by POST, and the caller restores it.
+- So is a request target with bytes that are not ASCII.
 - A ``Content-Length`` that is repeated with the same value is merged.
 - If all lines of a response or a CONNECT end in a bare LF, they get CRLF. Small servers and Go's ``net/rpc`` send
   such heads. In neither case can the line endings hide a following message.
@@ -25,12 +26,20 @@ from proxy.http.counters import METHODS
 KEPT_BYTES_MAX: Final = 16 * 1024
 """How much of a fragmented head is kept in case llhttp rejects it."""
 _METHOD_BYTES_MAX: Final = 64
-_REWRITTEN: Final = ("Content-Length", "method", "after version", "after response line", "response status")
+_REWRITTEN: Final = (
+    "Content-Length",
+    "method",
+    "char in url",
+    "after version",
+    "after response line",
+    "response status",
+)
 """Substrings of the llhttp errors that rewriting can fix."""
 _REWRITTEN_IN_RESPONSES: Final = ("header token", "header field char", "header value char", "after header value")
 _CONTINUED: Final = re.compile(rb"[ \t]*\r\n[ \t]+")
 _BLANK_BEFORE_COLON: Final = re.compile(rb"\r\n([!#$%&'*+.^_`|~0-9A-Za-z-]+)[ \t]+:")
 _TOKEN_OCTETS: Final = bytes(octet for octet in range(0x21, 0x7F) if octet not in b'"(),/:;<=>?@[\\]{}')
+_TO_ASCII: Final = bytes(range(0x80)) + b"x" * 0x80
 _LENGTH: Final = re.compile(
     rb"\r\ncontent-length:[ \t]*([0-9]+(?:[ \t]*,[ \t]*[0-9]+)*)[ \t]*(?=\r\n)", re.IGNORECASE
 )
@@ -75,11 +84,13 @@ def end_of_requests(text: bytes, count: int) -> int:
 class RefusedHead:
     """Buffers a head that llhttp rejected, until it is complete and can be rewritten."""
 
-    __slots__ = ("_data", "_is_request", "_searched", "method")
+    __slots__ = ("_data", "_is_request", "_searched", "method", "target")
 
     def __init__(self, *, is_request: bool) -> None:
         self.method = b""
         """The request's real method, if the rewritten head has POST instead; otherwise empty."""
+        self.target = b""
+        """The request's real target, if the rewritten head has another; otherwise empty."""
         self._is_request = is_request
         self._data = bytearray()
         self._searched = 0
@@ -119,6 +130,9 @@ class RefusedHead:
             head = head.replace(b"\n", b"\r\n")
         if not self._is_request:
             head = _with_plain_fields(head)
+        elif len(words := head[: head.index(b"\r\n")].split(b" ")) == 3 and not words[1].isascii():
+            self.target = words[1]
+            head = head.replace(self.target, self.target.translate(_TO_ASCII), 1)
         if self.method:
             head = b"POST" + head[len(self.method) :]
         return _with_one_length(head), rest
@@ -149,7 +163,7 @@ def _with_one_length(head: bytes) -> bytes:
     """Return the head with duplicate ``Content-Length`` headers merged, if they are all equal."""
     found: list[bytes] = _LENGTH.findall(head)
     values = {value.strip(b" \t") for each in found for value in each.split(b",")}
-    if len(values) != 1:
+    if len(values) != 1 or found == list(values):
         return head
     end = head.index(b"\r\n")
     return head[:end] + b"\r\nContent-Length: " + values.pop() + _LENGTH.sub(b"", head[end:])

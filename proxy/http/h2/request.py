@@ -35,7 +35,8 @@ _SCHEME_OCTETS: Final = octet_set(ALPHANUMERIC + b"+-.")
 """RFC 3986, section 3.1."""
 _AUTHORITY_OCTETS: Final = octet_set(ALPHANUMERIC + b"-._~%!$&'()*+,;=:[]")
 """RFC 3986, section 3.2, without ``@``: the authority must not name a user."""
-_PATH_OCTETS: Final = octet_set(VISIBLE.replace(b"#", b""))
+_PATH_OCTETS: Final = octet_set(VISIBLE.replace(b"#", b"") + bytes(range(0x80, 0x100)))
+"""Clients send UTF-8 unescaped, and servers accept it."""
 
 # The pseudo-header fields, as bits of a set.
 _METHOD: Final = 1
