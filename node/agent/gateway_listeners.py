@@ -20,6 +20,8 @@ from raftstate.model.identity import Identity
 from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls
 from raftstate.model.sidecar_changes import certificates_of
 
+ALL_IPV4 = "0.0.0.0"
+
 
 def ingress_listener(
     listener: Listener, certificates: tuple[ListenerCertificate, ...], challenges: tuple[AcmeChallenge, ...] = ()
@@ -54,7 +56,7 @@ class GatewayListeners:
         certificates: GatewayCertificates,
         name_hosts: Callable[[frozenset[str]], None],
     ) -> None:
-        """``source`` is the gateway's identity and ``address`` the bind address of its listeners.
+        """``source`` is the gateway's identity and ``address`` the bind address of its listeners; empty for all.
 
         ``name_hosts`` requests a leaf certificate that also covers the given hosts.
         """
@@ -84,7 +86,8 @@ class GatewayListeners:
             served = self._certificates.of(listener)
             if served is None:  # keep serving the current certificates until the new keys arrive
                 served = certificates_of(held[1].listener)
-            held[1].listener = ingress_listener(listener, served, self._challenges.open())
+            settings = ingress_listener(listener, served, self._challenges.open())
+            held[1].listener = msgspec.structs.replace(settings, also_ipv6=not self._address)
             self._feeds[listener.name] = listener, held[1]
         for _, feed in before.values():
             feed.close()
@@ -119,7 +122,7 @@ class GatewayListeners:
         upstream = Upstream(
             destination_name=listener_service(self._source.service, listener.name),
             upstream_name=listener.name or f"port {listener.port}",
-            local_bind_address=self._address,
+            local_bind_address=self._address or ALL_IPV4,
             local_bind_port=listener.port,
         )
         return UpstreamFeed(upstream, self._source, 0, self._options, self._held)

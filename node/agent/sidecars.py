@@ -51,7 +51,6 @@ from raftstate.model.sidecar_changes import Accepts, Shortener
 
 ENVOY_HOLDER = "of Envoy"
 """Stands in for the process ID in messages about an Envoy's stream."""
-EVERY_HOST = "0.0.0.0"
 FIRST_LINE_WAIT_S = 3.0
 """How long the first line waits for all sections; after that it is sent with those that are known."""
 
@@ -274,7 +273,7 @@ class SidecarFeed:
             if self._gateway == KIND_TERMINATING_GATEWAY:
                 self._external = ExternalServices(service, self._held)
             elif self._gateway:
-                address = str(settings_of(self._proxy.config).get("bind_address") or EVERY_HOST)
+                address = str(settings_of(self._proxy.config).get("bind_address") or "")
                 certificates = self._certificates = GatewayCertificates(
                     service, self._options.node, self._views.ask, self._held, self._wake.set, leaf, self._views
                 )

@@ -42,9 +42,24 @@ class IngressListenerSpec:
     """Selects the listener among those on its port; empty matches all."""
     passthrough: bool = False
     accepts_proxy_protocol: bool = False
+    also_ipv6: bool = False
 
 
-ListenerSpec = LocalListenerSpec | IngressListenerSpec
+@dataclass(frozen=True)
+class Ipv6SocketSpec:
+    """The second socket of a gateway port, for IPv6 only. The port works without it."""
+
+    name: str
+    port: int
+    host: str = "::"
+
+
+def ipv6_socket_name(listener: str) -> str:
+    """Return the name of a listener's IPv6 socket. Listener names contain no slash."""
+    return f"{listener}/ipv6"
+
+
+ListenerSpec = LocalListenerSpec | IngressListenerSpec | Ipv6SocketSpec
 
 
 @dataclass(frozen=True)
@@ -65,7 +80,9 @@ class ListenerSpecs:
 
     def sockets(self) -> list[ListenerSpec]:
         """Return one listener for each socket. A shared port has the name of its first listener."""
-        return [*self.local, *(specs[0] for specs in self.ingress_by_port().values())]
+        ports = [specs[0] for specs in self.ingress_by_port().values()]
+        ipv6 = [Ipv6SocketSpec(ipv6_socket_name(one.name), one.port) for one in ports if one.also_ipv6]
+        return [*self.local, *ports, *ipv6]
 
 
 def listener_specs(upstreams: Iterable[SidecarUpstream]) -> ListenerSpecs:
@@ -88,6 +105,7 @@ def listener_specs(upstreams: Iterable[SidecarUpstream]) -> ListenerSpecs:
                     gateway.hostname,
                     gateway.tls_passthrough,
                     gateway.accept_proxy_protocol,
+                    gateway.also_ipv6,
                 )
             )
         else:

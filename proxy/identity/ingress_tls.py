@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import re
 import ssl
+import time
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -119,7 +120,7 @@ def host_name(host: str) -> str:
 class _Loaded:
     """A loaded certificate."""
 
-    __slots__ = ("context", "names", "not_after_s", "of_mesh", "soon_s")
+    __slots__ = ("_pem", "context", "key_type", "names", "not_after_s", "of_mesh", "soon_s")
 
     def __init__(
         self, chain: bytes, key: bytes, tls: ListenerTls, alpn: Sequence[str], ticket_keys: bytes, *, of_mesh: bool
@@ -134,8 +135,14 @@ class _Loaded:
         """When to start warning about its expiry."""
         self.context = _context(tls, alpn)
         share_tickets(self.context, ticket_keys)
-        with memory_file(key.rstrip() + b"\n" + chain) as path:
-            self.context.load_cert_chain(path, password=no_password)
+        self._pem = key.rstrip() + b"\n" + chain
+        self.add_to(self.context)
+        self.key_type = certificate.public_key_algorithm_oid
+
+    def add_to(self, context: ssl.SSLContext) -> None:
+        """Load the certificate into a context, which holds one for each type of key. Raises ssl.SSLError."""
+        with memory_file(self._pem) as path:
+            context.load_cert_chain(path, password=no_password)
 
 
 def names_of(certificate: x509.Certificate) -> frozenset[str]:
@@ -167,6 +174,7 @@ def _context(tls: ListenerTls, alpn: Sequence[str]) -> ssl.SSLContext:
 
 def _ask_clients(context: ssl.SSLContext, validation: ClientValidation) -> None:
     """Configure a context to request client certificates. Raises BadIngressCertificate."""
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate CA is trusted without its root
     context.verify_mode = ssl.CERT_OPTIONAL if validation.allow_missing else ssl.CERT_REQUIRED
     try:
         trust_pem(context, validation.ca_cert or _read_file(validation.ca_file))
@@ -216,7 +224,16 @@ class IngressCertificates:
         self._loaded = {one: self._loaded[one] for one in tls.certificates if one in self._loaded}
         self._shown = list(self._loaded.values())
         self._places = {name: at for at, shown in reversed(list(enumerate(self._shown))) for name in shown.names}
+        self._alternatives = _alternatives(self._shown)
+        self._combined: dict[tuple[_Loaded, ...], ssl.SSLContext] = {}
         self._selector.certificates = self
+
+    def use_ticket_keys(self, keys: bytes) -> None:
+        """Encrypt session tickets with these keys. Earlier tickets are no longer accepted."""
+        if keys != self._ticket_keys:
+            self._ticket_keys = keys
+            for shown in self._shown:
+                share_tickets(shown.context, keys)
 
     def _still_valid(self, after: IngressCertificates) -> dict[ListenerCertificate, _Loaded]:
         """Return the loaded certificates that ``after`` would load the same way."""
@@ -247,11 +264,36 @@ class IngressCertificates:
 
     def choose(self, connection: Any, name: str | None) -> None:
         """Select a connection's certificate by its SNI."""
-        if name and not select_challenge(connection, name) and self._shown:
-            connection.server_name = host_name(name)
+        if (name and select_challenge(connection, name)) or not self._shown:
+            return
+        index = 0
+        connection.server_name = host_name(name or "")
+        if name:
             index = self.index_for(connection.server_name)
             connection.chosen = self, index
-            connection.context = self._shown[index].context
+        connection.context = self._context_for(connection.server_name, self._shown[index])
+
+    def _context_for(self, name: str, first: _Loaded) -> ssl.SSLContext:
+        """Return a context with a name's certificates of all key types. OpenSSL picks one for the client."""
+        if name not in self._places:
+            wildcard = "*." + name.partition(".")[2]
+            name = wildcard if wildcard in self._places else min(first.names, default="")
+        others = [one for one in self._alternatives.get(name, ()) if time.time() < one.not_after_s]
+        if not others:
+            return first.context
+        group = (first, *others)
+        if group not in self._combined:
+            self._combined[group] = self._combine(group)
+        return self._combined[group]
+
+    def _combine(self, group: Sequence[_Loaded]) -> ssl.SSLContext:
+        try:
+            context = _context(self._tls, self._alpn)
+        except BadIngressCertificate:
+            return group[0].context  # the CA file has become unusable, and this context has its last good content
+        for one in group:
+            one.add_to(context)
+        return context
 
     def renewed(self) -> IngressCertificates | None:
         """Reload the certificates; return None if their files have not changed or are not usable yet."""
@@ -285,6 +327,15 @@ class IngressCertificates:
         files = [one for one in self._tls.certificates if one.from_files]
         paths = [path for one in files for path in (one.certificate, one.private_key)]
         return {path: file_stamp(path) for path in (*paths, _ca_file(self._tls)) if path}
+
+
+def _alternatives(certificates: Sequence[_Loaded]) -> dict[str, list[_Loaded]]:
+    """Return, by name, the certificates whose key type no earlier certificate for that name has."""
+    by_name: dict[str, dict[x509.ObjectIdentifier, _Loaded]] = {}
+    for one in certificates:
+        for name in one.names:
+            by_name.setdefault(name, {}).setdefault(one.key_type, one)
+    return {name: list(found.values())[1:] for name, found in by_name.items() if len(found) > 1}
 
 
 class _Selector:

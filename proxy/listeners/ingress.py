@@ -14,6 +14,7 @@ from proxy.config.listeners import IngressListenerSpec
 from proxy.identity.challenge_tls import ChallengeCertificates, ClientHello
 from proxy.identity.contexts import explain_handshake_failure
 from proxy.identity.ingress_tls import HTTP_ALPN, IngressCertificates, challenge_context
+from proxy.identity.ticket_keys import TicketSecret
 from proxy.limits.fair_shares import FairShares, client_of
 from proxy.listeners import handshake_slots
 from proxy.listeners.handshake_slots import HandshakeSlots
@@ -43,7 +44,7 @@ RECOUNT_S = 1.0
 class IngressListener:
     """Admits the connections of one listener, and passes them to the upstream that has its routes."""
 
-    def __init__(self, upstream: IngressUpstream, poller: Poller, metrics: Metrics, ticket_keys: bytes) -> None:
+    def __init__(self, upstream: IngressUpstream, poller: Poller, metrics: Metrics, tickets: TicketSecret) -> None:
         self.certificates: IngressCertificates | None = None
         """None if the listener is plaintext."""
         self._tls: ListenerTls | None = None
@@ -51,7 +52,7 @@ class IngressListener:
         self._challenge_certificates = ChallengeCertificates(())
         """Certificates for pending TLS-ALPN-01 challenges."""
         self._speaks_http = True
-        self.upstream, self._poller, self._metrics, self._ticket_keys = upstream, poller, metrics, ticket_keys
+        self.upstream, self._poller, self._metrics, self._tickets = upstream, poller, metrics, tickets
         self._connections = FairShares(CONNECTIONS_MAX)
         self._counted_s = float("-inf")
         self._handshaking: dict[TlsTransport, tuple[float, str, HandshakeSlots]] = {}
@@ -69,8 +70,8 @@ class IngressListener:
         if tls != self._tls or speaks_http is not self._speaks_http:
             self._tls, self._speaks_http = tls, speaks_http
             alpn = tls.alpn if tls is not None and tls.alpn else HTTP_ALPN if speaks_http else ()
-            before = self.certificates
-            self.certificates = None if tls is None else IngressCertificates(tls, alpn, self._ticket_keys, before)
+            before, keys = self.certificates, self._tickets.keys_for(self.upstream.name)
+            self.certificates = None if tls is None else IngressCertificates(tls, alpn, keys, before)
 
     @property
     def certificate_error(self) -> str:
@@ -79,10 +80,12 @@ class IngressListener:
         return f"listener {self.upstream.name}: {'; '.join(found)}" if found else ""
 
     def tick(self) -> None:
-        """Reload changed certificate files, and close slow connections. Called every second."""
+        """Reload changed certificate files, rotate ticket keys, and close slow connections. Called every second."""
         now = time.monotonic()
         self._end_handshakes(now)
         self._slow.tick(now)
+        if self.certificates is not None:
+            self.certificates.use_ticket_keys(self._tickets.keys_for(self.upstream.name))
         if self.certificates is not None and (renewed := self.certificates.renewed()) is not None:
             log.info("listener %s: certificates reloaded", self.upstream.name)
             self.certificates = renewed

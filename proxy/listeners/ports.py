@@ -6,11 +6,11 @@ import logging
 import socket
 from collections.abc import Sequence
 
-from proxy.config.listeners import ListenerSpec, LocalListenerSpec
+from proxy.config.listeners import Ipv6SocketSpec, ListenerSpec, LocalListenerSpec
 from proxy.errors import PortUnavailable
 from proxy.listeners.kept_sockets import KeptSockets
 from proxy.listeners.port import Port
-from proxy.listeners.sockets import FIRST_UPSTREAM_PORT
+from proxy.listeners.sockets import FIRST_UPSTREAM_PORT, bind_ipv6_only
 from proxy.net.poller import Poller
 from raftstate.model.address import LOOPBACK, is_loopback
 
@@ -27,6 +27,8 @@ class ListenerPorts:
         """Why listeners have no port."""
         self._sockets, self._poller, self._shared = sockets, poller, shared
         self._closed = False
+        self._ipv4_only: set[int] = set()
+        """The ports whose lack of IPv6 has been logged."""
 
     def bind(self, name: str, host: str, port: int) -> None:
         """Open a port; 0: the first free one. Raises :class:`PortUnavailable`."""
@@ -61,7 +63,11 @@ class ListenerPorts:
             port.close()
         self.errors = []
         for spec in specs:
-            if spec.name not in self.by_name:
+            if spec.name in self.by_name:
+                continue
+            if isinstance(spec, Ipv6SocketSpec):
+                self._open_ipv6(spec)
+            else:
                 self._open(spec)
         self._keep()
 
@@ -87,6 +93,16 @@ class ListenerPorts:
         except PortUnavailable as error:
             self.errors.append(f"upstream {spec.name} is not served: {error}")
             log.warning("%s", self.errors[-1])
+
+    def _open_ipv6(self, spec: Ipv6SocketSpec) -> None:
+        """Open a port's IPv6 socket if possible. A failure is no error: IPv4 clients are still served."""
+        try:
+            inherited = self._sockets.take("upstream", spec.name, spec.host, spec.port)
+            self.adopt(spec.name, inherited or bind_ipv6_only(spec.port, shared=self._shared))
+        except OSError as error:
+            if spec.port not in self._ipv4_only:
+                self._ipv4_only.add(spec.port)
+                log.warning("port %d serves IPv4 only: cannot listen on [::]: %s", spec.port, error.strerror)
 
     def _keep(self) -> None:
         self._sockets.keep("upstream", {name: port.sock for name, port in self.by_name.items()})

@@ -53,7 +53,12 @@ def share(sockets: list[socket.socket], count: int) -> list[socket.socket]:
     return sockets
 
 
-def _listen(host: str, port: int, *, shared: bool = False) -> socket.socket:
+def bind_ipv6_only(port: int, *, shared: bool) -> socket.socket:
+    """Listen on all IPv6 addresses, beside a socket for IPv4 on the same port. Raises OSError."""
+    return _listen("::", port, shared=shared, ipv6_only=True)
+
+
+def _listen(host: str, port: int, *, shared: bool = False, ipv6_only: bool = False) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
@@ -61,7 +66,7 @@ def _listen(host: str, port: int, *, shared: bool = False) -> socket.socket:
         if shared:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         if host == "::":
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # the wildcard address includes IPv4
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, ipv6_only)  # else it includes IPv4
         sock.bind((host, port))
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # inherited by accepted sockets
         # Inherited as well. Without it a vanished peer looks like one that merely waits for its response.

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 
 from proxy.config import configuration as sections
+from proxy.config.listeners import ipv6_socket_name
 from proxy.listeners.ingress import IngressListener
 from proxy.listeners.ingress_port import IngressPort
 from proxy.roles.context import ProxyContext
@@ -50,14 +51,16 @@ class IngressGatewayRole(Role):
             if (bound := context.ports.by_name.get(specs[0].name)) is None:
                 continue
             for spec in specs:
-                self.listeners[spec.name] = listeners_before.pop(spec.name, None) or self._new_listener(spec.name)
+                known = listeners_before.pop(spec.name, None)
+                self.listeners[spec.name] = known if known is not None else self._new_listener(spec.name)
                 self.listeners[spec.name].update(spec)
             members = [(spec, self.listeners[spec.name]) for spec in specs]
             if (port := ports_before.pop(number, None)) is None:
                 port = IngressPort(context.poller, members)
             else:
                 port.update(members)
-            port.listen_on([bound])
+            ipv6 = context.ports.by_name.get(ipv6_socket_name(specs[0].name))
+            port.listen_on([bound] if ipv6 is None else [bound, ipv6])
             self._ports[number] = port
         self._removed += listeners_before.values()
         for port in ports_before.values():
@@ -66,12 +69,13 @@ class IngressGatewayRole(Role):
     def _new_listener(self, name: str) -> IngressListener:
         context = self._context
         upstream = context.upstreams.ingress(name)
-        return IngressListener(upstream, context.poller, context.metrics, context.options.ticket_keys)
+        return IngressListener(upstream, context.poller, context.metrics, context.options.ticket_secret)
 
     def _all(self) -> list[IngressListener]:
         return [*self.listeners.values(), *self._removed]
 
     def tick(self, now: float, *, sweep: bool) -> None:
+        self._context.options.ticket_secret.advance(time.time())
         for port in self._ports.values():
             port.tick(time.monotonic())
         for listener in self._all():

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from proxy.clusters.external.forward_proxy import ForwardProxy
 from proxy.errors import PortUnavailable
-from proxy.identity.ticket_keys import new_keys
+from proxy.identity.ticket_keys import TicketSecret
 from proxy.listeners.kept_sockets import KeptSockets
 from proxy.listeners.sockets import FIRST_ADMIN_PORT
 from proxy.mux.flow import BUFFER_BYTES
@@ -44,8 +44,8 @@ class SidecarOptions:
     """Resource attributes of the spans beside the sidecar's own."""
     otlp_sample: float = 0.0
     """Share of requests without a trace for which one is started, 0 to 1."""
-    ticket_keys: bytes = field(default_factory=new_keys, repr=False)
-    """Keys that encrypt a gateway's TLS session tickets; its workers share them."""
+    ticket_secret: TicketSecret = field(default_factory=TicketSecret, repr=False)
+    """The source of the keys of a gateway's TLS session tickets; its workers share it."""
     buffer_bytes: int = BUFFER_BYTES
     """Limit of the data held for slow peers and apps, in each worker process."""
     forward_proxy: ForwardProxy | None = None

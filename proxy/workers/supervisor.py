@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 
 import msgspec
@@ -114,6 +115,7 @@ class WorkerGroup:
 
     async def apply(self, update: SidecarUpdate) -> None:
         """Apply one update; return when every worker has applied it."""
+        self._options.ticket_secret.advance(time.time())  # also with heartbeats, so that no old secret is kept
         first = not self._configured.is_set()
         sections = {name: value for name in update.__struct_fields__ if (value := getattr(update, name)) is not None}
         self._whole = msgspec.structs.replace(self._whole, **sections)

@@ -207,6 +207,8 @@ class GatewayListener(Wire, frozen=True):
     """Connections from ``trusted_proxies`` start with a PROXY protocol header."""
     send_proxy_protocol: str = ""
     """``v1`` or ``v2``: the header that the app gets ahead of a TCP connection's data."""
+    also_ipv6: bool = False
+    """Listen on all IPv6 addresses too, if the host has IPv6. Set unless the gateway has a bind address."""
 
 
 class SidecarUpstream(Wire, frozen=True):

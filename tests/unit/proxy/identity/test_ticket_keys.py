@@ -7,7 +7,7 @@ import ssl
 import pytest
 
 from proxy.identity.ingress_tls import IngressCertificates
-from proxy.identity.ticket_keys import new_keys
+from proxy.identity.ticket_keys import ROTATION_S, TicketSecret, new_keys
 from raftstate.model.sidecar import ListenerTls
 from tests.support.gateways import certificate_for
 
@@ -43,3 +43,18 @@ def test_a_session_is_resumed_where_the_keys_are_the_same(version: str) -> None:
         again, session = resumed(client, worker, session)
         assert again
     assert not resumed(client, IngressCertificates(shown, ("http/1.1",), new_keys()), session)[0]
+
+
+def test_keys_rotate_alike_in_all_workers_and_end_earlier_sessions() -> None:
+    first, second = TicketSecret(b"secret", 0), TicketSecret(b"secret", 0)
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
+    server = IngressCertificates(ListenerTls((certificate_for("shop.example"),)), (), first.keys_for("web"))
+    session = resumed(client, server, None)[1]
+    for now, resumes in ((ROTATION_S - 1, True), (ROTATION_S, False), (3 * ROTATION_S, False)):
+        first.advance(now)
+        server.use_ticket_keys(first.keys_for("web"))
+        again, session = resumed(client, server, session)
+        assert again == resumes
+    second.advance(3 * ROTATION_S)
+    assert first.keys_for("web") == second.keys_for("web") != second.keys_for("other")
