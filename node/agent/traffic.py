@@ -61,6 +61,19 @@ def upstream_config(config: dict[str, Any], service: str, defaults: Entry | None
     return _merged(merged, config)
 
 
+def upstream_overrides(defaults: Entry | None) -> dict[str, dict[str, Any]]:
+    """Return the configuration for each service that has an override in the caller's ``service-defaults``."""
+    parts = defaults.get("UpstreamConfig") if defaults else None
+    if not isinstance(parts, Mapping):
+        return {}
+    common = _upstream_part(parts.get("Defaults"))
+    found: dict[str, dict[str, Any]] = {}
+    for override in parts.get("Overrides") or ():
+        if isinstance(override, Mapping) and (name := override.get("Name")):
+            found[name] = _merged(found.get(name, common), _upstream_part(override))
+    return found
+
+
 def plain_config(config: Mapping[str, Any]) -> dict[str, Any]:
     """Normalize a registered configuration, which Consul also decodes loosely.
 

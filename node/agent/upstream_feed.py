@@ -14,6 +14,7 @@ from node.agent.plan_view import PlanView
 from node.agent.traffic import (
     protocol_of,
     upstream_config,
+    upstream_overrides,
     upstream_protocol,
 )
 from node.agent.upstreams import Resolution, resolve
@@ -111,6 +112,7 @@ class UpstreamFeed:
             denied=resolution.denied,
             config=upstream_config(upstream.config, resolution.service, defaults),
             listener=self.listener,
+            overrides=upstream_overrides(defaults) if self.listener is not None else {},
         )
         if self._chain is None:
             return made

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from proxy.clusters.balancer import RetryBudget
 from proxy.clusters.cluster import Cluster
+from proxy.http.options import OutboundOptions
 
 
 class QueuedRequest(Protocol):
@@ -17,8 +19,11 @@ class QueuedRequest(Protocol):
 class CircuitBreaker:
     """Tracks the usage of one cluster's limits, across all HTTP versions."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, service: str = "") -> None:
+        """``service``: count only for this one of the services behind a gateway's listener."""
         self._cluster = cluster
+        self._service = service
+        self.retries: RetryBudget = RetryBudget() if service else cluster.retries
         self.in_flight = 0
         self.pending = 0
         """Requests that wait for a slot, or for their connection to be established."""
@@ -28,13 +33,19 @@ class CircuitBreaker:
         self._admitting = False
 
     @property
+    def options(self) -> OutboundOptions:
+        """The limits that currently apply."""
+        overrides = self._cluster.overrides
+        return overrides.get(self._service, self._cluster.options) if overrides else self._cluster.options
+
+    @property
     def may_wait(self) -> bool:
         """Whether one more request may be pending."""
-        return self.pending < self._cluster.options.pending_max
+        return self.pending < self.options.pending_max
 
     def take_slot(self) -> bool:
         """Take a connection slot if one is free."""
-        if self.slots_taken >= self._cluster.options.connections_max:
+        if self.slots_taken >= self.options.connections_max:
             return False
         self.slots_taken += 1
         return True

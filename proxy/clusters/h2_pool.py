@@ -92,7 +92,11 @@ class Http2Pool(Http2Source):
         """Whether ``MaxConnections`` forbids another link to an instance. The first one is always allowed."""
         if not self._links.get(key):
             return False
-        return sum([len(links) for links in self._links.values()]) >= self.cluster.options.connections_max
+        cluster = self.cluster
+        counts = [
+            len(links) for to, links in self._links.items() if not cluster.by_service or to.service == key.service
+        ]
+        return sum(counts) >= cluster.overrides.get(key.service, cluster.options).connections_max
 
     def stream_ended(self) -> None:
         """Let the requests that wait for room look again."""

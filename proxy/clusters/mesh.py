@@ -51,7 +51,9 @@ class MeshCluster(Cluster):
         self._source = me.service if me is not None else ""
         if spec is not None:
             self.settings = UpstreamSettings(spec.config, me, http=spec.protocol in HTTP_PROTOCOLS)
-            self.options = http_options(spec.service or self.name, spec.config)
+            self.options = http_options(spec.service or self.name, _limits_config(spec))
+            self.by_service = spec.listener is not None
+            self.overrides = {service: http_options(service, config) for service, config in spec.overrides.items()}
         endpoints = _targets(spec, me)
         changed = changed_items(self._endpoints, endpoints)
         self._endpoints = endpoints
@@ -67,14 +69,22 @@ class MeshCluster(Cluster):
         """Give new targets a balancer, and new options to those whose resolver or settings have changed."""
         spec = self._spec
         own_app = spec is not None and spec.loopback_port != 0
-        settings_of = (spec.config, spec.protocol, own_app, me) if spec is not None else None
+        settings_of = (spec.config, spec.overrides, spec.protocol, own_app, me) if spec is not None else None
         resolvers = resolvers_by_target(_plan_of(spec))
         changed += changed_items(self._resolvers, resolvers) if settings_of == self._settings_of else self._endpoints
         self._resolvers, self._settings_of = resolvers, settings_of
         for id in changed:
             if id in self._endpoints:
                 balancer = self.balancers[id] = self.balancers.get(id) or Balancer(random.random)
-                balancer.options = OWN_APP if own_app else self.settings.balancer_of(resolvers.get(id))
+                balancer.options = OWN_APP if own_app else self._settings_for(id, me).balancer_of(resolvers.get(id))
+
+    def _settings_for(self, id: str, me: SidecarSelf | None) -> UpstreamSettings:
+        """Return the settings of a target: its service's override, if it has one."""
+        spec = self._spec
+        target = spec.plan.targets.get(id) if spec is not None and spec.plan is not None else None
+        if spec is None or target is None or target.service not in spec.overrides:
+            return self.settings
+        return UpstreamSettings(spec.overrides[target.service], me, http=spec.protocol in HTTP_PROTOCOLS)
 
     def _update_target(
         self, id: str, endpoints: tuple[Endpoint, ...] | None, before: SidecarUpstream | None
@@ -110,6 +120,14 @@ class MeshCluster(Cluster):
         destination = self._spec.service if self._spec is not None else ""
         extra = {"reason": reason} if reason else {}
         self._metrics.count(name, 1, upstream=self.name, source=self._source, destination=destination, **extra)
+
+
+def _limits_config(spec: SidecarUpstream) -> dict[str, object]:
+    """Return the settings that have an upstream's limits. A gateway's TCP listener has those of its service."""
+    if spec.protocol not in HTTP_PROTOCOLS and spec.plan is not None:
+        for target in spec.plan.targets.values():
+            return spec.overrides.get(target.service, spec.config)
+    return spec.config
 
 
 def _plan_of(spec: SidecarUpstream | None) -> Plan | None:

@@ -68,5 +68,7 @@ class RouteSettings:
         self.retry_statuses: frozenset[int] = frozenset()
         self.retry_grpc: frozenset[bytes] = frozenset()
         """gRPC statuses that are retried if no response came before them."""
+        self.counts_resets = False
+        """Whether the app's resets reach this proxy, so that each one counts as an attempt."""
         self.retry_resets = False
         """Whether a request whose connection was lost is retried whatever its method."""

@@ -85,7 +85,7 @@ class Upstream:
         router.telemetry.update(spec, self._config.self)
         self._update_routes(spec)
         self.configure_http()
-        router.limits.admit_queued()
+        router.limits_changed()
         if spec is not None and before is not None and before.service != spec.service:
             self._cut_later(LEAVING_S, [(one, one.instance) for one in self.connections if one.instance is not None])
         if gone:

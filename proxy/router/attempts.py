@@ -16,7 +16,7 @@ from time import monotonic
 from typing import Final
 
 from proxy.clusters.balancer import Instance, Key
-from proxy.clusters.circuit_breaker import QueuedRequest
+from proxy.clusters.circuit_breaker import CircuitBreaker, QueuedRequest
 from proxy.clusters.cluster import INSTANCE_FAULTS
 from proxy.errors import ConnectFailed, StreamRefused
 from proxy.http import timeouts
@@ -69,16 +69,17 @@ class Attempts:
         """Starts the next attempt; cancelled if the request ends first."""
         self._connecting = False
         self._closed = False
-        router.limits.in_flight += 1
+        self._limits: CircuitBreaker = router.limits_of(route)
+        self._limits.in_flight += 1
 
     # Starting an attempt
 
     def take_slot(self, waiter: QueuedRequest) -> LocalReply | None:
         """Take a connection slot, unless the request has one. If none is free it is :attr:`queued`, or rejected."""
-        limits = self._router.limits
+        limits = self._limits
         if self._has_slot or limits.take_slot():
             self._has_slot = True
-        elif limits.may_wait and self._cluster.options.connections_max:
+        elif limits.may_wait and limits.options.connections_max:
             self.queued = waiter
             limits.enqueue(waiter)
         else:
@@ -113,7 +114,7 @@ class Attempts:
 
     def _start(self, instance: Instance | None) -> Instance | None:
         if not self.number:
-            self._cluster.retries.connection()
+            self._limits.retries.connection()
         if instance is not None:
             if self.number:
                 self._cluster.count("lictor_retries_total")
@@ -129,7 +130,7 @@ class Attempts:
 
     def wait_for_connection(self) -> LocalReply | None:
         """Count the request as pending until it is :meth:`connected` or the attempt ends, or reject it."""
-        limits = self._router.limits
+        limits = self._limits
         if not limits.may_wait:
             return self._router.overflow(f"has {limits.pending} requests waiting for a connection", self._route)
         limits.pending += 1
@@ -146,7 +147,7 @@ class Attempts:
 
     def _stop_waiting(self) -> None:
         self._connecting = False
-        self._router.limits.pending -= 1
+        self._limits.pending -= 1
         dial, self.dial = self.dial, None
         if dial is not None:
             dial.cancel()
@@ -228,7 +229,8 @@ class Attempts:
 
     def retry_lost(self, failure: str, *, may_repeat_instance: bool) -> LocalReply | None:
         """Handle the lost connection of a replayable request that is :attr:`repeatable`, or was not sent."""
-        return self._retry(failure, replayable=True, free=False, may_repeat_instance=may_repeat_instance)
+        repeat = may_repeat_instance or (self._route is not None and self._route.counts_resets)
+        return self._retry(failure, replayable=True, free=False, may_repeat_instance=repeat)
 
     @property
     def repeatable(self) -> bool:
@@ -248,7 +250,7 @@ class Attempts:
         return replayable and in_time and self._counted < self._limit
 
     def _take_retry(self) -> bool:
-        return self._cluster.retries.take(monotonic())
+        return self._limits.retries.take(monotonic())
 
     def _fail(self, failure: str, *, may_repeat_instance: bool) -> None:
         """End the current attempt; the next one prefers other instances."""
@@ -280,7 +282,7 @@ class Attempts:
         if backoff is not None:
             backoff.cancel()
         self._release_instance()
-        limits = self._router.limits
+        limits = self._limits
         limits.in_flight -= 1
         if self.queued is not None:
             limits.dequeue(self.queued)

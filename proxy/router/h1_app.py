@@ -10,6 +10,7 @@ from proxy.http.h1.downstream import Http1Connection
 from proxy.http.h1.parser import Message
 from proxy.http.h1.upstream import UpstreamConnection
 from proxy.http.manager import ConnectionManager
+from proxy.message.head import CALLER_RETRIES
 from proxy.message.local_reply import APP_DOWN, UPSTREAM_FAILED, UPSTREAM_UNAVAILABLE, LocalReply
 from proxy.mux import frames
 from proxy.mux.core import MuxStream
@@ -76,6 +77,10 @@ class AppHttp1Connection(Http1Connection):
     def _retry(self, server: UpstreamConnection, error: Exception | None, message: Message) -> bool:
         head = message.head
         assert head is not None
+        if not server.response_began and head.headers.first(CALLER_RETRIES) is not None:
+            self._record_end(502, APP_DOWN)
+            self.cut()
+            return True
         if server.request_count > 1 and not server.response_began and head.idempotent and not head.has_body:
             # The app closed an idle connection just as the request was sent, and processed none of it.
             self._connect(message)

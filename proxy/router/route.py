@@ -12,12 +12,14 @@ from typing import Final, Protocol
 from proxy.clusters.balancer import Balancer, Instance, Key
 from proxy.http.cors import CorsPolicy
 from proxy.http.route import HeaderEdit, PrefixRewrite, RouteSettings
+from proxy.message.head import CALLER_RETRIES
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.plan import Backend, HeaderChange, ResolverNode, Route
 from raftstate.model.route_filters import PathModifier, RouteFilters
 
 _RESETS: Final = frozenset(("5xx", "reset", "reset-before-request"))
 _NO_FILTERS: Final = RouteFilters()
+_CALLER_RETRIES: Final = HeaderEdit(HeaderChange(set={CALLER_RETRIES.decode(): "true"}))
 _STATUSES: Final = {
     "5xx": frozenset(range(500, 600)),
     "gateway-error": frozenset((502, 503, 504)),
@@ -114,6 +116,10 @@ class PlanRoute(RouteSettings):
     def add_gateway_rule(self, rule: Route, filters: RouteFilters | None, backend: Backend | None) -> None:
         """Apply a gateway's rule, and then the filters of the backend that it has picked."""
         self.add_rule(rule, filters)
+        if self.attempts_max:
+            self.counts_resets = True
+            self.request_edits = (*self.request_edits, _CALLER_RETRIES)
+            self.retry_resets = self.retry_resets or 502 in self.retry_statuses  # a sidecar's reply to a reset
         if filters is not None:
             self.cors = CorsPolicy(filters.cors) if filters.cors is not None else None
             self.attempt_timeout_s, self.retry_backoff_s = filters.attempt_timeout_s, filters.retry_backoff_s

@@ -22,6 +22,7 @@ class Router:
         self.telemetry = telemetry
         self.pools = Pools(cluster)
         self.limits = CircuitBreaker(cluster)
+        self._service_limits: dict[str, CircuitBreaker] = {}
         self.protocol = "tcp"
         """What the instances speak, unless a route specifies that."""
         self.routing: Routing | None = None
@@ -44,9 +45,25 @@ class Router:
         problem = self.unavailable()
         if problem:
             return self.unavailable_reply(problem, route, reached=False)
-        if self.limits.in_flight >= self.cluster.options.requests_max:
-            return self.overflow(f"has {self.limits.in_flight} requests in flight already", route)
+        limits = self.limits_of(route)
+        if limits.in_flight >= limits.options.requests_max:
+            return self.overflow(f"has {limits.in_flight} requests in flight already", route)
         return None
+
+    def limits_of(self, route: RouteSettings | None) -> CircuitBreaker:
+        """Return the circuit breaker of a route. Each service behind a gateway's listener has its own."""
+        if route is None or not self.cluster.by_service:
+            return self.limits
+        limits = self._service_limits.get(route.service)
+        if limits is None:
+            limits = self._service_limits[route.service] = CircuitBreaker(self.cluster, route.service)
+        return limits
+
+    def limits_changed(self) -> None:
+        """Admit the queued requests that fit the new limits, and drop the circuit breakers that are not in use."""
+        self._service_limits = {name: one for name, one in self._service_limits.items() if one.in_flight}
+        for limits in [self.limits, *self._service_limits.values()]:
+            limits.admit_queued()
 
     def timeouts(self, route: RouteSettings | None) -> Timeouts | None:
         """Return the timeouts of a new request; None if no limit applies."""

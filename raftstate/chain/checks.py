@@ -16,6 +16,7 @@ from raftstate.chain.form import BadEntry, Problems, converted, shape_of
 from raftstate.chain.given import given_entry
 from raftstate.chain.key_material import private_key_problems, with_normalized_certificates
 from raftstate.chain.kinds import KINDS
+from raftstate.chain.kinds.api_gateway import API_GATEWAY, with_certificate_kinds
 from raftstate.chain.kinds.record import Kind
 from raftstate.chain.kinds.service_intentions import SERVICE_INTENTIONS, legacy_meta
 from raftstate.chain.parts import problems_of, unserved_in
@@ -46,6 +47,7 @@ def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str,
     if advice := KINDS[kind].refused_names.get(name):
         raise BadEntry(kind, name, "Name", advice)
     given = with_normalized_certificates(kind, given_entry(entry, shape_of(KINDS[kind].form), kind, name))
+    given = with_certificate_kinds(given) if kind == API_GATEWAY.name else given
     _reject(kind, name, private_key_problems(kind, given))  # first, because other errors quote the value
     spelt = check_entry(kind, name, given)
     _reject(kind, name, _mode(KINDS[kind], spelt))

@@ -46,7 +46,7 @@ def with_listener_jwt(rule: GatewayRule, *, overrides: bool) -> GatewayRule:
 
 def ingress_route(service: IngressService) -> GatewayRoute:
     """Return the route to one service of an ``ingress-gateway``."""
-    hosts = tuple(sorted({host.lower() for host in service.hosts or (host_of(service.name),)}))
+    hosts = tuple(sorted({host.lower() for host in service.hostnames or (host_of(service.name),)}))
     request, response = service.request_headers or HeaderChange(), service.response_headers or HeaderChange()
     backend = Backend(service.name, 100.0, request, response)
     return GatewayRoute(hosts, (GatewayRule(_ALL_REQUESTS, _NO_FILTERS, (backend,)),))

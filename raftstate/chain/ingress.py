@@ -69,7 +69,7 @@ def certified_hosts(entry: Entry) -> tuple[str, ...] | None:
     secure = [one for one in form.listeners if tls_of(form, one) is not None]
     if not secure:
         return None
-    return tuple(sorted({host.lower() for one in secure for service in one.services for host in service.hosts}))
+    return tuple(sorted({host.lower() for one in secure for service in one.services for host in service.hostnames}))
 
 
 def ingress_names(domain: str, datacenter: str) -> tuple[str, str]:
@@ -94,7 +94,7 @@ def translated(gateway: str, entry: Entry, lookup: Lookup, services: Services) -
         for service in exposed(listener, lookup, services):
             made[HTTP_ROUTE.name, f"{gateway}:{listener.port}:{service.name}"] = {
                 "Parents": parents,
-                "Hostnames": service.hosts or [host_of(service.name)],
+                "Hostnames": service.hostnames or [host_of(service.name)],
                 "Rules": [{"Services": [{"Name": service.name}]}],
             }
     return made

@@ -237,6 +237,8 @@ class SidecarUpstream(Wire, frozen=True):
     """Set for the listener of an ingress gateway."""
     mirror_only: bool = msgspec.field(default=False, name="Copies")
     """The upstream receives only mirrored requests, and has no listener."""
+    overrides: dict[str, dict[str, object]] = {}
+    """At a gateway's listener: what replaces ``config`` for calls to single services."""
 
 
 class Splice(Wire, frozen=True, omit_defaults=True):

@@ -218,6 +218,18 @@ def _port_conflicts(listener: Listener, other: Listener) -> Problems:
         yield "MaxRequestHeadersKB", same
 
 
+def with_certificate_kinds(entry: dict[str, Any]) -> dict[str, Any]:
+    """Give each certificate reference without a ``Kind`` Consul's default, in place. The entry need not be valid."""
+    listeners = entry.get("Listeners")
+    for listener in listeners if isinstance(listeners, list) else ():
+        tls = listener.get("TLS") if isinstance(listener, dict) else None
+        references = tls.get("Certificates") if isinstance(tls, dict) else None
+        for reference in references if isinstance(references, list) else ():
+            if isinstance(reference, dict) and not reference.get("Kind"):
+                reference["Kind"] = "inline-certificate"
+    return entry
+
+
 def hostname(name: str, at: str) -> Problems:
     """Reject anything but a hostname or a wildcard such as ``*.example.com``."""
     if name and name != "*" and not HOSTNAME.fullmatch(name):

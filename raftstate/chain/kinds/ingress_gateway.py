@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from raftstate.chain.form import Entry, Form, Part, Problems, count, repeated
 from raftstate.chain.kinds.api_gateway import TLS_VERSIONS, hostname
 from raftstate.chain.kinds.record import Kind, Page
+from raftstate.model.levels import NOTHING, Needed
 from raftstate.model.plan import HTTP_PROTOCOLS, HeaderChange
 from raftstate.model.tls_suites import openssl_names
 
 ALL = "*"
 """As a service name: every service that has the listener's protocol."""
 _PROTOCOLS = ("tcp", *HTTP_PROTOCOLS)
-_NO_LIMITS = "is not supported: limit a service's connections with MaxInboundConnections in its service-defaults"
+_NO_LIMITS = "is not supported: set it in UpstreamConfig of the gateway's service-defaults"
+_PORT = re.compile(r"(?<=.):[0-9]{1,5}\Z")
 _NO_TLS = "to use your own certificates, configure the listeners as an api-gateway: docs/tasks/ingress.md"
 
 
@@ -59,9 +62,15 @@ class IngressService(Form, frozen=True):
 
     needed = ("Name",)
 
+    @property
+    def hostnames(self) -> tuple[str, ...]:
+        """``Hosts`` without their ports, which gateways do not match on."""
+        return tuple(dict.fromkeys(_PORT.sub("", host) for host in self.hosts))
+
     def problems(self) -> Problems:
         for place, host in enumerate(self.hosts):
-            yield from hostname(host, f"Hosts[{place}]")
+            if any(hostname(_PORT.sub("", host).replace("_", "a"), "")):
+                yield from hostname(host, f"Hosts[{place}]")
 
 
 class IngressListener(Part, frozen=True):
@@ -81,6 +90,11 @@ class IngressListener(Part, frozen=True):
         if not self.services:
             yield "Services", "must name a service"
         yield from count(self.services, "Services")
+        owners: dict[str, str] = {}
+        for number, service in enumerate(self.services):
+            for host in (one for one in service.hostnames if one not in service.hosts):
+                if owners.setdefault(host.lower(), service.name) != service.name:
+                    yield f"Services[{number}].Hosts", f"{host!r} is listed twice: ports do not tell hosts apart"
         plain = self.protocol.lower() in ("", "tcp")
         if plain and len(self.services) > 1:
             yield "Services", "a tcp listener can have only one service"
@@ -108,6 +122,12 @@ class IngressEntry(Entry, frozen=True):
     tls: IngressTls | None = None
     defaults: dict[str, Any] | None = None
 
+    def needed_level(self) -> Needed:
+        """Return the feature level that the ``Hosts`` require."""
+        hosts = (host for one in self.listeners for service in one.services for host in service.hosts)
+        newer = any(":" in host or "_" in host for host in hosts)
+        return Needed(2, "a host with a port or an underscore") if newer else NOTHING
+
     def problems(self) -> Problems:
         yield from count(self.listeners, "Listeners")
         for number in repeated(one.port for one in self.listeners):
@@ -116,7 +136,7 @@ class IngressEntry(Entry, frozen=True):
     def unserved(self) -> Problems:
         for number, one in enumerate(self.listeners):
             for place, named in enumerate(one.services):
-                if "*" in named.hosts and tls_of(self, one) is not None:
+                if "*" in named.hostnames and tls_of(self, one) is not None:
                     at = f"Listeners[{number}].Services[{place}].Hosts"
                     yield at, "'*' cannot be used with TLS, because the certificate must list the hosts"
         for field, value in (self.defaults or {}).items():

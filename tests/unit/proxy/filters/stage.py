@@ -29,6 +29,9 @@ CASES = [(role, version, version) for role in (SIDECAR, INGRESS, EGRESS) for ver
 CASES += [(INGRESS, "http", "http2"), (INGRESS, "http2", "http")]
 """Role, the client's version and the server's. Only an ingress gateway translates."""
 
+RESET = 0
+"""As one of an HTTP/1.1 server's ``statuses``: drop the connection."""
+
 every_role_and_version = pytest.mark.parametrize("case", CASES, ids=["-".join(case) for case in CASES])
 
 
@@ -71,6 +74,9 @@ class Server:
             headers = {":path": head.target} | {name.lower(): value for name, value in head.headers}
             body = await reader.readexactly(int(headers.get("content-length", 0)))
             status = await self._status(Message(headers, body))
+            if status == RESET:
+                writer.transport.abort()
+                return
             writer.write(b"HTTP/1.1 %d X\r\nServer: app\r\nContent-Length: 2\r\n\r\nok" % status)
 
     async def _http2(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from proxy.http.route import RouteSettings
 from proxy.listeners import ingress_upstream
 from raftstate.model.intention import ALLOW, HTTPMatch, Intention, Permission
 from raftstate.model.jwt import ClaimHeader, JwtForwarding
@@ -160,10 +161,10 @@ async def test_max_connections(case) -> None:
         s.server.open.clear()
         pending = [asyncio.create_task(s.request()) for _ in range(capacity + 2)]
         (upstream,) = s.caller.sidecar.upstreams.by_name.values()
-        await until(lambda: upstream.router.limits.pending == 2 and len(s.server.seen) == 1 + capacity)
+        limits = upstream.router.limits_of(RouteSettings("api"))
+        await until(lambda: limits.pending == 2 and len(s.server.seen) == 1 + capacity)
         s.server.open.set()
         assert {one.status for one in await asyncio.gather(*pending)} == {200}
-        limits = upstream.router.limits
         assert (limits.in_flight, limits.pending, limits.slots_taken) == (0, 0, 0)
 
 
