@@ -308,6 +308,17 @@ class HttpRouteEntry(StatusEntry, frozen=True):
         for number, name in enumerate(self.hostnames):
             yield from hostname(name, f"Hostnames[{number}]")
 
+    def unserved(self) -> Problems:
+        paths = [match.paths for rule in self.rules for match in rule.matches]
+        regex = min((one.value for one in paths if one.match == "regex"), key=len, default="")
+        prefix = max((one.value for one in paths if one.match == "prefix"), key=len, default="")
+        if regex and len(regex) < len(prefix):
+            warn(
+                f"requests that match both the regex {regex[:80]!r} and the prefix {prefix[:80]!r} take the regex's "
+                "rule; Consul would choose the longer one"
+            )
+        return iter(())
+
 
 HTTP_ROUTE = Kind(
     "http-route",
