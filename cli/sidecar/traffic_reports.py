@@ -93,6 +93,7 @@ class TrafficReports:
             self._sidecar.config.mode,
             tuple(counts for counts in changed if counts.destination),
             ejected=report.ejected if self.details else (),
+            observations=report.observations if self._watch.reason_codes else None,
         )
 
     def taken(self, report: SidecarTraffic, now: float) -> None:

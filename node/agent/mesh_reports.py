@@ -148,6 +148,7 @@ class MeshReports:
             trouble = next((row.output for row in checks if row.status != PASSING), "")
             ready = worst(row.status for row in checks) != CRITICAL
             expires = leaf.valid_before if leaf is not None else ""
-            state = SidecarState(name, instance, ready, expires, trouble[:TROUBLE_MAX])
+            kind = app.row.kind if (app := self._local.services.get(instance)) is not None else ""
+            state = SidecarState(name, instance, ready, expires, trouble[:TROUBLE_MAX], kind=kind)
             found.append(self._traffic.described(sidecar_id, state))
         return found

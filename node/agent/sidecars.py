@@ -36,6 +36,7 @@ from raftstate.model.expose import ExposedPath
 from raftstate.model.external import ExternalService
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW_JWT, ENFORCE, Intention, by_precedence
+from raftstate.model.observations import Dependencies, UpstreamState
 from raftstate.model.request_limits import LimitShare, RequestLimits
 from raftstate.model.request_tests import RequestTests
 from raftstate.model.sidecar import (
@@ -184,6 +185,14 @@ class SidecarFeed:
             "requests that require a JWT are rejected" if asked else "",
         )
         return "; ".join(filter(None, found))
+
+    def dependencies(self) -> Dependencies:
+        """Return the state of the upstreams, listeners and JWT providers in the sidecar's configuration."""
+        upstreams = [one for one in self._sent.get("upstreams", ()) if not (one.mirror_only or one.loopback_port)]
+        return Dependencies(
+            tuple(UpstreamState(one.name, one.service, one.error) for one in upstreams),
+            {one.name: one.problem for one in self._sent.get("jwt_providers", ())},
+        )
 
     def tested(self, now: float) -> str:
         """Describe the service's active faults and mirrors. ``now`` is in seconds since the epoch."""

@@ -29,6 +29,7 @@ def traffic_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str
                 "Service": each.service,
                 "Instance": each.instance,
                 "Node": node,
+                "Kind": each.kind,
                 "Ready": each.ready,
                 "CertificateExpires": each.certificate_expires,
                 "Trouble": each.trouble,
@@ -38,6 +39,8 @@ def traffic_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str
                 "TestedBy": each.tested_by,
                 "Copied": msgspec.to_builtins(each.copied),
                 "Outside": [_outside(one) for one in each.outside],
+                "Observations": msgspec.to_builtins(each.observations),
+                "Dependencies": msgspec.to_builtins(each.dependencies),
                 "LeftOut": [{**msgspec.to_builtins(one), "Until": time_text(one.until)} for one in each.left_out],
             }
             for each in report.sidecars

@@ -9,6 +9,7 @@ import msgspec
 from node.errors import BadRequest
 from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
+from raftstate.model.observations import Dependencies, ProxyObservations
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.traffic import NO_CAUSE, EjectedInstance, Refusal, RefusalCause, SeenRequest, Tap, TappedCall
@@ -102,6 +103,12 @@ class SidecarState(_Row, frozen=True):
     """Terminating gateways only: the external services that it serves."""
     tested_by: str = ""
     """The name of the ``request-tests`` entry that ``tested`` describes last."""
+    observations: ProxyObservations | None = None
+    """None unless it is a connected Lictor proxy of release 0.4.0 or later."""
+    dependencies: Dependencies | None = None
+    """None unless it is connected to an agent of release 0.4.0 or later."""
+    kind: str = ""
+    """The kind of gateway; empty for a sidecar."""
 
 
 class AgentTraffic(_Row, frozen=True):

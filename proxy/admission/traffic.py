@@ -16,6 +16,7 @@ from proxy.message.local_reply import LocalReply
 from proxy.telemetry.access_log import INBOUND, Entry, Observer
 from proxy.telemetry.metrics import Labels, Metrics, PairStats
 from raftstate.model.identity import Identity
+from raftstate.model.observations import FailureStreak
 from raftstate.model.traffic import CallerCounts
 
 log = logging.getLogger("lictor.proxy.inbound")
@@ -83,6 +84,11 @@ class InboundTraffic:
         """Yield all request counters with their labels."""
         for source, counters in self.requests.items():
             yield (("direction", "inbound"), ("source", source), ("destination", self._service)), counters
+
+    def failures(self) -> Iterable[FailureStreak]:
+        """Yield the current failures of requests."""
+        for source, counters in self.requests.items():
+            yield from counters.failures.streaks(counters.latency_count, time.time(), INBOUND, source, self._service)
 
     def report(self, abandoned: Mapping[str, int]) -> tuple[CallerCounts, ...]:
         """Return the counts by calling service. ``abandoned``: requests in flight whose caller has given up."""

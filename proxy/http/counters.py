@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from proxy.telemetry.failures import FailureLog
 from raftstate.model.traffic import LATENCY_BOUNDS_S
 
 _BOUNDS_S: Final[list[float]] = list(LATENCY_BOUNDS_S)
@@ -43,6 +44,7 @@ class HttpCounters:
         self.latency_buckets = [0] * (len(LATENCY_BOUNDS_S) + 1)
         self.latency_sum_s = 0.0
         self.latency_count = 0
+        self.failures = FailureLog()
 
     @property
     def requests(self) -> dict[tuple[str, int, str], int]:

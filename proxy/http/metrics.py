@@ -24,12 +24,18 @@ def export(metrics: Metrics, counters: Counters) -> None:
             for (method, status, origin), count in each.grpc_calls.items():
                 yield (*pair, ("method", method), ("grpc_status", status), ("origin", origin)), count
 
+    def failures() -> Iterable[tuple[Labels, float]]:
+        for pair, each in counters():
+            for reason, count in each.failures.by_reason.items():
+                yield (*pair, ("reason", reason)), count
+
     def buckets() -> Iterable[tuple[Labels, float]]:
         for pair, each in counters():
             for bound, count in each.latency_samples():
                 yield (*pair, ("le", bound)), count
 
     metrics.gauges["lictor_http_requests_total"] = requests
+    metrics.gauges["lictor_http_failures_total"] = failures
     metrics.gauges["lictor_grpc_calls_total"] = calls
     metrics.gauges["lictor_http_request_seconds_bucket"] = buckets
     metrics.gauges["lictor_http_request_seconds_sum"] = lambda: [(pair, c.latency_sum_s) for pair, c in counters()]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final
@@ -15,6 +16,8 @@ from proxy.http.exchange import Exchange
 from proxy.message.head import ResponseHead
 from proxy.message.local_reply import FILTER_FAILED, LocalReply
 from proxy.net.mypyc_hints import mypyc_attr
+from raftstate.model.observations import ABANDONED
+from raftstate.model.traffic import SERVER_ERROR
 
 log = logging.getLogger("lictor.proxy.http")
 
@@ -158,6 +161,8 @@ class Pipeline:
         counters.request(exchange.method_name, exchange.status, exchange.seconds, exchange.origin)
         if exchange.received.grpc:
             counters.grpc(exchange.received.target, exchange.grpc_status, exchange.origin)
+        if exchange.local_reply is not None or not 0 < exchange.status < 500:
+            _count_failure(exchange)
         for each in self._end:
             each.on_end(exchange)
 
@@ -165,6 +170,23 @@ class Pipeline:
         """Let the filters release what the request holds."""
         for each in self._close:
             each.on_close(exchange)
+
+
+def _count_failure(exchange: Exchange) -> None:
+    """Count a request that got a local reply, a server error or no complete response, if that is a failure."""
+    reply, status = exchange.local_reply, exchange.status
+    if reply is not None:
+        reason, status, message = reply.reason.code, reply.status, reply.message
+    elif status:
+        reason, message = SERVER_ERROR, f"{exchange.instance or 'the application'} responded with {status}"
+    else:
+        reason, message = ABANDONED, f"the request ended after {exchange.seconds:.1f} s without a response"
+    if status >= 400 or (reply is None and not exchange.response_bytes):
+        counters, route = exchange.client.counters, exchange.route
+        calls, destination = counters.latency_count, route.service if route is not None else ""
+        counters.failures.add(
+            reason, exchange.origin, message, calls, time.time(), status, destination, exchange.received
+        )
 
 
 NO_FILTERS: Final = Pipeline()

@@ -26,6 +26,7 @@ from proxy.identity.ticket_keys import share_tickets
 from proxy.net.memory_file import memory_file
 from proxy.net.tls_client import trust_pem
 from raftstate.model import pem
+from raftstate.model.observations import CertificateFile
 from raftstate.model.sidecar import ClientValidation, ListenerCertificate, ListenerTls
 from raftstate.model.tls_suites import openssl_names
 
@@ -210,6 +211,7 @@ class IngressCertificates:
         """The file stamps as loaded, and as of the last failed reload."""
         self.problems: list[str] = []
         """Why certificates were skipped."""
+        self._file_errors: dict[str, str] = {}
         self._awaited: list[str] = []
         """Why the current files are not being served."""
         self._selector: _Selector = _Selector(self) if before is None else before._selector
@@ -220,6 +222,7 @@ class IngressCertificates:
                 self._loaded[one].context.sni_callback = self._selector.choose
             except BadIngressCertificate as error:
                 self.problems.append(str(error))
+                self._file_errors |= {one.certificate: str(error)} if one.from_files else {}
                 log.warning("%s", error)
         self._loaded = {one: self._loaded[one] for one in tls.certificates if one in self._loaded}
         self._shown = list(self._loaded.values())
@@ -256,6 +259,15 @@ class IngressCertificates:
     def expiries(self) -> list[tuple[str, float]]:
         """A name and the Unix expiry time of each certificate, except those that the agent renews."""
         return [(min(shown.names, default=""), shown.not_after_s) for shown in self._shown if not shown.of_mesh]
+
+    def files(self) -> list[CertificateFile]:
+        """Return the state of the certificates that are read from files."""
+        loaded = [
+            CertificateFile(one.certificate, tuple(sorted(shown.names)), shown.not_after_s)
+            for one, shown in self._loaded.items()
+            if one.from_files
+        ]
+        return loaded + [CertificateFile(path, error=error) for path, error in self._file_errors.items()]
 
     def index_for(self, name: str) -> int:
         """Return the index of the certificate for ``name``: the first exact match, else a wildcard match, else 0."""

@@ -201,6 +201,7 @@ class IngressListener:
         self._log.warning(f"listener {self.upstream.name} is closing connections: {detail or reason}")
 
     def _failed(self, cause: str, text: str) -> None:
+        self.upstream.router.telemetry.handshake_failed(cause, text)
         self._metrics.count("lictor_public_handshake_failures_total", listener=self.upstream.name, cause=cause)
         if cause in ("no-certificate-here", "no-certificate", "untrusted-certificate", "expired-certificate"):
             self._log.warning(f"listener {self.upstream.name} closed a connection: {text}")

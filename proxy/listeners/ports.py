@@ -25,6 +25,8 @@ class ListenerPorts:
         self.by_name: dict[str, Port] = {}
         self.errors: list[str] = []
         """Why listeners have no port."""
+        self.unbound: dict[str, str] = {}
+        """The same, by listener."""
         self._sockets, self._poller, self._shared = sockets, poller, shared
         self._closed = False
         self._ipv4_only: set[int] = set()
@@ -61,7 +63,7 @@ class ListenerPorts:
                 self.by_name[spec.name] = port
         for port in unused.values():
             port.close()
-        self.errors = []
+        self.errors, self.unbound = [], {}
         for spec in specs:
             if spec.name in self.by_name:
                 continue
@@ -92,6 +94,7 @@ class ListenerPorts:
             self.bind(spec.name, spec.host, spec.port)
         except PortUnavailable as error:
             self.errors.append(f"upstream {spec.name} is not served: {error}")
+            self.unbound[spec.name] = str(error)
             log.warning("%s", self.errors[-1])
 
     def _open_ipv6(self, spec: Ipv6SocketSpec) -> None:

@@ -16,6 +16,7 @@ from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
 from proxy.telemetry.metrics import Labels
+from raftstate.model.observations import ProxyObservations
 from raftstate.model.request_tests import MirrorCounts
 
 
@@ -85,7 +86,9 @@ class IngressGatewayRole(Role):
 
     def report(self) -> ProxyReport:
         errors = filter(None, (one.certificate_error for one in self.listeners.values()))
-        return ProxyReport(error="; ".join(errors), mirrored=self.mirrored())
+        served = filter(None, (one.certificates for one in self.listeners.values()))
+        observations = ProxyObservations(files=tuple(file for one in served for file in one.files()))
+        return ProxyReport(error="; ".join(errors), mirrored=self.mirrored(), observations=observations)
 
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return self._context.upstreams.ingress_mirrors.counts()

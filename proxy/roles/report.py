@@ -8,6 +8,7 @@ import msgspec
 
 from proxy.admission import callers
 from raftstate.model.external import ExternalState
+from raftstate.model.observations import ProxyObservations, merged_observations
 from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
 from raftstate.model.traffic import CallerCounts, EjectedInstance
 
@@ -28,6 +29,7 @@ class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
     """State of a terminating gateway's external services."""
     mesh_connections: int = 0
     """Connections from other proxies."""
+    observations: ProxyObservations = msgspec.field(default_factory=ProxyObservations)
 
 
 def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
@@ -40,4 +42,5 @@ def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
         # Every worker has the same external services.
         external=next((report.external for report in reports if report.external), ()),
         mesh_connections=sum(report.mesh_connections for report in reports),
+        observations=merged_observations(report.observations for report in reports),
     )

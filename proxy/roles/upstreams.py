@@ -17,6 +17,7 @@ from proxy.roles.report import ProxyReport
 from proxy.router.mirror import Mirrors
 from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Labels, Metrics
+from raftstate.model.observations import FailureStreak, ProxyObservations
 
 
 class Upstreams:
@@ -129,12 +130,13 @@ class Upstreams:
         return sum(len(upstream.connections) for upstream in self._all())
 
     def report(self) -> ProxyReport:
-        """Return the calls that were rejected locally, and the ejected instances."""
+        """Return the calls that were rejected locally, the ejected instances and the current failures."""
         now, at = asyncio.get_running_loop().time(), time.time()
         upstreams = self.by_name.values()
         return ProxyReport(
             traffic=callers.merged([upstream.router.telemetry.refusals.report() for upstream in upstreams]),
             ejected=tuple(one for upstream in upstreams for one in upstream.cluster.ejections(now, at)),
+            observations=ProxyObservations(tuple(one for upstream in upstreams for one in _failures(upstream))),
         )
 
     def http_counters(self) -> Iterable[tuple[Labels, HttpCounters]]:
@@ -173,6 +175,11 @@ class Upstreams:
             }
             for upstream in self.by_name.values()
         ]
+
+
+def _failures(upstream: Upstream) -> Iterable[FailureStreak]:
+    requests = upstream.http_counters
+    return upstream.router.telemetry.failures(requests.failures, requests.latency_count)
 
 
 def _cut_all(upstream: Upstream, reason: str) -> None:

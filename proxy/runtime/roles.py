@@ -15,6 +15,7 @@ from proxy.roles.report import ProxyReport, merged
 from proxy.roles.role import Role
 from proxy.roles.sidecar import SidecarRole
 from proxy.roles.terminating_gateway import TerminatingGatewayRole
+from raftstate.model.observations import ProxyObservations
 from raftstate.model.request_limits import Demand
 from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
 
@@ -73,8 +74,10 @@ class Roles:
 
     def report(self) -> ProxyReport:
         """Return the merged report of all roles."""
-        ports = ProxyReport(error="; ".join(self._context.ports.errors))
-        return merged([ports, *(role.report() for role in self._all), self._context.upstreams.report()])
+        ports = self._context.ports
+        inbound = tuple(one for calls in self.admissions() for one in calls.service.traffic.failures())
+        own = ProxyReport(error="; ".join(ports.errors), observations=ProxyObservations(inbound, ports.unbound))
+        return merged([own, *(role.report() for role in self._all), self._context.upstreams.report()])
 
     def take_demands(self, now: float) -> tuple[Demand, ...]:
         """Return the demand for shared rate limits since the last call."""

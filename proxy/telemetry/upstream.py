@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Iterator
 
 from proxy.logs.limited_log import LimitedLog
 from proxy.message.local_reply import LocalReply
 from proxy.telemetry.access_log import OUTBOUND, Entry, IngressInfo, Observer
+from proxy.telemetry.failures import FailureLog
 from proxy.telemetry.metrics import Metrics, PairStats
 from proxy.telemetry.refusals import LocalRejections
+from raftstate.chain.listener_name import is_listener
+from raftstate.model import observations
 from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
 
 log = logging.getLogger("lictor.proxy.outbound")
@@ -22,6 +26,7 @@ class UpstreamTelemetry:
         self.observer = observer
         self.stats: PairStats = metrics.pair("outbound", "", name)
         self.refusals = LocalRejections()
+        self._connections, self._handshakes = FailureLog(), FailureLog()
         self._name, self._metrics = name, metrics
         self._spec: SidecarUpstream | None = None
         self._me: SidecarSelf | None = None
@@ -37,6 +42,27 @@ class UpstreamTelemetry:
         """Count and log a client's connection that no instance accepted."""
         self._metrics.count("lictor_refused_total", direction="outbound", reason=cause)
         self._log.warning(f"{cause} {text}", f"upstream {self._name}: closed the app's connection: {text}")
+        self._connections.add(cause, observations.CONNECTION, text, self.stats.total, time.time())
+
+    def handshake_failed(self, cause: str, text: str) -> None:
+        """Record a failed TLS handshake with an ingress client."""
+        if cause not in ("closed", "timeout"):  # as after the TCP health check of a load balancer
+            self._handshakes.add(cause, observations.HANDSHAKE, text, self._handshake_count() + 1, time.time())
+
+    def _handshake_count(self) -> int:
+        return self.stats.total + self._handshakes.by_reason.total()
+
+    def failures(self, requests: FailureLog, request_count: int) -> Iterator[observations.FailureStreak]:
+        """Yield the current failures of handshakes, connections and ``requests``."""
+        if self._me is None or self._spec is None:
+            return
+        now, source, service = time.time(), self._me.service, self._spec.service
+        where = (
+            (observations.INGRESS, source, "") if is_listener(service) else (observations.OUTBOUND, source, service)
+        )
+        yield from self._handshakes.streaks(self._handshake_count(), now, *where, self._name)
+        yield from self._connections.streaks(self.stats.total, now, *where, self._name)
+        yield from requests.streaks(request_count, now, *where, self._name)
 
     def not_forwarded(self, text: str, routed_to: str = "") -> None:
         """Count a call that was sent to no instance, for the mesh's topology. ``routed_to``: its route's service."""

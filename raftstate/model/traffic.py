@@ -10,6 +10,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raftstate.model.intention import ENFORCE
+from raftstate.model.observations import ProxyObservations
 from raftstate.model.wire import Wire
 
 LATENCY_BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -145,6 +146,8 @@ class SidecarTraffic(Wire, frozen=True, omit_defaults=True):
     """Whether admitted calls are counted too. Envoy reports only the calls that intentions deny."""
     ejected: tuple[EjectedInstance, ...] = msgspec.field(default=(), name="LeftOut")
     """All currently ejected instances."""
+    observations: ProxyObservations | None = None
+    """Sent only if the agent sets ``Watch.reason_codes``. Envoy has none."""
 
 
 class Tap(Wire, frozen=True):

@@ -9,6 +9,7 @@ from node.agent.definitions import ServiceDefinition
 from node.agent.sidecars import SidecarFeed, StreamHolder
 from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
+from raftstate.model.observations import ProxyObservations
 from raftstate.model.request_limits import Demand
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.traffic import EjectedInstance
@@ -44,6 +45,8 @@ class ConnectedSidecar:
     """The state of the external services that it routes to."""
     copied: tuple[MirrorCounts, ...] = ()
     """Outcomes of its mirrored requests."""
+    observations: ProxyObservations | None = None
+    """None until its first report, and for Envoy and sidecars of releases before 0.4.0."""
 
 
 Connected = Mapping[str, ConnectedSidecar]

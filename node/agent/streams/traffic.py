@@ -11,6 +11,7 @@ from node.agent.streams.connected import Connected, ConnectedSidecar
 from node.mesh.ledger import Ledger
 from node.mesh.reports import LEFT_OUT_MAX, OUTSIDE_MAX, TROUBLE_MAX, SidecarState
 from raftstate.model.intention import AUDIT, ENFORCE
+from raftstate.model.observations import merged_observations
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import TappedCall
 
@@ -55,6 +56,8 @@ class TrafficReports:
         if ack.traffic is None:
             return
         sidecar.left_out = ack.traffic.ejected
+        if ack.traffic.observations is not None:
+            sidecar.observations = merged_observations([ack.traffic.observations])  # applies the size limits
         if self.ledger.take(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at):
             self.on_failure()
         if ack.traffic.whole:
@@ -91,4 +94,6 @@ class TrafficReports:
             tested_by=next((one.name for one in reversed(sidecar.feed.tests) if one.words(time.time())), ""),
             copied=sidecar.copied,
             outside=sidecar.outside[:OUTSIDE_MAX],
+            observations=sidecar.observations,
+            dependencies=sidecar.feed.dependencies(),
         )

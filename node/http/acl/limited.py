@@ -78,7 +78,7 @@ class ReadableTraffic(MeshView):
         seen = {
             "Pairs": [row for row in value["Pairs"] if self._sees("service", row["Source"], row["Destination"])],
             "Sidecars": [
-                row | {"LeftOut": [one for one in row["LeftOut"] if self._sees("service", one["Service"])]}
+                self._sidecar(row)
                 for row in value["Sidecars"]
                 if self._sees("node", row["Node"]) and self._sees("service", row["Service"])
             ],
@@ -91,6 +91,12 @@ class ReadableTraffic(MeshView):
     def is_fresh(self) -> bool:
         """See MeshView.is_fresh."""
         return self._whole.is_fresh
+
+    def _sidecar(self, row: dict[str, Any]) -> dict[str, Any]:
+        """Return a sidecar's state. Its failures and dependencies may name any service, node or entry."""
+        seen = row | {"LeftOut": [one for one in row["LeftOut"] if self._sees("service", one["Service"])]}
+        is_unrestricted = self._reader.may_all("service", "node") and self._reader.may("mesh", "")
+        return seen if is_unrestricted else seen | {"Observations": None, "Dependencies": None}
 
     def _sees(self, resource: str, *names: str) -> bool:
         return all(self._reader.may(resource, name) for name in names)

@@ -7,6 +7,7 @@ from typing import TypedDict
 from node.mesh.parties import Reason
 from node.mesh.problems import Problem
 from raftstate.chain.ingress_paths import IngressPath
+from raftstate.model.observations import Dependencies, ProxyObservations
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.traffic import Refusal, RefusalCause
@@ -67,6 +68,7 @@ class SidecarState(TypedDict):
     Service: str
     Instance: str
     Node: str
+    Kind: str
     Ready: bool
     CertificateExpires: str
     Trouble: str
@@ -77,6 +79,8 @@ class SidecarState(TypedDict):
     Copied: list[MirrorCounts]
     Outside: list[OutsideState]
     LeftOut: list[LeftOut]
+    Observations: ProxyObservations | None
+    Dependencies: Dependencies | None
 
 
 class MeshTraffic(TypedDict):

@@ -1,0 +1,100 @@
+"""Counts failed calls by reason code, and tracks the failures that are still going on. Pure: times are arguments.
+
+A successful call costs nothing here. The caller passes the running total of its calls, from which the share of
+failures follows.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from proxy.message.head import NO_REQUEST, RequestHead
+from raftstate.model.observations import FailureStreak
+
+KINDS_MAX = 256
+"""Combinations of reason, status and destination that one log tracks at a time."""
+GAPS = 3.0
+"""A streak ends after this multiple of the usual gap between its failures, in time or in calls."""
+RECOVERED_S = 3.0
+"""The least time without a failure after which successful calls end a streak."""
+IDLE_S_MIN, IDLE_S_MAX = 10.0, 60.0
+"""Bounds on the time after which a streak ends without any successful call."""
+PART_CHARS, MESSAGE_CHARS = 100, 300
+
+
+@dataclass(slots=True)
+class _Streak:
+    origin: str
+    since: float
+    calls_before: int
+    """The running total before the first failure."""
+    count: int = 0
+    last: float = 0.0
+    calls_at_last: int = 0
+    message: str = ""
+    request: tuple[bytes, bytes, bytes] = (b"", b"", b"")
+    """Method, host and target. The rest of the head is not kept, because it may hold credentials."""
+
+    def has_ended(self, calls: int, now: float) -> bool:
+        quiet_s = now - self.last
+        if quiet_s < RECOVERED_S:
+            return False
+        calls_per_failure = (self.calls_at_last - self.calls_before) / self.count
+        if calls - self.calls_at_last > GAPS * (calls_per_failure - 1):
+            return True
+        gap_s = (self.last - self.since) / (self.count - 1) if self.count > 1 else IDLE_S_MAX
+        return quiet_s > min(max(GAPS * gap_s, IDLE_S_MIN), IDLE_S_MAX)
+
+    def sample(self) -> str:
+        method, host, target = self.request
+        path = target.partition(b"?")[0]  # a query may hold secrets
+        request = (b"%s %s%s" % (method[:PART_CHARS], host[:PART_CHARS], path[:PART_CHARS])).decode("latin-1")
+        text = ": ".join(filter(None, (request.strip(), self.message[:MESSAGE_CHARS])))
+        return "".join(each if each.isprintable() else "?" for each in text)
+
+
+class FailureLog:
+    """The failures of one listener's or one caller's requests, connections or handshakes."""
+
+    def __init__(self) -> None:
+        self.by_reason: Counter[str] = Counter()
+        """All failures so far."""
+        self._streaks: dict[tuple[str, int, str], _Streak] = {}
+
+    def add(
+        self,
+        reason: str,
+        origin: str,
+        message: str,
+        calls: int,
+        now: float,
+        status: int = 0,
+        destination: str = "",
+        head: RequestHead = NO_REQUEST,
+    ) -> None:
+        """Count a failure. ``calls``: the running total, including this call. ``now``: seconds since the epoch."""
+        self.by_reason[reason] += 1
+        key = (reason, status, destination)
+        streak = self._streaks.get(key)
+        # A recent streak resumes even if it had ended, or failures a few seconds apart would never add up.
+        if streak is None or (now - streak.last > IDLE_S_MIN and streak.has_ended(calls - 1, now)):
+            if streak is None and len(self._streaks) >= KINDS_MAX:
+                del self._streaks[min(self._streaks, key=lambda each: self._streaks[each].last)]
+            streak = self._streaks[key] = _Streak(origin, now, calls - 1)
+        streak.count += 1
+        streak.last, streak.calls_at_last = now, calls
+        streak.message, streak.request = message, (head.method, head.authority, head.target)
+
+    def streaks(
+        self, calls: int, now: float, direction: str, source: str, destination: str, listener: str = ""
+    ) -> Iterator[FailureStreak]:
+        """Yield the streaks that have not ended. ``destination`` applies to failures that were given none."""
+        for (reason, status, routed_to), one in self._streaks.items():
+            if not one.has_ended(calls, now):
+                where = (direction, listener, source, routed_to or destination)
+                attempts = max(calls - one.calls_before, one.count)
+                yield FailureStreak(
+                    reason, one.origin, status, *where, one.count, attempts, one.since, one.last, one.sample()
+                )

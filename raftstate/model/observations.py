@@ -1,0 +1,109 @@
+"""What a proxy and its agent observe about the proxy's own operation, for ``lictor status``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from raftstate.model.wire import Wire
+
+INGRESS, OUTBOUND, INBOUND = "ingress", "outbound", "inbound"
+"""Where a call failed: at a gateway's listener, at a sidecar's upstream, or on arrival from the mesh."""
+HANDSHAKE, CONNECTION = "handshake", "connection"
+"""The origins of failures that have no HTTP request."""
+ABANDONED = "abandoned"
+"""The reason code of a request that ended before any response."""
+ROUTE_REMOVED = "route-removed"
+"""The reason code of a request that has no route, but had one before a recent change."""
+STREAKS_MAX = 64
+"""Failure streaks that one proxy reports."""
+FILES_MAX = 200
+"""Certificate files that one proxy reports."""
+
+
+class FailureStreak(Wire, frozen=True):
+    """Calls that keep failing at one proxy for one reason."""
+
+    reason: str
+    """The code of a local reply or of a failed handshake or connection, ``server-error`` or ``abandoned``."""
+    origin: str = ""
+    """As in the access log, or ``handshake`` or ``connection``."""
+    status: int = 0
+    """The HTTP status; 0 if there was none."""
+    direction: str = ""
+    listener: str = ""
+    """The name of the gateway's listener or the sidecar's upstream; empty for inbound calls."""
+    source: str = ""
+    destination: str = ""
+    """Empty if the call was not routed."""
+    count: int = 0
+    attempts: int = 0
+    """All calls to the same listener, or from the same source, since the streak began."""
+    since: float = 0.0
+    last: float = 0.0
+    """The times of the first and the last failure, in seconds since the epoch."""
+    sample: str = ""
+    """The last failure: its method, host and path, and the error."""
+
+
+class CertificateFile(Wire, frozen=True):
+    """A certificate that a gateway reads from its host's disk."""
+
+    path: str
+    names: tuple[str, ...] = ()
+    expires: float = 0.0
+    """Seconds since the epoch; 0 if it is not loaded."""
+    error: str = ""
+    """Why it is not loaded."""
+
+
+class ProxyObservations(Wire, frozen=True, omit_defaults=True):
+    """What only the proxy's process can know."""
+
+    failures: tuple[FailureStreak, ...] = ()
+    unbound: dict[str, str] = {}
+    """By listener or upstream: why its port is not open."""
+    files: tuple[CertificateFile, ...] = ()
+
+
+class UpstreamState(Wire, frozen=True):
+    """An upstream or a gateway's listener, as the agent has configured it."""
+
+    name: str
+    service: str = ""
+    """The destination, or the synthetic service of a listener; empty if it cannot be resolved."""
+    error: str = ""
+
+
+class Dependencies(Wire, frozen=True):
+    """What the agent knows about the things that a proxy needs. It knows this for Envoy too."""
+
+    upstreams: tuple[UpstreamState, ...] = ()
+    key_sets: dict[str, str] = {}
+    """By JWT provider: why it has no keys; empty if it has."""
+
+
+def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations:
+    """Merge the observations of several roles or workers. Failures that clients cause are dropped first."""
+    streaks: dict[tuple[object, ...], FailureStreak] = {}
+    unbound: dict[str, str] = {}
+    files: dict[str, CertificateFile] = {}
+    for part in parts:
+        unbound |= part.unbound
+        files |= {one.path: one for one in part.files}
+        for one in part.failures:
+            key = (one.reason, one.status, one.direction, one.listener, one.source, one.destination)
+            streaks[key] = _joined(streaks[key], one) if key in streaks else one
+    kept = sorted(streaks.values(), key=lambda one: (0 < one.status < 500, -one.count))[:STREAKS_MAX]
+    by_urgency = sorted(files.values(), key=lambda one: one.expires)
+    return ProxyObservations(tuple(kept), unbound, tuple(by_urgency[:FILES_MAX]))
+
+
+def _joined(one: FailureStreak, other: FailureStreak) -> FailureStreak:
+    return msgspec.structs.replace(
+        one if one.last >= other.last else other,
+        count=one.count + other.count,
+        attempts=one.attempts + other.attempts,
+        since=min(one.since, other.since),
+    )
