@@ -10,19 +10,40 @@ from cli.errors import CliError
 from cli.output import one_line
 
 SHOWN_MAX = 8
+NOTED = 3
+"""The severity level of warnings."""
 COLOURS = ("red", "red", "yellow", "yellow")
 """Indexed by a problem's severity level."""
 
 
-def shown(api: Api) -> Iterator[tuple[str, str]]:
-    """Yield (line, colour) pairs, or the reason why the status is unavailable."""
+def mesh_status(api: Api, *, objects: bool = False) -> dict[str, Any]:
+    """Return the response of ``/v1/mesh/status``, or only ``Error`` if it is unavailable."""
     try:
-        found: dict[str, Any] = api.get("/v1/mesh/status", {"fresh": ""}).json()
+        return dict(api.get("/v1/mesh/status", {"fresh": ""} | ({"objects": ""} if objects else {})).json())
     except CliError as error:
-        yield f"Cannot get the status of services and calls: {error}", "yellow"
+        return {"Error": str(error), "Healthy": False}
+
+
+def is_healthy(found: dict[str, Any]) -> bool:
+    """Whether nothing is failing or unknown. Agents of older releases list only problems."""
+    return bool(found["Healthy"] if "Healthy" in found else all(one["Level"] >= NOTED for one in found["Troubles"]))
+
+
+def shown(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield (line, colour) pairs for the result of `mesh_status`."""
+    if "Error" in found:
+        yield f"Cannot get the status of services and calls: {found['Error']}", "yellow"
         return
     yield ", ".join(_counts(found)), ""
-    yield from problem_lines(found["Troubles"]) if found["Troubles"] else [("All is well.", "green")]
+    yield from problem_lines(found["Troubles"])
+    if found.get("Unverified"):
+        yield f"The mesh is not verified: {found['Unverified']}.", "yellow"
+    elif not found["Troubles"]:
+        yield (
+            ("All is well.", "green") if is_healthy(found) else ("Not all is verified: lictor status -all", "yellow")
+        )
+    for text in found.get("Notes", ()):
+        yield f"Note: {one_line(text)}", ""
 
 
 def problem_lines(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:

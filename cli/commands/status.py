@@ -7,12 +7,12 @@ import socket
 from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
-from cli.commands.overview import shown
+from cli.commands.overview import is_healthy, mesh_status, shown
 from cli.commands.rows import Columns, print_if_json, print_rows
-from cli.errors import EXIT_NO_LEADER, EXIT_USAGE, CliError, UsageError
+from cli.errors import EXIT_FAILED, EXIT_NO_LEADER, EXIT_USAGE, CliError, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.member_versions import mixed_versions, version_of
-from cli.output import Styled, as_text, called_as_consul, note, print_json, print_table, say
+from cli.output import Styled, as_text, called_as_consul, note, one_line, print_json, print_table, say
 from raftstate.model.address import host_port
 
 _COLUMNS: tuple[str, ...] = ("Node", "Address", "Status", "Type", "Build", "DC", "Version")
@@ -84,19 +84,32 @@ def _consuls_member_row(member: dict[str, Any]) -> tuple[str, ...]:
     return name, address, state, kind, build.partition(":")[0], "2", datacenter, "default", "<all>"
 
 
-@commands.add("status", *READ_FLAGS, example="-json")
+@commands.add(
+    "status",
+    Flag("check", "exit with code 1 if anything is failing or cannot be verified", switch=True),
+    Flag("all", "list every gateway, listener, route, certificate, upstream and service with its state", switch=True),
+    *READ_FLAGS,
+    example="-json",
+)
 def status(args: Args) -> int:
     """Show the Raft leader, its peers, and the cluster's problems, worst first."""
     api = Api.of(args)
     leader, peers = api.get("/v1/status/leader").json(), api.get("/v1/status/peers").json()
-    if args.on("json"):
-        print_json({"Leader": leader, "Peers": peers})
-    else:
+    wants_mesh = args.on("check") or args.on("all") or not (args.on("json") or called_as_consul())
+    if not args.on("json"):
         say(f"Leader: {leader or '(none)'}")
         say(f"Peers:  {', '.join(peers)}")
-        for line, colour in () if called_as_consul() else shown(api):
+    found = mesh_status(api, objects=args.on("all")) if wants_mesh else {}
+    if args.on("json"):
+        print_json({"Leader": leader, "Peers": peers} | found)
+    elif wants_mesh:
+        for line, colour in shown(found):
             say(Styled(line, colour) if colour else line)
-    return 0 if leader else EXIT_NO_LEADER
+        if rows := [(one["ID"], one["State"], one_line(one["Text"]) or "-") for one in found.get("Objects", ())]:
+            print_table(("Object", "State", "Details"), rows)
+    if not leader:
+        return EXIT_NO_LEADER
+    return EXIT_FAILED if args.on("check") and not is_healthy(found) else 0
 
 
 def _is_healthy(sidecar: dict[str, Any]) -> bool:

@@ -62,6 +62,12 @@ def _explain_ingress(args: Args, service: str) -> int:
     status = min((int(route["Status"]) for route in routes), default=CAUSES["route"])
     if print_if_json(args, routes):
         return status
+    if not routes and (failing := _failing_objects(api, service)):
+        for one in failing:
+            say(Styled(one_line(one["Text"]), "red"))
+            if one["Remedy"]:
+                say(f"To fix it: {one_line(one['Remedy'])}")
+        return CAUSES.get(failing[0]["Cause"], status)
     rows = [] if routes else api.get(f"/v1/catalog/service/{quote(service)}").json()
     if any(row["ServiceKind"] in GATEWAYS for row in rows):
         raise UsageError(f"lictor why: {service} is a gateway: name a service behind it")
@@ -88,6 +94,19 @@ def _explain_ingress(args: Args, service: str) -> int:
         if remedy:
             say(f"To fix it: {one_line(remedy)}")
     return status
+
+
+def _failing_objects(api: Api, name: str) -> list[dict[str, Any]]:
+    """Return the failing certificates of this name, and the unattached routes to a service of this name."""
+    objects = api.get("/v1/mesh/status", {"objects": ""}).json().get("Objects", ())
+    return [
+        one
+        for one in objects
+        if one["State"] == "failing"
+        and not one["Because"]
+        and (one["Cause"], True)
+        in (("certificate", one["Name"] == name), ("route", f"service/{name}" in one["Needs"]))
+    ]
 
 
 def _reaches(cause: str) -> Styled:

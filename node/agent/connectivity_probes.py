@@ -26,6 +26,8 @@ async def run_probes(
     backend: Backend, leaves: LeafManager, probes: SidecarProbes, request: TrialRequest
 ) -> tuple[ProbeResult, ...]:
     """Look up the target instances in the catalog, probe them and return the results. Raises NodeError."""
+    if request.listeners:
+        return await probes.of_listeners(request.instance, request.listeners)
     wanted = request.callees[:PROBE_TARGETS_MAX]
     found: dict[tuple[str, str, str], Endpoint] = {}
     for service in {service for service, _, _ in wanted}:

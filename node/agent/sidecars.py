@@ -194,6 +194,11 @@ class SidecarFeed:
             {one.name: one.problem for one in self._sent.get("jwt_providers", ())},
         )
 
+    def listener_addresses(self) -> dict[str, tuple[str, int]]:
+        """Return the bind address and port of each of a gateway's listeners."""
+        upstreams = self._sent.get("upstreams", ())
+        return {one.name: (one.bind_address, one.bind_port) for one in upstreams if one.listener is not None}
+
     def tested(self, now: float) -> str:
         """Describe the service's active faults and mirrors. ``now`` is in seconds since the epoch."""
         return "; ".join(filter(None, (one.words(now) for one in self.tests)))

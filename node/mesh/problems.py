@@ -53,7 +53,7 @@ class Problem(Wire, frozen=True):
 
     cause: str
     """From `node.mesh.why.CAUSES`, or ``quorum``, ``server``, ``left-out``, ``silent``, ``warning``, ``audited``,
-    ``tested``, ``older``, ``exposed-key``, ``missing-entry``."""
+    ``tested``, ``older``, ``exposed-key``, ``missing-entry``, ``failures``, ``protocol``, ``timeout``, ``unknown``."""
     level: int
     text: str
     remedy: str = ""
@@ -66,6 +66,8 @@ class Problem(Wire, frozen=True):
     callers: tuple[str, ...] = ()
     """Services whose calls fail because of this problem."""
     failing_per_second: float = 0.0
+    object: str = ""
+    """The ID of the declared object that has the problem, if it was found from one."""
 
 
 @dataclass(frozen=True)
@@ -107,8 +109,17 @@ def find_problems(mesh: Mesh) -> list[Problem]:
     attribution = _Attribution(mesh, found)
     for pair in mesh.traffic["Pairs"]:
         attribution.add(pair)
-    rows = [*attribution.problems(), *_ejected(mesh, attribution.known), *_notes(mesh, found)]
-    return sorted(rows, key=lambda one: (one.level, one.cause != "quorum", -one.failing_per_second, one.text))
+    return worst_first([*attribution.problems(), *_ejected(mesh, attribution.known), *_notes(mesh, found)])
+
+
+def worst_first(problems: Iterable[Problem]) -> list[Problem]:
+    """Sort problems by severity, and then by how many calls fail."""
+    return sorted(problems, key=lambda one: (one.level, one.cause != "quorum", -one.failing_per_second, one.text))
+
+
+def service_problems(mesh: Mesh) -> dict[str, Problem]:
+    """Return, by service, the problems of its own instances."""
+    return {one.service: one for one in _of_services(mesh).values()}
 
 
 Key = tuple[str, ...]
@@ -270,7 +281,9 @@ class _Attribution:
         """Whether calls are being rejected, or would be rejected if retried."""
         if _is_denied(pair) and (pair["Source"], pair["Destination"]) in self.mesh.allowed:
             return False
-        if _lacks_tokens(pair):  # an occasional expired JWT is normal
+        if _lacks_tokens(pair):  # an occasional expired JWT is normal, and so is any number from the internet
+            if any((kind, pair["Source"]) in self.mesh.entries for kind in GATEWAYS):
+                return False
             return bool(refusals_per_s(pair) > pair["CallsPerSecond"])
         if refusals_per_s(pair) > 0:
             return True
@@ -409,8 +422,8 @@ def _ejected(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
 def _notes(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
     """Yield warnings: problems that cause no failed calls, or that are known only from a status report."""
     for status in mesh.certificates:
-        if status.problem or not status.is_served:
-            level = NOTED if not status.problem else WEAKENED if status.is_served else STOPPED
+        if status.problem or status.missing_hosts or not status.is_served:
+            level = WEAKENED if status.is_served else STOPPED if status.problem else NOTED
             text = f"the certificate {status.name}: {status.text}"
             yield Problem("certificate", level, text, REMEDY if status.problem else "")
     if mesh.exposed_keys is not None:

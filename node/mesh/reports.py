@@ -133,6 +133,8 @@ class TrialRequest(_Row, frozen=True):
     """Assigned by the server that forwards the request."""
     own: bool = False
     """Whether the request is only for the agents connected to this server."""
+    listeners: tuple[str, ...] = ()
+    """If set, the instance is a gateway, and its agent connects to these listeners instead."""
 
 
 class TrialReply(_Row, frozen=True):

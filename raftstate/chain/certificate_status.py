@@ -26,6 +26,16 @@ class CertificateStatus(msgspec.Struct, frozen=True):
     """Why the next certificate has not been issued; empty if there is no error."""
     text: str = ""
     """The status as a sentence."""
+    missing_hosts: tuple[str, ...] = ()
+    """The hosts that were added to the entry after the certificate that is served was issued."""
+    expires: float = 0.0
+    """When that certificate expires, in seconds since the epoch."""
+
+
+class _Order(msgspec.Struct, array_like=True):
+    """The start of ``AcmeCertificate.ordered``."""
+
+    hosts: frozenset[str]
 
 
 def certificate_statuses(
@@ -36,7 +46,22 @@ def certificate_statuses(
     named = set(named_by_listeners(entries))
     for kind, name in entries:
         if kind == ACME_CERTIFICATE.name:
-            yield _status(held.get(name, AcmeCertificate(name)), now, named=name in named)
+            row = held.get(name, AcmeCertificate(name))
+            yield _for_hosts(_status(row, now, named=name in named), row, entries[kind, name].get("Hosts") or ())
+
+
+def _for_hosts(status: CertificateStatus, row: AcmeCertificate, hosts: Iterable[str]) -> CertificateStatus:
+    """Complete the status of a certificate that is served, which may lack some of the entry's hosts."""
+    if not status.is_served:
+        return status
+    try:
+        issued_for = msgspec.json.decode(row.ordered, type=_Order).hosts
+    except msgspec.DecodeError:
+        return status
+    missing = tuple(host for host in hosts if host.lower() not in issued_for)
+    text = f"it is being ordered for {', '.join(missing)}" if missing and not status.problem else status.text
+    expires = datetime.fromisoformat(row.expires_at).timestamp()
+    return msgspec.structs.replace(status, text=text, missing_hosts=missing, expires=expires)
 
 
 def _status(row: AcmeCertificate, now: float, *, named: bool) -> CertificateStatus:
@@ -60,8 +85,9 @@ def _status(row: AcmeCertificate, now: float, *, named: bool) -> CertificateStat
 def status_field(one: CertificateStatus) -> dict[str, Any]:
     """Return the ``Status`` of an entry."""
     resource = {"Kind": ACME_CERTIFICATE.name, "Name": one.name}
-    reason = "OrderFailed" if one.problem else "Issued" if one.is_served else "Pending"
-    state = "True" if one.is_served else "False"
+    is_issued = one.is_served and not one.missing_hosts
+    reason = "OrderFailed" if one.problem else "Issued" if is_issued else "Pending"
+    state = "True" if is_issued else "False"
     found = {"Type": "Issued", "Status": state, "Reason": reason, "Message": one.text, "Resource": resource}
     return {"Conditions": [found]}
 

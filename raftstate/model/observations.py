@@ -46,6 +46,15 @@ class FailureStreak(Wire, frozen=True):
     sample: str = ""
     """The last failure: its method, host and path, and the error."""
 
+    def joined(self, other: FailureStreak) -> FailureStreak:
+        """Return the sum of this streak and the same one in another process."""
+        return msgspec.structs.replace(
+            self if self.last >= other.last else other,
+            count=self.count + other.count,
+            attempts=self.attempts + other.attempts,
+            since=min(self.since, other.since),
+        )
+
 
 class CertificateFile(Wire, frozen=True):
     """A certificate that a gateway reads from its host's disk."""
@@ -94,16 +103,7 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
         files |= {one.path: one for one in part.files}
         for one in part.failures:
             key = (one.reason, one.status, one.direction, one.listener, one.source, one.destination)
-            streaks[key] = _joined(streaks[key], one) if key in streaks else one
+            streaks[key] = one.joined(streaks[key]) if key in streaks else one
     kept = sorted(streaks.values(), key=lambda one: (0 < one.status < 500, -one.count))[:STREAKS_MAX]
     by_urgency = sorted(files.values(), key=lambda one: one.expires)
     return ProxyObservations(tuple(kept), unbound, tuple(by_urgency[:FILES_MAX]))
-
-
-def _joined(one: FailureStreak, other: FailureStreak) -> FailureStreak:
-    return msgspec.structs.replace(
-        one if one.last >= other.last else other,
-        count=one.count + other.count,
-        attempts=one.attempts + other.attempts,
-        since=min(one.since, other.since),
-    )

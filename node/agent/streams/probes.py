@@ -6,6 +6,7 @@ import asyncio
 import uuid
 from collections.abc import Sequence
 
+from node.agent.listener_probes import probe_listener
 from node.agent.streams.connected import Connected, of_instance
 from raftstate.model.sidecar import Endpoint, ProbeRequest, ProbeResult, SidecarAck
 
@@ -37,6 +38,14 @@ class SidecarProbes:
             return None
         finally:
             del self._pending[request.id]
+
+    async def of_listeners(self, instance: str, names: Sequence[str]) -> tuple[ProbeResult, ...]:
+        """Connect to the listeners of a gateway on this host. There are no results if one of them is unknown."""
+        gateway = of_instance(self._connected, instance)
+        addresses = gateway.feed.listener_addresses() if gateway is not None else {}
+        if len(names) > len(addresses) or not addresses.keys() >= set(names):
+            return ()
+        return tuple(await asyncio.gather(*(probe_listener(*addresses[name]) for name in names)))
 
     def record_ack(self, ack: SidecarAck) -> None:
         """Deliver the results in an acknowledgement."""

@@ -8,14 +8,16 @@ from collections.abc import Mapping
 from aiohttp import web
 
 from node.access.needs import Need, intention_need
+from node.diagnosis.objects import FAILING, LISTENER, ObjectState, object_id
 from node.http.context import BODY, Context, Routes
 from node.http.endpoints.gateways import ingress_routes_to
+from node.http.endpoints.mesh_status import report_of
 from node.http.endpoints.why import explained
 from node.http.permit import permit
 from node.http.respond import json_response
 from node.http.responses.mesh import IngressRouteStatus
 from node.mesh.parties import Reason
-from node.mesh.why import CAUSES
+from node.mesh.why import CAUSES, NOTHING
 from node.queries.gateways import certificate_statuses_of, entries_of
 from raftstate.acl import READ
 from raftstate.chain.certificate_status import REMEDY, CertificateStatus, named_by_listeners
@@ -34,15 +36,29 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     entries = await entries_of(ctx.whole)
     paths = [path for path in await ingress_routes_to(ctx, service, entries) if ctx.may_read("service", path.gateway)]
     pairs = list(dict.fromkeys((path.gateway, path.service) for path in paths))
-    found = await asyncio.gather(*(explained(ctx, (gateway, ""), (to, ""), None) for gateway, to in pairs))
+    found = await asyncio.gather(
+        *(explained(ctx, (gateway, ""), (to, ""), None, tokens=False) for gateway, to in pairs)
+    )
     reasons = dict(zip(pairs, (reason for _, reason in found), strict=True))
     lacking = {one.name: one for one in await certificate_statuses_of(ctx.whole, entries) if not one.is_served}
     by_listener = {(path.gateway, path.listener): path for path in paths}
     certificates = {key: _certificate(path, entries, lacking) for key, path in by_listener.items()}
-    rows = [
-        _row(path, certificates[path.gateway, path.listener] or reasons[path.gateway, path.service]) for path in paths
-    ]
+    states = {one.id: one for one in (await report_of(ctx)).objects} if paths else {}
+    rows = []
+    for path in paths:
+        reason = certificates[path.gateway, path.listener] or reasons[path.gateway, path.service]
+        rows.append(_row(path, (_entrance(path, states) if reason.cause == NOTHING else None) or reason))
     return json_response(rows)
+
+
+def _entrance(path: IngressPath, states: Mapping[str, ObjectState]) -> Reason | None:
+    """Return what is wrong with a path's listener, or with the certificate for its route."""
+    listener = states.get(object_id(LISTENER, path.gateway, path.listener or f"port {path.port}"))
+    route = states.get(object_id(*path.route.split(" ", 1)))
+    for one, causes in ((listener, ("port", "certificate")), (route, ("certificate",))):
+        if one is not None and one.state == FAILING and one.cause in causes:
+            return Reason(one.cause, one.text, one.remedy)
+    return None
 
 
 def _certificate(path: IngressPath, entries: Entries, lacking: Mapping[str, CertificateStatus]) -> Reason | None:

@@ -11,9 +11,11 @@ import msgspec
 from aiohttp import web
 
 from node.config import is_loopback
+from node.diagnosis.report import Report, diagnose
 from node.errors import BadRequest, NodeError, NoLeader
 from node.external.verbs import NO_AGENT, ExternalNode, ListExternal
 from node.http.context import FILTER, Context, Routes
+from node.http.evidence import evidence_of, may_diagnose
 from node.http.instances import CatalogInstances
 from node.http.respond import filtered_by_acls, json_response
 from node.http.responses.mesh import MeshStatus
@@ -46,6 +48,7 @@ SILENT_S = 3.0
 """A server counts as down when the leader has not heard from it for this long."""
 SIDECARS = "-sidecar-proxy"
 NO_SERVER = "this agent cannot reach any server"
+RESTRICTED = "access control hides part of the mesh from this token: it needs to read all services, nodes and mesh"
 SILENT_NODES_MAX = 100
 """Maximum number of unresponsive nodes whose services are examined."""
 
@@ -54,27 +57,41 @@ SILENT_NODES_MAX = 100
 async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Counts of servers, agents, services and sidecars, and current problems. Works without a leader.
 
-    With ``?fresh``, if no calls appear to fail and the traffic data is not recent, wait until all sidecars have
-    reported.
+    ``?fresh`` waits for current reports from the sidecars, and tests the gateways' ports. ``?objects`` adds the state
+    of every declared object.
     """
     lost = await _lost_quorum(ctx)
     counts = dict.fromkeys(("Servers", "Agents", "Services", "Sidecars", "ExternalNodes"), 0)
-    is_fresh = "fresh" not in request.query or ctx.mesh.is_fresh
-    traffic: dict[str, Any] = {"Pairs": [], "Sidecars": [], "Silent": []}
-    hidden = False
+    wants_fresh = "fresh" in request.query
+    is_stale, hidden = wants_fresh and not ctx.mesh.is_fresh, False
     try:
         async with asyncio.timeout(TIMEOUT_S if lost else None):
             mesh, counts, hidden = await _mesh(ctx, lost)
     except (NodeError, TimeoutError):
         if not lost:
             raise
-        mesh = Mesh(traffic, _is_local(ctx), lost)
-    found = find_problems(mesh)
-    if not is_fresh and not lost and all(one.level > STOPPED for one in found):
+        mesh = Mesh({"Pairs": [], "Sidecars": [], "Silent": []}, _is_local(ctx), lost)
+    if is_stale and not lost and all(one.level > STOPPED for one in find_problems(mesh)):
         await ctx.mesh.refresh()
         mesh, counts, hidden = await _mesh(ctx, lost)
-        found = find_problems(mesh)
-    return json_response({**counts, "Troubles": found}, headers=filtered_by_acls(hidden))
+    unverified = "there is no leader" if lost else "" if may_diagnose(ctx) else RESTRICTED
+    report = Report(find_problems(mesh)) if unverified else diagnose(await evidence_of(ctx, mesh, probe=wants_fresh))
+    body = {
+        **counts,
+        "Troubles": report.problems,
+        "Healthy": report.is_healthy and not unverified,
+        "Unverified": unverified,
+        "Notes": report.notes,
+        "Objects": report.objects if "objects" in request.query else (),
+    }
+    return json_response(body, headers=filtered_by_acls(hidden))
+
+
+async def report_of(ctx: Context) -> Report:
+    """Return a current diagnosis of the whole mesh; an empty one if the token may not read all of it."""
+    if not may_diagnose(ctx):
+        return Report()
+    return diagnose(await evidence_of(ctx, (await _mesh(ctx, ""))[0], probe=True))
 
 
 async def _lost_quorum(ctx: Context) -> str:

@@ -12,6 +12,8 @@ from aiohttp import web
 
 from node.access.needs import Need, intention_need
 from node.agent.traffic import endpoints_of, mode_of
+from node.diagnosis.evidence import proxies_of
+from node.diagnosis.failures import failures, sustained
 from node.errors import BadRequest as BadRequestFromServer
 from node.http.context import BODY, Context, Routes
 from node.http.endpoints.gateways import ingress_routes_to
@@ -91,19 +93,42 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def explained(
-    ctx: Context, source: tuple[str, str], destination: tuple[str, str], asked: tuple[str, str] | None
+    ctx: Context,
+    source: tuple[str, str],
+    destination: tuple[str, str],
+    asked: tuple[str, str] | None,
+    *,
+    tokens: bool = True,
 ) -> tuple[Facts, Reason]:
     """Return the facts about the calls, and the first problem that blocks them.
 
     ``source`` and ``destination``: a service and, optionally, one of its instances. ``asked``: method and path.
+    ``tokens``: whether recent requests without a valid JWT count as a problem.
     """
     collector = _FactCollector(ctx, source, destination, asked)
     facts = await collector.facts()
     reason = explain(facts)
     if reason.cause == NOTHING:
         await ctx.mesh.refresh()
-    facts = await collector.with_calls(facts)
-    return facts, explain(facts)
+    facts = await collector.with_calls(facts, tokens=tokens)
+    reason = explain(facts)
+    if reason.cause in (NOTHING, "errors"):
+        reason = await _proxy_failure(ctx, facts, is_failing=reason.cause != NOTHING) or reason
+    return facts, reason
+
+
+async def _proxy_failure(ctx: Context, facts: Facts, *, is_failing: bool) -> Reason | None:
+    """Return a sustained failure of the calls that probes and the destination's counts do not explain."""
+    traffic = (await ctx.mesh.read())[1]
+    services = (facts.destination, *facts.routed_to)
+    streaks = [
+        one for one in sustained(proxies_of(traffic)) if one.source == facts.source and one.destination in services
+    ]
+    for one in failures(streaks, traffic["Pairs"], await entries_of(ctx.backend) if streaks else {}):
+        if one.problem.cause == "timeout" or not (one.is_counted or is_failing):
+            remedy = f"check the log of the sidecar of {facts.source}" if one.problem.cause == "failures" else ""
+            return Reason("errors", one.problem.text, remedy or one.problem.remedy)
+    return None
 
 
 class _FactCollector:
@@ -183,8 +208,8 @@ class _FactCollector:
         )
         return await self._tried(facts, endpoints)
 
-    async def with_calls(self, facts: Facts) -> Facts:
-        """Return the facts with the results of recent calls added."""
+    async def with_calls(self, facts: Facts, *, tokens: bool) -> Facts:
+        """Return the facts with the results of recent calls added. ``tokens``: also rejected JWTs."""
         traffic = (await self._ctx.mesh.read())[1]
         services = facts.routed_to or (facts.destination,)
         rows = [row for row in traffic["Pairs"] if row["Source"] == facts.source and row["Destination"] in services]
@@ -207,9 +232,10 @@ class _FactCollector:
         # Servers of an older release omit this field.
         told = (one.get("Tested") for one in traffic["Sidecars"] if one["Service"] in services)
         tested = next(filter(None, told), "")
-        return msgspec.structs.replace(
-            facts, met=tuple(map(_recent_calls, rows)), callees=tuple(callees), tested=tested
-        )
+        met = [_recent_calls(row) for row in rows]
+        if not tokens:
+            met = [msgspec.structs.replace(one, token="") for one in met]
+        return msgspec.structs.replace(facts, met=tuple(met), callees=tuple(callees), tested=tested)
 
     async def _rows(self, query: str, kind: Any, **params: Any) -> Any:
         return (await self._ctx.backend.query(query, params)).decode(kind)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TypedDict
 
+from node.diagnosis.objects import ObjectState
 from node.mesh.parties import Reason
 from node.mesh.problems import Problem
 from raftstate.chain.ingress_paths import IngressPath
@@ -100,6 +101,10 @@ class MeshStatus(TypedDict):
     Sidecars: int
     ExternalNodes: int
     Troubles: list[Problem]
+    Healthy: bool
+    Unverified: str
+    Notes: list[str]
+    Objects: list[ObjectState]
 
 
 class InstanceProbe(ProbeResult, frozen=True, kw_only=True):

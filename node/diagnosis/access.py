@@ -1,0 +1,91 @@
+"""Where the calls to a service end up, and whether the intentions allow them."""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+from node.diagnosis.evidence import Evidence
+from node.diagnosis.objects import Finding, failing
+from node.diagnosis.references import services_of
+from node.mesh.problems import NOTED, REFUSED
+from proxy.authz import compile_policy
+from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
+from raftstate.chain.kinds.service_router import SERVICE_ROUTER
+from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER
+from raftstate.model.catalog import GATEWAYS
+from raftstate.model.identity import Identity
+from raftstate.model.intention import AUDIT
+from raftstate.state.intentions import described
+
+CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
+
+
+class Access:
+    """Answers for any pair of services, without a call having been made."""
+
+    def __init__(self, evidence: Evidence) -> None:
+        self._evidence = evidence
+        self._policy = compile_policy(evidence.intentions, evidence.default_allow)
+        self._targets: dict[str, list[str]] = {}
+
+    def chain_entries(self, service: str) -> dict[str, list[str]]:
+        """Return, by kind, the other services to which a service's own entries send its calls."""
+        entries = self._evidence.entries
+        found = {
+            kind: services_of(kind, entries[kind, service]) for kind in CHAIN_KINDS if (kind, service) in entries
+        }
+        return {kind: others for kind, names in found.items() if (others := [one for one in names if one != service])}
+
+    def targets(self, service: str) -> list[str]:
+        """Return the services that may receive the calls to a service. One that only redirects is left out."""
+        if service not in self._targets:
+            reached, found = [service], []
+            for name in reached:
+                others = {one for names in self.chain_entries(name).values() for one in names}
+                reached += sorted(others.difference(reached))
+                if name in self._evidence.services or not others:
+                    found.append(name)
+            self._targets[service] = found
+        return self._targets[service]
+
+    @cached_property
+    def sole_targets(self) -> set[str]:
+        """The services without which some route or upstream can deliver no call."""
+        evidence = self._evidence
+        called = {
+            one.service for proxy in evidence.proxies if proxy.dependencies for one in proxy.dependencies.upstreams
+        }
+        for (kind, _), entry in evidence.entries.items():
+            if "Parents" in entry or kind in GATEWAYS:
+                called.update(services_of(kind, entry))
+        return {targets[0] for name in called if len(targets := self.targets(name)) == 1}
+
+    def denial(self, source: str, service: str, what: str) -> Finding | None:
+        """Return a finding if the intentions deny all calls of a pair. ``what``: the route or upstream."""
+        targets = self.targets(service)
+        if not targets or any(self._allows(source, target) for target in targets):
+            return None
+        target = targets[-1]
+        intention = self._policy.decide(Identity(service=source), target, "").intention
+        command = f"lictor intentions create {source} {target}"
+        if intention is None:
+            level, why = REFUSED, "no intention allows them, and the default is to deny"
+        else:
+            is_exact = (intention.source_name, intention.destination_name) == (source, target)
+            level, why = NOTED if is_exact else REFUSED, f"the intention {described(intention)} denies them"
+            command = command.replace("create", "create -replace", 1) if is_exact else command
+        text = f"{what} cannot be used: calls from {source} to {target} are denied: {why}"
+        return failing("denied", text, f"to allow these calls: {command}", level, service=target, source=source)
+
+    def _allows(self, source: str, target: str) -> bool:
+        """Whether any instance of ``source`` may call any of ``target``. A missing target is reported elsewhere."""
+        evidence = self._evidence
+        callees = evidence.proxies_of(target)
+        exists = target in evidence.services or ("service-defaults", target) in evidence.entries
+        if not exists or any(one.intentions == AUDIT for one in callees):
+            return True
+        return any(
+            self._policy.decide(Identity(service=source, instance=caller), target, callee).allowed
+            for caller in [one.instance for one in evidence.proxies_of(source)] or [""]
+            for callee in [one.instance for one in callees] or [""]
+        )

@@ -1,0 +1,104 @@
+"""The states of the certificates that gateways serve, and the hosts that they cover."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from functools import lru_cache
+from typing import Any
+
+from node.diagnosis.evidence import Evidence
+from node.diagnosis.objects import Declared, Finding, failing, unknown
+from node.mesh.merge import time_text
+from node.mesh.problems import NOTED, STOPPED
+from raftstate.chain.certificate_status import REMEDY
+from raftstate.chain.kinds.api_gateway import CERTIFICATE_KINDS
+from raftstate.chain.kinds.certificates import FILE_SYSTEM_CERTIFICATE, INLINE_CERTIFICATE
+from raftstate.chain.references import references_of_entry
+from raftstate.model import pem
+from raftstate.model.observations import FILES_MAX, CertificateFile
+
+UNUSED = "no listener uses it"
+
+
+def certificates(evidence: Evidence) -> Iterator[Declared]:
+    """Yield each certificate entry. ``Hosts`` is absent from the details if they are not known."""
+    used = {key for (kind, _), entry in evidence.entries.items() for key in references_of_entry(kind, entry)}
+    files: dict[str, tuple[str, CertificateFile]] = {}
+    is_complete = True
+    for proxy in evidence.proxies:
+        reported = proxy.observations.files if proxy.observations is not None else ()
+        is_complete &= len(reported) < FILES_MAX and (not proxy.kind or proxy.observations is not None)
+        for one in reported:
+            if one.path not in files or one.expires < files[one.path][1].expires:
+                files[one.path] = proxy.node, one
+    ordered = {one.name: one for one in evidence.mesh.certificates}
+    for (kind, name), entry in evidence.entries.items():
+        if kind not in CERTIFICATE_KINDS:
+            continue
+        is_used, now = (kind, name) in used, evidence.mesh.now
+        if kind == INLINE_CERTIFICATE.name:
+            yield _loaded(kind, name, _parsed(entry.get("Certificate", "")), "", now, is_used=is_used)
+        elif kind == FILE_SYSTEM_CERTIFICATE.name and entry.get("Certificate") in files:
+            node, file = files[entry["Certificate"]]
+            yield _loaded(kind, name, file, node, now, is_used=is_used)
+        elif not is_used:
+            yield Declared(kind, name, Finding(text=UNUSED))
+        elif name in ordered and kind != FILE_SYSTEM_CERTIFICATE.name:
+            status = ordered[name]  # its problem is listed with the others that `find_problems` knows
+            finding = Finding(text=status.text)
+            if not status.is_served or status.missing_hosts:
+                finding = failing("certificate", f"the certificate {name}: {status.text}", REMEDY, None)
+            yield Declared(kind, name, finding, details=_details(entry.get("Hosts", ()), status.expires))
+        elif is_complete:
+            yield Declared(kind, name, unknown(f"no running gateway has loaded the certificate {name}", "", None))
+        else:
+            yield Declared(kind, name, Finding(text="its gateway does not report on it"))
+
+
+def _loaded(kind: str, name: str, file: CertificateFile, node: str, now: float, *, is_used: bool) -> Declared:
+    what = f"the certificate {name}{f' on {node}' if node else ''}"
+    remedy = (
+        f"replace {file.path} and its key on {node}" if node else f"write the {kind} entry with a valid certificate"
+    )
+    level = STOPPED if is_used else NOTED
+    if file.error:
+        return Declared(kind, name, failing("certificate", f"{what} is unusable: {file.error}", remedy, level))
+    date = f"{datetime.fromtimestamp(file.expires, UTC):%Y-%m-%d %H:%M} UTC"
+    finding = Finding(text=f"it expires on {date}" if is_used else UNUSED)
+    if file.expires <= now and is_used:
+        finding = failing("certificate", f"{what} expired on {date}", remedy, node=node)
+    return Declared(kind, name, finding, details=_details(file.names, file.expires))
+
+
+def _details(hosts: Iterable[str], expires: float) -> dict[str, Any]:
+    return {"Hosts": [host.lower() for host in hosts], "Expires": time_text(expires)}
+
+
+@lru_cache(maxsize=4096)
+def _parsed(text: str) -> CertificateFile:
+    # Imported late: client agents do not otherwise need `cryptography`.
+    from cryptography import x509
+
+    from proxy.identity.ingress_tls import names_of
+
+    try:
+        leaf = x509.load_pem_x509_certificates(pem.normalized(text.encode()))[0]
+        return CertificateFile("", tuple(sorted(names_of(leaf))), leaf.not_valid_after_utc.timestamp())
+    except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
+        return CertificateFile("", error=str(error))
+
+
+def covered_hosts(ids: Sequence[str], known: Mapping[str, Declared]) -> frozenset[str] | None:
+    """Return the names in a listener's certificates; None if it has none, or if some are not known."""
+    if not ids or any(id not in known or "Hosts" not in known[id].details for id in ids):
+        return None
+    return frozenset(host for id in ids for host in known[id].details["Hosts"])
+
+
+def covers(names: frozenset[str], host: str) -> bool:
+    """Whether certificates with these names are valid for a host (RFC 9525), or for any host under a wildcard."""
+    host = host.lower().rstrip(".")
+    if "*" in host:
+        return host.endswith("*") or any(name.endswith(host.lstrip("*")) for name in names)
+    return host in names or f"*.{host.partition('.')[2]}" in names

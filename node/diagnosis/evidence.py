@@ -1,0 +1,85 @@
+"""Everything that a diagnosis is based on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Any
+
+import msgspec
+
+from node.mesh.older import Entries
+from node.mesh.problems import Mesh
+from raftstate.model.catalog import InstanceHealth
+from raftstate.model.intention import ENFORCE, Intention
+from raftstate.model.observations import Dependencies, ProxyObservations
+from raftstate.model.sidecar import ProbeResult
+from raftstate.model.wire import Wire
+
+ListenerKey = tuple[str, str, str]
+"""The node and instance of a gateway, and the name of one of its listeners."""
+
+
+class ProxyState(Wire, frozen=True):
+    """A row of ``Sidecars`` in the mesh's traffic. Servers of older releases omit the last three fields."""
+
+    service: str
+    instance: str
+    node: str
+    ready: bool
+    intentions: str = ENFORCE
+    kind: str = ""
+    observations: ProxyObservations | None = None
+    dependencies: Dependencies | None = None
+
+    @property
+    def named(self) -> str:
+        """The instance and its node."""
+        return f"{self.instance} on {self.node}"
+
+
+def proxies_of(traffic: Mapping[str, Any]) -> list[ProxyState]:
+    """Return the sidecars and gateways in the response of ``/v1/mesh/traffic``."""
+    return msgspec.convert(traffic["Sidecars"], list[ProxyState])
+
+
+@dataclass(frozen=True)
+class Evidence:
+    """The declared and the observed state of the whole mesh."""
+
+    mesh: Mesh
+    services: frozenset[str] = frozenset()
+    """The names in the catalog."""
+    instances: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
+    """The instances of each gateway."""
+    mesh_endpoints: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
+    """What takes mesh calls for each gateway, and for each needed service of which no agent reports a sidecar."""
+    intentions: Sequence[Intention] = ()
+    default_allow: bool = False
+    listener_probes: Mapping[ListenerKey, ProbeResult] = field(default_factory=dict)
+
+    @property
+    def entries(self) -> Entries:
+        """The configuration entries."""
+        return self.mesh.entries
+
+    @cached_property
+    def proxies(self) -> list[ProxyState]:
+        """All sidecars and gateways that agents report."""
+        return proxies_of(self.mesh.traffic)
+
+    @cached_property
+    def _by_service(self) -> dict[str, list[ProxyState]]:
+        found: dict[str, list[ProxyState]] = {}
+        for one in self.proxies:
+            found.setdefault(one.service, []).append(one)
+        return found
+
+    def proxies_of(self, service: str) -> Sequence[ProxyState]:
+        """Return the sidecars of a service, or the instances of a gateway."""
+        return self._by_service.get(service, ())
+
+    def names_of(self, kinds: Iterable[str]) -> list[str]:
+        """Return the names of the entries of these kinds."""
+        return sorted({name for kind, name in self.entries if kind in kinds})

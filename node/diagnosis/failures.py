@@ -1,0 +1,181 @@
+"""Judges the failure streaks that proxies report: a sustained one is a problem, whatever its reason code.
+
+There are two exceptions. What clients of a gateway bring on themselves, such as a 404 or a 401, is at most a note. And
+a failure that is already attributed to a cause, from the counts of its pair of services, is not listed twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from node.diagnosis.evidence import ProxyState
+from node.diagnosis.objects import LISTENER, SERVICE, UPSTREAM, object_id
+from node.diagnosis.references import read_command, services_of
+from node.mesh.older import Entries
+from node.mesh.problems import ERRORS_MANY, ERRORS_MIN, STOPPED, WEAKENED, Problem
+from proxy.message import local_reply
+from raftstate.model.observations import ABANDONED, HANDSHAKE, INBOUND, INGRESS, ROUTE_REMOVED, FailureStreak
+from raftstate.model.traffic import SERVER_ERROR
+
+SUSTAINED_COUNT, SUSTAINED_S = 3, 2.0
+"""A streak is sustained once it has this many failures, over this time."""
+ALL_COUNT, ALL_S, ALL_SHARE = 8, 4.0, 0.9
+"""Failures that clients can cause are a problem only if there are this many, over this time, and they are this share of
+a listener's calls."""
+SAME_FAILURES_S = 6.0
+"""A pair's counts cover a streak if they include a failure at most this long before its last one."""
+NO_CERTIFICATE = "no-certificate-here"
+_DELIBERATE = (local_reply.FAULT, local_reply.RATE_LIMITED)
+_TIMEOUTS = (local_reply.UPSTREAM_TIMEOUT.code, local_reply.IDLE_TIMEOUT.code)
+
+
+@dataclass(frozen=True)
+class Failure:
+    """A sustained failure."""
+
+    streak: FailureStreak
+    problem: Problem
+    subject: str
+    """The ID of the listener, upstream or service at which it occurs."""
+    is_counted: bool
+    """Whether the counts of its pair of services include it."""
+
+
+def sustained(proxies: Iterable[ProxyState]) -> list[FailureStreak]:
+    """Return the sustained streaks, each summed over the instances of its proxy, largest first."""
+    found: dict[tuple[object, ...], FailureStreak] = {}
+    for proxy in proxies:
+        for one in proxy.observations.failures if proxy.observations is not None else ():
+            key = (one.reason, one.status, one.direction, one.listener, one.source, one.destination)
+            found[key] = one.joined(found[key]) if key in found else one
+    kept = (one for one in found.values() if one.count >= SUSTAINED_COUNT and one.last - one.since >= SUSTAINED_S)
+    return sorted(kept, key=lambda one: (-one.count, one.reason))
+
+
+def failures(
+    streaks: Iterable[FailureStreak], pairs: Sequence[Mapping[str, Any]], entries: Entries
+) -> Iterator[Failure]:
+    """Yield the sustained streaks that are not noise."""
+    by_pair = {(one["Source"], one["Destination"]): one for one in pairs}
+    for one in streaks:
+        if _is_problem(one):
+            yield Failure(one, _problem(one, entries), _subject(one), _is_counted(one, by_pair))
+
+
+def notes(streaks: Iterable[FailureStreak]) -> Iterator[str]:
+    """Yield a note for each listener whose clients mostly get an error of their own making."""
+    for one in streaks:
+        if one.direction == INGRESS and not _is_problem(one) and 2 * one.count > one.attempts:
+            yield f"{_where(one)} are rejected, which may be ordinary noise: {_evidence(one)}"
+
+
+def _is_problem(one: FailureStreak) -> bool:
+    is_all = one.count >= max(ALL_COUNT, ALL_SHARE * one.attempts) and one.last - one.since >= ALL_S
+    if one.origin in _DELIBERATE:
+        return False
+    if one.reason == SERVER_ERROR:
+        return one.count >= ERRORS_MIN * one.attempts
+    if one.reason == ABANDONED:
+        return one.count >= ALL_SHARE * one.attempts
+    if one.direction != INGRESS or one.reason in (NO_CERTIFICATE, ROUTE_REMOVED):
+        return True
+    if one.origin in (HANDSHAKE, local_reply.MALFORMED):
+        return is_all
+    return not 0 < one.status < 500
+
+
+def _is_counted(one: FailureStreak, pairs: Mapping[tuple[str, str], Mapping[str, Any]]) -> bool:
+    if one.origin == local_reply.MALFORMED:
+        return False
+    if one.destination:
+        rows = [pairs[key] for key in [(one.source, one.destination)] if key in pairs]
+    else:  # a TCP listener's connections are not counted by route
+        rows = [row for (source, _), row in pairs.items() if source == one.source and not one.status]
+    times = (row[name] for row in rows for name in ("LastError", "LastRefusal") if row[name])
+    return one.origin != HANDSHAKE and any(
+        datetime.fromisoformat(time).timestamp() >= one.last - SAME_FAILURES_S for time in times
+    )
+
+
+def _subject(one: FailureStreak) -> str:
+    if one.direction == INBOUND:
+        return object_id(SERVICE, one.destination)
+    return object_id(LISTENER if one.direction == INGRESS else UPSTREAM, one.source, one.listener)
+
+
+def _where(one: FailureStreak) -> str:
+    share = f"{100 * one.count / max(one.attempts, 1):.0f} %" if 100 * one.count >= one.attempts else "under 1 %"
+    if one.direction != INGRESS:
+        return f"{share} of the calls from {one.source} to {one.destination or one.listener}"
+    calls = "TLS handshakes" if one.origin == HANDSHAKE else "calls"
+    to = f" to {one.destination}" if one.destination else ""
+    return (
+        f"{share} of the {calls} at listener {one.listener} of the gateway {one.source}{to and ', routed' + to + ','}"
+    )
+
+
+def _evidence(one: FailureStreak) -> str:
+    status = f"{one.status} " if one.status else ""
+    return f"{one.count} in {one.last - one.since:.0f} s ({status}{one.reason}), such as: {one.sample}"
+
+
+def _problem(one: FailureStreak, entries: Entries) -> Problem:
+    cause, what, remedy = _explanation(one, entries)
+    level = STOPPED if one.count >= ERRORS_MANY * one.attempts else WEAKENED
+    rate = round(one.count / max(one.last - one.since, 1.0), 3)
+    callers = (one.source,) if one.destination else ()
+    text = f"{_where(one)} {what}: {_evidence(one)}"
+    return Problem(
+        cause, level, text, remedy, one.destination or one.source, callers=callers, failing_per_second=rate
+    )
+
+
+def _explanation(one: FailureStreak, entries: Entries) -> tuple[str, str, str]:
+    """Return the cause, a phrase for what happens to the calls, and the remedy."""
+    if one.reason in _TIMEOUTS and (found := next(_timeouts(one, entries), None)) is not None:
+        kind, name, setting = found
+        remedy = f"find out why {one.destination} is slow, or raise the timeout: {read_command(kind, name)}"
+        return "timeout", f"exceed a timeout ({setting} in {kind} {name})", remedy
+    if one.origin == local_reply.MALFORMED and one.direction != INGRESS:
+        kind, name = _protocol_entry(one.destination, entries)
+        where = f"; the protocol is set in {kind} {name}" if kind else ""
+        remedy = f'if {one.destination} does not speak HTTP, set Protocol = "tcp" in a service-defaults entry for it'
+        return "protocol", f"are not valid HTTP{where}", remedy
+    if one.origin in (HANDSHAKE, local_reply.MALFORMED):
+        remedy = "check that the listener's Protocol, TLS settings and certificates are what its clients expect"
+        return "protocol", "fail", remedy
+    if one.reason == ROUTE_REMOVED:
+        return "route", "lost their route in a recent change", "restore the route, unless it was removed on purpose"
+    if one.destination:
+        return "failures", "fail", f"lictor why {one.source} {one.destination}"
+    return "failures", "fail", f"check the log of {one.source}"
+
+
+def _protocol_entry(service: str, entries: Entries) -> tuple[str, str]:
+    if entries.get(("service-defaults", service), {}).get("Protocol"):
+        return "service-defaults", service
+    return ("proxy-defaults", "global") if ("proxy-defaults", "global") in entries else ("", "")
+
+
+def _timeouts(one: FailureStreak, entries: Entries) -> Iterator[tuple[str, str, str]]:
+    """Yield the kind and name of each entry with a request timeout that may apply to the calls, and the setting."""
+    for (kind, name), entry in sorted(entries.items()):
+        if "Parents" in entry:
+            applies = any(parent.get("Name") == one.source for parent in entry["Parents"])
+            applies = applies and one.destination in services_of(kind, entry)
+        else:
+            applies = name in (one.destination, "global") or one.destination in services_of(kind, entry)
+        if applies and (settings := list(dict.fromkeys(_timeout_settings(entry)))):
+            yield kind, name, ", ".join(settings[:3])
+
+
+def _timeout_settings(value: Any, parent: str = "") -> Iterator[str]:
+    for key, each in value.items() if isinstance(value, Mapping) else ():
+        if isinstance(each, Mapping | list):
+            for part in each if isinstance(each, list) else [each]:
+                yield from _timeout_settings(part, key)
+        elif "timeout" in f"{parent}{key}".lower() and "connect" not in key.lower() and each not in (0, "", "0s"):
+            yield f"{key} {each}"

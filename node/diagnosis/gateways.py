@@ -1,0 +1,244 @@
+"""The states of gateways, their listeners, and the routes that are attached to those."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import msgspec
+
+from node.diagnosis.access import Access
+from node.diagnosis.certificates import covered_hosts, covers
+from node.diagnosis.evidence import Evidence, ProxyState
+from node.diagnosis.objects import LISTENER, SERVICE, WORKING, Declared, Finding, failing, object_id, unknown
+from node.diagnosis.references import needs_of, read_command, services_of, suggestion
+from node.mesh.older import Entries
+from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id
+from node.mesh.problems import NOTED, STOPPED, WEAKENED, named
+from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, hosts_of, listing_of
+from raftstate.chain.gateway_status import KINDS_WITH_STATUS, status
+from raftstate.chain.ingress import INGRESS, translated
+from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
+from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
+from raftstate.chain.references import providers_of
+from raftstate.model.catalog import ALL_GATEWAYS, GATEWAYS
+
+
+def gateway_names(entries: Entries, proxies: Sequence[ProxyState]) -> list[str]:
+    """Return the gateways that have an entry or are registered."""
+    return sorted(
+        {name for kind, name in entries if kind in ALL_GATEWAYS} | {one.service for one in proxies if one.kind}
+    )
+
+
+@dataclass
+class _Attachments:
+    """The listeners of one route."""
+
+    listeners: list[str] = field(default_factory=list)
+    gateways: dict[str, None] = field(default_factory=dict)
+    uncovered: Finding | None = None
+
+
+class Gateways:
+    """Walks from each gateway through its listeners to the routes."""
+
+    def __init__(self, evidence: Evidence, access: Access, certificates: Mapping[str, Declared]) -> None:
+        self._evidence, self._access, self._certificates = evidence, access, certificates
+        self._attached: dict[tuple[str, str], _Attachments] = {}
+
+    def objects(self) -> Iterator[Declared]:
+        """Yield all gateways, listeners and routes. Any entry with ``Parents`` is a route."""
+        evidence = self._evidence
+        for name in gateway_names(evidence.entries, evidence.proxies):
+            kinds = [kind for kind in sorted(ALL_GATEWAYS) if (kind, name) in evidence.entries]
+            if not kinds:
+                yield self._without_entry(name)
+            for kind in kinds:
+                gateway = self._gateway(kind, name)
+                yield gateway
+                if kind in GATEWAYS:
+                    yield from self._listeners(gateway)
+        for (kind, name), entry in evidence.entries.items():
+            if kind in {one.name for one in ROUTES.values()} or "Parents" in entry:
+                yield self._route(kind, name, entry)
+
+    # Gateways
+
+    def _without_entry(self, name: str) -> Declared:
+        kind = next(one.kind for one in self._evidence.proxies_of(name) if one.kind)
+        text = f"the gateway {name} is registered, but there is no {kind} {name!r}, so it serves nothing"
+        remedy = f"write the entry with lictor config write, or stop the gateway {name}"
+        return Declared(kind, name, failing("missing-entry", text, remedy, service=name))
+
+    def _gateway(self, kind: str, name: str) -> Declared:
+        evidence = self._evidence
+        endpoints = evidence.mesh_endpoints.get(name, ())
+        parties = []
+        for row in evidence.instances.get(name, ()):
+            party = party_of(row, endpoints)
+            has_proxy = any((one.node.node, proxied_id(one)) == (party.node, party.id) for one in endpoints)
+            parties.append(party if has_proxy else msgspec.structs.replace(party, sidecar=""))  # it is its own proxy
+        instances = [{"ID": one.id, "Node": one.node, "Healthy": not _is_down(one)} for one in parties]
+        return Declared(kind, name, _running(name, parties), details={"Instances": instances})
+
+    # Listeners
+
+    def _listeners(self, gateway: Declared) -> Iterator[Declared]:
+        entries: Entries = self._evidence.entries
+        if gateway.kind == INGRESS:
+            services = self._evidence.services
+            own = translated(
+                gateway.name, entries[INGRESS, gateway.name], lambda *key: entries.get(key), lambda: services
+            )
+        else:
+            own = dict(entries)
+        routes = AttachedRoutes(gateway.name, listing_of(own))
+        listeners = msgspec.convert(own[API_GATEWAY.name, gateway.name], GatewayEntry).listeners
+        uses_acme = any(
+            ref.kind == ACME_CERTIFICATE.name for one in listeners if one.tls for ref in one.tls.certificates
+        )
+        for listener in listeners:
+            attached = {
+                (ROUTES[listener.protocol].name, name): hosts
+                for name, route in routes.at(listener)
+                if (hosts := hosts_of(listener.hostname, getattr(route, "hostnames", ())))
+            }
+            one = self._listener(gateway, listener)
+            what = f"listener {one.name} of the gateway {gateway.name}"
+            if gateway.kind == INGRESS:  # its routes are not entries, so the listener stands for them
+                behind = list(dict.fromkeys(name for key in attached for name in services_of(key[0], own[key])))
+                denials = (self._access.denial(gateway.name, name, what) for name in behind)
+                finding = next(filter(None, denials), one.finding) if one.finding.state == WORKING else one.finding
+                yield replace(one, finding=finding, needs=tuple(object_id(SERVICE, name) for name in behind))
+                continue
+            self._attach(gateway.name, one, attached)
+            serves_challenges = uses_acme and listener.tls is None
+            if not attached and not serves_challenges and one.finding.state == WORKING:
+                remedy = f"write a route with the parent {gateway.name}; see docs/tasks/ingress.md"
+                finding = failing("route", f"{what} has no route", remedy, WEAKENED, service=gateway.name)
+                one = replace(one, finding=finding)
+            yield one
+
+    def _listener(self, gateway: Declared, listener: Listener) -> Declared:
+        name = listener_label(listener)
+        refs = listener.tls.certificates if listener.tls is not None else ()
+        certificates = [object_id(one.kind, one.name) for one in refs if one.kind != INGRESS]
+        policies = (one.jwt for one in (listener.default, listener.override) if one is not None)
+        needs = (*certificates, *(object_id(*key) for key in providers_of(*policies)))
+        details = {
+            "Port": listener.port,
+            "Protocol": listener.protocol,
+            "Hostname": listener.hostname,
+            "TLS": bool(refs),
+            "Certificates": certificates,
+        }
+        if gateway.finding.state != WORKING:
+            finding = replace(gateway.finding, level=None, because=gateway.id)
+        else:
+            finding = next(self._listener_faults(gateway, name, listener.port), Finding())
+        return Declared(LISTENER, name, finding, (gateway.id,), needs, details, gateway.name)
+
+    def _listener_faults(self, gateway: Declared, name: str, port: int) -> Iterator[Finding]:
+        evidence = self._evidence
+        running = [one for one in evidence.proxies_of(gateway.name) if one.ready]
+        for proxy in running:
+            what, about = (
+                f"listener {name} of the gateway {proxy.named}",
+                {"service": gateway.name, "node": proxy.node},
+            )
+            if proxy.observations is not None and (error := proxy.observations.unbound.get(name)):
+                remedy = f"free port {port} on {proxy.node}, or change the listener's Port"
+                yield failing("port", f"{what} is not listening: {error}", remedy, STOPPED, **about)
+            for one in proxy.dependencies.upstreams if proxy.dependencies is not None else ():
+                if one.name == name and one.error:
+                    remedy = f"correct the entries that it names: {read_command(gateway.kind, gateway.name)}"
+                    yield failing("route", f"{what} has no usable routes: {one.error}", remedy, STOPPED, **about)
+            probe = evidence.listener_probes.get((proxy.node, proxy.instance, name))
+            if probe is not None and probe.cause:
+                text = f"{what} accepts no connections at {probe.address}: {probe.text}"
+                yield failing(
+                    "port", text, f"check the firewall rules for port {port} on {proxy.node}", STOPPED, **about
+                )
+        for node in sorted({one.node.node for one in evidence.instances.get(gateway.name, ())}):
+            if node in evidence.mesh.traffic["Silent"] and not running:
+                text = f"listener {name} of the gateway {gateway.name} cannot be verified: {node} is not reporting"
+                yield unknown(text, f"check the agent's log on {node}", node=node)
+
+    def _attach(self, gateway: str, listener: Declared, attached: Mapping[tuple[str, str], Sequence[str]]) -> None:
+        ids = listener.details["Certificates"]
+        names = covered_hosts(ids, self._certificates)
+        for key, hosts in attached.items():
+            route = self._attached.setdefault(key, _Attachments())
+            route.listeners.append(listener.id)
+            route.gateways[gateway] = None
+            if names is not None and (missing := [host for host in hosts if not covers(names, host)]):
+                text = (
+                    f"{key[0]} {key[1]} serves {named(missing)}, but no certificate of listener {listener.name} of the "
+                    f"gateway {gateway} is valid for that: the certificate "
+                    f"{named(self._certificates[id].name for id in ids)} is for {named(sorted(names) or ['no host'])}"
+                )
+                remedy = f"add a certificate for {missing[0]} to the listener, or correct the route's Hostnames"
+                level = STOPPED if len(missing) == len(hosts) else WEAKENED
+                route.uncovered = failing("certificate", text, remedy, level, service=gateway)
+
+    # Routes
+
+    def _route(self, kind: str, name: str, entry: Mapping[str, Any]) -> Declared:
+        attached = self._attached.get((kind, name), _Attachments())
+        denials = (
+            self._access.denial(gateway, service, f"{kind} {name}")
+            for gateway in attached.gateways
+            for service in services_of(kind, entry)
+        )
+        finding = self._unbound(kind, name, attached) or attached.uncovered or next(filter(None, denials), Finding())
+        details = {"Hostnames": list(entry.get("Hostnames") or ())}
+        return Declared(kind, name, finding, tuple(attached.listeners), needs_of(kind, entry), details)
+
+    def _unbound(self, kind: str, name: str, attached: _Attachments) -> Finding | None:
+        evidence = self._evidence
+        conditions = status(kind, name, evidence.entries)["Conditions"] if kind in KINDS_WITH_STATUS else ()
+        remedy = f"correct the route: {read_command(kind, name)}"
+        for one in conditions:
+            if one["Type"] == "Bound" and one["Status"] == "False":
+                parent = one["Resource"].get("Name", "")
+                if one["Reason"] == "GatewayNotFound":
+                    remedy = suggestion(parent, evidence.names_of([API_GATEWAY.name])) + remedy
+                text = f"{kind} {name} is not attached to the gateway {parent}: {one['Message']}"
+                return failing("route", text, remedy, WEAKENED if attached.listeners else STOPPED)
+        if not attached.listeners:
+            return failing("route", f"{kind} {name} is attached to no listener", remedy, NOTED)
+        return None
+
+
+def listener_label(listener: Listener) -> str:
+    """Return the name by which a gateway's process knows a listener."""
+    return listener.name or f"port {listener.port}"
+
+
+def _is_down(party: Party) -> bool:
+    return bool(party.agent or party.sidecar or party.failing)
+
+
+def _running(name: str, parties: Sequence[Party]) -> Finding:
+    """Return whether a gateway with these instances is running."""
+    if not parties:
+        text = f"the gateway {name} is not running: no instance of it is registered"
+        return failing("not-registered", text, f"on its host: lictor gateway {name}", service=name)
+    down = sorted(filter(_is_down, parties), key=lambda one: (bool(one.agent), one.node, one.id))
+    if not down:
+        return Finding(text=f"{len(parties)} of {len(parties)} instances are running")
+    first = down[0]
+    reason = next(blockers(first, name), None) or health_problem(first, name)
+    assert reason is not None  # it is down
+    is_total = len(down) == len(parties)
+    if first.agent or first.acl_token:  # these are listed with the problems that `find_problems` knows
+        return unknown(reason.text, reason.remedy, None) if is_total else Finding(text=reason.text)
+    why = f"{first.named}: {first.sidecar}" if first.sidecar else reason.text
+    if is_total:
+        return failing(
+            reason.cause, f"the gateway {name} is down: {why}", reason.remedy, service=name, node=first.node
+        )
+    text = f"{len(down)} of {len(parties)} instances of the gateway {name} are down: {why}"
+    return Finding(WORKING, text, reason.cause, reason.remedy, WEAKENED, name, node=first.node)

@@ -1,0 +1,131 @@
+"""Declared objects, their states, and how a failure spreads to the objects that need the failing one."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from node.mesh.problems import STOPPED, WEAKENED
+from raftstate.model.wire import Wire
+
+WORKING, FAILING, UNKNOWN = "working", "failing", "unknown"
+SERVICE, LISTENER, UPSTREAM = "service", "listener", "upstream"
+"""The kinds of objects that are not configuration entries."""
+
+
+def object_id(kind: str, *names: str) -> str:
+    """Return an object's ID, such as ``http-route/shop`` or ``listener/edge/web``."""
+    return "/".join((kind, *names))
+
+
+class ObjectState(Wire, frozen=True):
+    """A declared object and its observed state."""
+
+    id: str
+    kind: str
+    name: str
+    state: str
+    cause: str = ""
+    """A code for why it is not working."""
+    text: str = ""
+    remedy: str = ""
+    because: str = ""
+    """The ID of the object that is the root cause, if that is another one."""
+    parents: tuple[str, ...] = ()
+    """What it belongs to: a listener's gateway, a route's listeners, an upstream's service."""
+    needs: tuple[str, ...] = ()
+    """What it refers to, and cannot fully work without."""
+    details: dict[str, Any] = {}
+
+
+@dataclass(frozen=True)
+class Finding:
+    """What is known about an object itself, regardless of those that it needs."""
+
+    state: str = WORKING
+    text: str = ""
+    cause: str = ""
+    remedy: str = ""
+    level: int | None = None
+    """The severity with which it is listed as a problem. None if it is none, or if another problem covers it."""
+    service: str = ""
+    """The service or gateway that is affected."""
+    source: str = ""
+    node: str = ""
+    because: str = ""
+
+
+def failing(cause: str, text: str, remedy: str, level: int | None = STOPPED, **about: str) -> Finding:
+    """Return the finding that an object does not work."""
+    return Finding(FAILING, text, cause, remedy, level, **about)
+
+
+def unknown(text: str, remedy: str, level: int | None = WEAKENED, **about: str) -> Finding:
+    """Return the finding that an object's state cannot be verified."""
+    return Finding(UNKNOWN, text, "unknown", remedy, level, **about)
+
+
+@dataclass(frozen=True)
+class Declared:
+    """An object, before the failures of others are applied to it."""
+
+    kind: str
+    name: str
+    finding: Finding = Finding()
+    parents: tuple[str, ...] = ()
+    needs: tuple[str, ...] = ()
+    details: dict[str, Any] = field(default_factory=dict)
+    owner: str = ""
+    """The gateway or service within which the name is unique; empty if it is unique in the mesh."""
+
+    @property
+    def id(self) -> str:
+        """The object's ID."""
+        return object_id(self.kind, *((self.owner,) if self.owner else ()), self.name)
+
+
+def states_of(objects: Iterable[Declared]) -> list[ObjectState]:
+    """Return the states, sorted by ID.
+
+    An object takes on the worst state among those that it needs. One whose parents have all stopped does too.
+    """
+    declared = {one.id: one for one in objects}
+    states = {id: _own_state(one) for id, one in declared.items()}
+    dependents: dict[str, list[str]] = {}
+    for one in declared.values():
+        for needed in one.needs:
+            dependents.setdefault(needed, []).append(one.id)
+    for state in (FAILING, UNKNOWN):
+        pending = deque(sorted(id for id, one in states.items() if one.state == state))
+        while pending:
+            cause = states[pending.popleft()]
+            for id in dependents.get(cause.id, ()):
+                if states[id].state not in (FAILING, state):
+                    states[id] = _caused_by(states[id], cause)
+                    pending.append(id)
+    for id, one in declared.items():
+        parents = [states[each] for each in one.parents if each in states]
+        if states[id].state == WORKING and parents and all(_has_stopped(declared[each.id]) for each in parents):
+            states[id] = _caused_by(states[id], parents[0])
+    return [states[id] for id in sorted(states)]
+
+
+def _has_stopped(parent: Declared) -> bool:
+    return parent.kind == LISTENER and parent.finding.state != WORKING
+
+
+def _own_state(one: Declared) -> ObjectState:
+    found = one.finding
+    said = (found.state, found.cause, found.text, found.remedy, found.because)
+    return ObjectState(one.id, one.kind, one.name, *said, one.parents, one.needs, one.details)
+
+
+def _caused_by(one: ObjectState, cause: ObjectState) -> ObjectState:
+    because = cause.because or cause.id
+    return msgspec.structs.replace(
+        one, state=cause.state, cause=cause.cause, text=cause.text, remedy=cause.remedy, because=because
+    )

@@ -1,0 +1,49 @@
+"""What each configuration entry refers to, derived from the record of its kind."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from node.diagnosis.objects import SERVICE, object_id
+from raftstate.chain.kinds import KINDS
+from raftstate.chain.references import references_of_entry
+from raftstate.model.similar import most_similar
+
+CANDIDATES_MAX = 2000
+"""Names that are compared with a misspelled one."""
+
+
+def services_of(kind: str, entry: Mapping[str, Any]) -> list[str]:
+    """Return the services that an entry sends calls to."""
+    if kind not in KINDS or not KINDS[kind].leads_to:
+        return []
+    return list(dict.fromkeys(KINDS[kind].references(_without_unweighted(entry))))
+
+
+def needs_of(kind: str, entry: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the IDs of the services and entries that an entry needs."""
+    services = (object_id(SERVICE, name) for name in services_of(kind, entry))
+    return (*services, *dict.fromkeys(object_id(*key) for key in references_of_entry(kind, entry)))
+
+
+def _without_unweighted(value: Any) -> Any:
+    """Return a part of an entry without the destinations that have no share of a weighted split."""
+    if isinstance(value, Mapping):
+        return {key: _without_unweighted(each) for key, each in value.items()}
+    if not isinstance(value, list | tuple):
+        return value
+    weighted = [each for each in value if isinstance(each, Mapping) and each.get("Weight")]
+    return [_without_unweighted(each) for each in weighted or value]
+
+
+def suggestion(name: str, known: Iterable[str]) -> str:
+    """Return the start of a remedy that suggests the nearest known name; empty if none is near."""
+    others = sorted(each for each in known if each != name and abs(len(each) - len(name)) <= 3)
+    near = most_similar(name, others[:CANDIDATES_MAX])
+    return f"did you mean {near}? Otherwise, " if near else ""
+
+
+def read_command(kind: str, name: str) -> str:
+    """Return the command that prints an entry."""
+    return f"lictor config read -kind {kind} -name {name}"

@@ -1,0 +1,140 @@
+"""Combines the states of all declared objects with the failures of calls into one report."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+
+import msgspec
+
+from node.diagnosis import failures
+from node.diagnosis.access import Access
+from node.diagnosis.certificates import certificates
+from node.diagnosis.entries import jwt_providers, missing_entries, other_entries
+from node.diagnosis.evidence import Evidence
+from node.diagnosis.failures import Failure
+from node.diagnosis.gateways import Gateways
+from node.diagnosis.objects import FAILING, WORKING, Declared, ObjectState, failing, states_of
+from node.diagnosis.services import services, upstreams
+from node.mesh.problems import NOTED, STOPPED, Problem, find_problems, named, worst_first
+
+NOTES_MAX = 20
+_SYMPTOMS = ("unclear", "failures")
+"""The causes of problems that say only that calls fail. A finding about their service replaces them."""
+
+
+@dataclass(frozen=True)
+class Report:
+    """The result of a diagnosis."""
+
+    problems: Sequence[Problem] = ()
+    """One for each root cause, worst first."""
+    objects: Sequence[ObjectState] = ()
+    notes: Sequence[str] = field(default=())
+    """What could not be observed, and noise. Notes do not affect `is_healthy`."""
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether every object works and there is no problem worse than a warning."""
+        return all(one.state == WORKING for one in self.objects) and all(one.level == NOTED for one in self.problems)
+
+
+def diagnose(evidence: Evidence) -> Report:
+    """Return the state of every declared object, and the problems."""
+    known = [one for one in find_problems(evidence.mesh) if one.cause != "missing-entry"]
+    declared = _declared(evidence, known)
+    states = {one.id: one for one in states_of(declared.values())}
+    streaks = failures.sustained(evidence.proxies)
+    found = failures.failures(streaks, evidence.mesh.traffic["Pairs"], evidence.entries)
+    problems = _merged(known, declared.values())
+    for failure in found:
+        if _add_failure(problems, failure, states) and failure.problem.level == STOPPED:
+            _mark(declared, failure)
+    notes = [*_unobserved(evidence), *failures.notes(streaks)]
+    return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX])
+
+
+def _declared(evidence: Evidence, known: Sequence[Problem]) -> dict[str, Declared]:
+    access = Access(evidence)
+    found = {one.id: one for one in certificates(evidence)}
+    for objects in (
+        Gateways(evidence, access, dict(found)).objects(),
+        jwt_providers(evidence),
+        missing_entries(evidence),
+        services(evidence, access, known),
+        upstreams(evidence, access),
+    ):
+        found |= {one.id: one for one in objects}
+    return found | {one.id: one for one in other_entries(evidence, found)}
+
+
+def _merged(known: Sequence[Problem], declared: Iterable[Declared]) -> list[Problem]:
+    """Return the known problems and those of declared objects, with each cause once."""
+    own: dict[tuple[str, ...], Problem] = {}
+    denied = {(caller, one.service) for one in known if one.cause == "denied" for caller in one.callers}
+    explained = {one.service for one in known if one.level == STOPPED and one.cause not in _SYMPTOMS}
+    for one in declared:
+        found = one.finding
+        if found.level is None or (found.cause == "denied" and (found.source, found.service) in denied):
+            continue
+        if found.cause == "sidecar" and found.service in explained:
+            continue
+        key = (found.source, found.service) if found.cause == "denied" else (one.id,)
+        about = (found.service, found.source, found.node)
+        own.setdefault(key, Problem(found.cause, found.level, found.text, found.remedy, *about, object=one.id))
+    by_service = {
+        one.service: key for key, one in own.items() if one.cause in ("not-registered", "sidecar", "upstream")
+    }
+    unapplied = {one.node for one in own.values() if one.cause in ("port", "certificate")}
+    kept = []
+    for problem in known:
+        if problem.cause in _SYMPTOMS and (key := by_service.get(problem.service)) is not None:
+            own[key] = _with_callers(own[key], problem)
+        elif not (problem.cause == "sidecar" and problem.level == NOTED and problem.node in unapplied):
+            kept.append(problem)
+    return [*kept, *own.values()]
+
+
+def _with_callers(cause: Problem, symptom: Problem) -> Problem:
+    return msgspec.structs.replace(
+        cause,
+        level=min(cause.level, symptom.level),
+        text=cause.text if cause.callers else f"{cause.text}. Calls from {named(symptom.callers)} are failing",
+        callers=tuple(sorted({*cause.callers, *symptom.callers})),
+        failing_per_second=cause.failing_per_second + symptom.failing_per_second,
+    )
+
+
+def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, ObjectState]) -> bool:
+    """Add a sustained failure to the problems, unless one of them explains it. Return whether it was added."""
+    new = msgspec.structs.replace(failure.problem, object=failure.subject)
+    same = [one for one in problems if one.service == new.service and one.level < NOTED]
+    if new.cause == "timeout" and (vague := next((one for one in same if one.cause == "errors"), None)) is not None:
+        problems.remove(vague)
+    elif (
+        failure.is_counted
+        or any(one.level == STOPPED and one.cause != "errors" for one in same)
+        or (
+            (state := states.get(failure.subject)) is not None
+            and state.state == FAILING
+            and not failure.streak.destination
+        )
+    ):
+        return False
+    problems.append(new)
+    return True
+
+
+def _mark(declared: dict[str, Declared], failure: Failure) -> None:
+    one, problem = declared.get(failure.subject), failure.problem
+    if one is not None and one.finding.state == WORKING:
+        declared[one.id] = replace(one, finding=failing(problem.cause, problem.text, problem.remedy, None))
+
+
+def _unobserved(evidence: Evidence) -> Iterator[str]:
+    """Yield notes on the proxies that report less than those of this release."""
+    running = [one for one in evidence.proxies if one.ready]
+    if older := sorted({one.node for one in running if one.dependencies is None}):
+        yield f"the upstreams and listeners on {named(older)} are not verified: its agent or server does not report them"
+    if quiet := sorted({one.service for one in running if one.dependencies is not None and one.observations is None}):
+        yield f"failures within the proxies of {named(quiet)} are not seen: Envoy and older sidecars do not report them"

@@ -1,0 +1,112 @@
+"""The states of upstreams, and of the services that upstreams and entries need."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from node.diagnosis.access import Access
+from node.diagnosis.evidence import Evidence, ProxyState
+from node.diagnosis.objects import SERVICE, UPSTREAM, WORKING, Declared, Finding, failing, object_id
+from node.diagnosis.references import services_of, suggestion
+from node.mesh.older import Entries
+from node.mesh.parties import gateways_among
+from node.mesh.problems import STOPPED, WEAKENED, Problem, named, service_problems
+from raftstate.chain.destination import stored_destination
+from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
+from raftstate.chain.listener_name import is_listener
+from raftstate.model.observations import UpstreamState
+
+
+def needed_services(entries: Entries, proxies: Sequence[ProxyState]) -> dict[str, list[str]]:
+    """Return, for each service that something sends calls to, descriptions of what does."""
+    found: dict[str, dict[str, None]] = {}
+    for (kind, name), entry in sorted(entries.items()):
+        for service in services_of(kind, entry):
+            if service != name or "Parents" in entry:  # a service's own entries declare no use of it
+                found.setdefault(service, {})[f"{kind} {name}"] = None
+    for proxy, upstream in _upstreams(proxies):
+        if upstream.service:
+            found.setdefault(upstream.service, {})[f"an upstream of {proxy.service}"] = None
+    return {service: list(users) for service, users in found.items()}
+
+
+def _upstreams(proxies: Sequence[ProxyState]) -> Iterator[tuple[ProxyState, UpstreamState]]:
+    for proxy in proxies:
+        if proxy.dependencies is not None:
+            yield from ((proxy, one) for one in proxy.dependencies.upstreams if not is_listener(one.service))
+
+
+def upstreams(evidence: Evidence, access: Access) -> Iterator[Declared]:
+    """Yield one object for each upstream of each service, however many instances have it."""
+    grouped: dict[tuple[str, str], list[tuple[ProxyState, UpstreamState]]] = {}
+    for proxy, upstream in _upstreams(evidence.proxies):
+        grouped.setdefault((proxy.service, upstream.name), []).append((proxy, upstream))
+    for (source, name), rows in grouped.items():
+        services = sorted({upstream.service for _, upstream in rows if upstream.service})
+        denials = (access.denial(source, one, f"the upstream {name} of {source}") for one in services)
+        finding = next(filter(None, (*(_unusable(*row) for row in rows), *denials)), Finding())
+        needs = tuple(object_id(SERVICE, one) for one in services)
+        yield Declared(UPSTREAM, name, finding, (object_id(SERVICE, source),), needs, owner=source)
+
+
+def _unusable(proxy: ProxyState, upstream: UpstreamState) -> Finding | None:
+    what = f"the upstream {upstream.name} of {proxy.named}"
+    if proxy.observations is not None and (error := proxy.observations.unbound.get(upstream.name)):
+        remedy = "free the port, or give the upstream another one"
+        return failing("port", f"{what} is not listening: {error}", remedy, service=proxy.service, node=proxy.node)
+    if upstream.error:
+        remedy = f"lictor config chain {upstream.service}" if upstream.service else "correct the upstream"
+        text = f"{what} has no destination: {upstream.error}"
+        return failing("upstream", text, remedy, service=upstream.service, source=proxy.service, node=proxy.node)
+    return None
+
+
+def services(evidence: Evidence, access: Access, problems: Sequence[Problem]) -> Iterator[Declared]:
+    """Yield the services that have a sidecar or that something needs. ``problems``: those that calls reveal."""
+    needed = needed_services(evidence.entries, evidence.proxies)
+    known = {one.service: one for one in reversed(problems) if one.cause in ("errors", "outside")}
+    known |= service_problems(evidence.mesh)
+    linked = {
+        service: name
+        for name in evidence.names_of([TERMINATING_GATEWAY.name])
+        for service in services_of(TERMINATING_GATEWAY.name, evidence.entries[TERMINATING_GATEWAY.name, name])
+    }
+    for name in sorted(needed.keys() | {one.service for one in evidence.proxies if not one.kind}):
+        one = _service(evidence, access, name, needed.get(name, ()), linked)
+        if one.finding.state == WORKING and (problem := known.get(name)) is not None:
+            finding = Finding(text=problem.text, remedy=problem.remedy)
+            if problem.level == STOPPED or problem.cause == "outside":
+                finding = failing(problem.cause, problem.text, problem.remedy, None)
+            one = replace(one, finding=finding)
+        yield one
+
+
+def _service(
+    evidence: Evidence, access: Access, name: str, users: Sequence[str], linked: Mapping[str, str]
+) -> Declared:
+    if evidence.proxies_of(name):
+        return Declared(SERVICE, name)
+    endpoints = evidence.mesh_endpoints.get(name, ())
+    exists = name in evidence.services or stored_destination(evidence.entries.get(("service-defaults", name)))
+    gateways = gateways_among(endpoints, name) or ([linked[name]] if name in linked else [])
+    if exists and gateways:
+        ids = tuple(object_id(TERMINATING_GATEWAY.name, one) for one in gateways)
+        return Declared(SERVICE, name, needs=ids, details={"External": True})
+    if exists and endpoints:
+        return Declared(SERVICE, name)
+    if leading := access.chain_entries(name):
+        return Declared(SERVICE, name, needs=tuple(object_id(kind, name) for kind in leading))
+    used = f"it is needed by {named(users)}"
+    # Without a route or an upstream, such as for a failover target, no call is known to fail.
+    level = STOPPED if name in access.sole_targets else WEAKENED
+    if exists:
+        text = f"{name} has no sidecar, and no terminating gateway serves it; {used}"
+        remedy = (
+            f"on its host: lictor connect -name {name}; if it is an external service, add it to a terminating-gateway "
+            "entry"
+        )
+        return Declared(SERVICE, name, failing("sidecar", text, remedy, level, service=name))
+    remedy = f"{suggestion(name, evidence.services)}start {name} with its sidecar, or remove the reference"
+    text = f"{name} is not registered, so it has no instance; {used}"
+    return Declared(SERVICE, name, failing("not-registered", text, remedy, level, service=name))

@@ -1,0 +1,77 @@
+"""Collects the evidence for a diagnosis (`node.diagnosis`) from the catalog and the agents."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+import msgspec
+
+from node.diagnosis.evidence import Evidence, ListenerKey, ProxyState, proxies_of
+from node.diagnosis.gateways import gateway_names
+from node.diagnosis.services import needed_services
+from node.errors import NodeError
+from node.http.context import Context
+from node.mesh.problems import Mesh
+from node.mesh.reports import TRY, TrialReply, TrialRequest
+from raftstate.chain.listener_name import is_listener
+from raftstate.model.catalog import InstanceHealth
+from raftstate.model.intention import Intention
+from raftstate.model.sidecar import ProbeResult
+from raftstate.model.wire import to_msgpack
+
+READS_AT_ONCE = 20
+PROBES_S = 4.0
+
+
+def may_diagnose(ctx: Context) -> bool:
+    """Whether the token may read everything that the states of declared objects reveal."""
+    reader = ctx.reader
+    return reader is None or (
+        reader.may_all("service", "node") and reader.may("mesh", "") and reader.sees_all("intentions.list", {})
+    )
+
+
+async def evidence_of(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence:
+    """Return the evidence. ``probe``: have the gateways' agents connect to the listeners. Raises NodeError."""
+    proxies = proxies_of(mesh.traffic)
+    gateways = gateway_names(mesh.entries, proxies)
+    unreported = needed_services(mesh.entries, proxies).keys() - {one.service for one in proxies}
+    probed = await asyncio.gather(*(_probe(ctx, one) for one in proxies if probe and one.kind and one.ready))
+    return Evidence(
+        mesh,
+        frozenset((await ctx.whole.query("catalog.services", {}, mode="stale")).raw),
+        await _health(ctx, "health.service", gateways),
+        await _health(ctx, "health.connect", sorted({*gateways, *unreported})),
+        (await ctx.whole.query("intentions.list", {}, mode="stale")).decode(list[Intention]),
+        ctx.agent.options.default_allow,
+        {key: result for results in probed for key, result in results.items()},
+    )
+
+
+async def _health(ctx: Context, query: str, names: Sequence[str]) -> dict[str, list[InstanceHealth]]:
+    found = {}
+    for start in range(0, len(names), READS_AT_ONCE):
+        part = names[start : start + READS_AT_ONCE]
+        results = await asyncio.gather(*(ctx.whole.query(query, {"service": name}, mode="stale") for name in part))
+        found |= {name: one.decode(list[InstanceHealth]) for name, one in zip(part, results, strict=True)}
+    return found
+
+
+async def _probe(ctx: Context, gateway: ProxyState) -> dict[ListenerKey, ProbeResult]:
+    """Return the results of connecting to a gateway's listeners; none if its agent cannot be asked."""
+    upstreams = gateway.dependencies.upstreams if gateway.dependencies is not None else ()
+    names = tuple(one.name for one in upstreams if is_listener(one.service))
+    if not names:
+        return {}
+    request = TrialRequest(gateway.node, gateway.service, gateway.instance, (), listeners=names)
+    try:
+        async with asyncio.timeout(PROBES_S):
+            if gateway.node == ctx.agent.options.node:
+                tried = await ctx.agent.mesh_reports.run_probes(request)
+            else:
+                reply = await ctx.whole.operator(TRY, {"request": to_msgpack(request)})
+                tried = msgspec.convert(reply, TrialReply).tried
+    except (NodeError, TimeoutError):
+        return {}
+    return {(gateway.node, gateway.instance, name): one for name, one in zip(names, tried, strict=False)}
