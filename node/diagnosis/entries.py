@@ -49,5 +49,6 @@ def missing_entries(evidence: Evidence) -> Iterator[Declared]:
     for kind, name in sorted(users.keys() - evidence.entries.keys()):
         by = list(users[kind, name])
         text = f"{named(by)} {'refers' if len(by) == 1 else 'refer'} to {kind} {name!r}, which does not exist"
-        remedy = f"{suggestion(name, evidence.names_of([kind]))}create it with lictor config write, or remove the reference"
+        near = suggestion(name, evidence.names_of([kind]))
+        remedy = f"{near}create it with lictor config write, or remove the reference"
         yield Declared(kind, name, failing("missing-entry", text, remedy), details={"Missing": True})

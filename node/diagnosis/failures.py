@@ -1,6 +1,6 @@
 """Judges the failure streaks that proxies report: a sustained one is a problem, whatever its reason code.
 
-There are two exceptions. What clients of a gateway bring on themselves, such as a 404 or a 401, is at most a note. And
+There are two exceptions. What a gateway's clients cause themselves, such as a 404 or a 401, is at most a note. And
 a failure that is already attributed to a cause, from the counts of its pair of services, is not listed twice.
 """
 
@@ -23,7 +23,7 @@ from raftstate.model.traffic import SERVER_ERROR
 SUSTAINED_COUNT, SUSTAINED_S = 3, 2.0
 """A streak is sustained once it has this many failures, over this time."""
 ALL_COUNT, ALL_S, ALL_SHARE = 8, 4.0, 0.9
-"""Failures that clients can cause are a problem only if there are this many, over this time, and they are this share of
+"""Failures that clients can cause are a problem only with this count, over this time, and as this share of
 a listener's calls."""
 SAME_FAILURES_S = 6.0
 """A pair's counts cover a streak if they include a failure at most this long before its last one."""

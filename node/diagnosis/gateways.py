@@ -158,9 +158,7 @@ class Gateways:
             probe = evidence.listener_probes.get((proxy.node, proxy.instance, name))
             if probe is not None and probe.cause:
                 text = f"{what} accepts no connections at {probe.address}: {probe.text}"
-                yield failing(
-                    "port", text, f"check the firewall rules for port {port} on {proxy.node}", STOPPED, **about
-                )
+                yield failing("port", text, f"check the firewall for port {port} on {proxy.node}", STOPPED, **about)
         for node in sorted({one.node.node for one in evidence.instances.get(gateway.name, ())}):
             if node in evidence.mesh.traffic["Silent"] and not running:
                 text = f"listener {name} of the gateway {gateway.name} cannot be verified: {node} is not reporting"
@@ -175,8 +173,8 @@ class Gateways:
             route.gateways[gateway] = None
             if names is not None and (missing := [host for host in hosts if not covers(names, host)]):
                 text = (
-                    f"{key[0]} {key[1]} serves {named(missing)}, but no certificate of listener {listener.name} of the "
-                    f"gateway {gateway} is valid for that: the certificate "
+                    f"{key[0]} {key[1]} serves {named(missing)}, but no certificate of listener {listener.name} of "
+                    f"the gateway {gateway} is valid for that: the certificate "
                     f"{named(self._certificates[id].name for id in ids)} is for {named(sorted(names) or ['no host'])}"
                 )
                 remedy = f"add a certificate for {missing[0]} to the listener, or correct the route's Hostnames"

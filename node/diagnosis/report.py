@@ -135,6 +135,6 @@ def _unobserved(evidence: Evidence) -> Iterator[str]:
     """Yield notes on the proxies that report less than those of this release."""
     running = [one for one in evidence.proxies if one.ready]
     if older := sorted({one.node for one in running if one.dependencies is None}):
-        yield f"the upstreams and listeners on {named(older)} are not verified: its agent or server does not report them"
+        yield f"the upstreams and listeners on {named(older)} are not verified: an older release does not report them"
     if quiet := sorted({one.service for one in running if one.dependencies is not None and one.observations is None}):
-        yield f"failures within the proxies of {named(quiet)} are not seen: Envoy and older sidecars do not report them"
+        yield f"the proxies of {named(quiet)} do not report their own failures: they are Envoy or an older release"

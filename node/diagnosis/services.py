@@ -103,8 +103,8 @@ def _service(
     if exists:
         text = f"{name} has no sidecar, and no terminating gateway serves it; {used}"
         remedy = (
-            f"on its host: lictor connect -name {name}; if it is an external service, add it to a terminating-gateway "
-            "entry"
+            f"on its host: lictor connect -name {name}; if it is an external service, add it to a "
+            "terminating-gateway entry"
         )
         return Declared(SERVICE, name, failing("sidecar", text, remedy, level, service=name))
     remedy = f"{suggestion(name, evidence.services)}start {name} with its sidecar, or remove the reference"

@@ -53,7 +53,8 @@ class Problem(Wire, frozen=True):
 
     cause: str
     """From `node.mesh.why.CAUSES`, or ``quorum``, ``server``, ``left-out``, ``silent``, ``warning``, ``audited``,
-    ``tested``, ``older``, ``exposed-key``, ``missing-entry``, ``failures``, ``protocol``, ``timeout``, ``unknown``."""
+    ``tested``, ``older``, ``exposed-key``, ``missing-entry``, ``failures``, ``protocol``,
+    ``timeout``, ``unknown``."""
     level: int
     text: str
     remedy: str = ""

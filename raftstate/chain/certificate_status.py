@@ -32,12 +32,6 @@ class CertificateStatus(msgspec.Struct, frozen=True):
     """When that certificate expires, in seconds since the epoch."""
 
 
-class _Order(msgspec.Struct, array_like=True):
-    """The start of ``AcmeCertificate.ordered``."""
-
-    hosts: frozenset[str]
-
-
 def certificate_statuses(
     entries: Entries, rows: Iterable[AcmeCertificate], now: float
 ) -> Iterator[CertificateStatus]:
@@ -55,8 +49,8 @@ def _for_hosts(status: CertificateStatus, row: AcmeCertificate, hosts: Iterable[
     if not status.is_served:
         return status
     try:
-        issued_for = msgspec.json.decode(row.ordered, type=_Order).hosts
-    except msgspec.DecodeError:
+        issued_for = msgspec.json.decode(row.ordered, type=list[Any])[0]
+    except (msgspec.DecodeError, IndexError):
         return status
     missing = tuple(host for host in hosts if host.lower() not in issued_for)
     text = f"it is being ordered for {', '.join(missing)}" if missing and not status.problem else status.text

@@ -25,7 +25,7 @@ class AcmeCertificate(Row, frozen=True):
     sealed_key: bytes = b""
     """Its private key, encrypted under the cluster key."""
     ordered: str = ""
-    """Describes what it was issued for. When this changes, a new certificate is ordered."""
+    """What it was issued for, as a JSON list that starts with the hosts. When this changes, a new one is ordered."""
     expires_at: str = ""
     """RFC 3339, like all times here."""
     renew_at: str = ""

@@ -1,0 +1,112 @@
+"""Every declared object has a state, and every sustained failure is reported once."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from node.diagnosis.evidence import Evidence
+from node.diagnosis.report import Report, diagnose
+from node.mesh.problems import Mesh
+from raftstate.chain.kinds import stored_kinds
+from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
+from raftstate.model.observations import Dependencies, FailureStreak, ProxyObservations, UpstreamState
+from raftstate.model.sidecar import ProbeResult
+from tests.ui import meshes
+
+GATEWAY = {"Listeners": [{"Name": "web", "Port": 80, "Protocol": "http"}]}
+
+
+def route(parent: str = "edge", service: str = "shop") -> dict[tuple[str, str], Any]:
+    """Return the entry of a route."""
+    return {("http-route", "r"): {"Parents": [{"Name": parent}], "Rules": [{"Services": [{"Name": service}]}]}}
+
+
+def report(entries: Any = None, failure: FailureStreak | None = None, **changes: Any) -> Report:
+    """Diagnose a gateway that routes to one service."""
+    edge = {
+        "Kind": "api-gateway",
+        "Observations": msgspec.to_builtins(ProxyObservations((failure,) if failure else ())),
+        "Dependencies": msgspec.to_builtins(Dependencies((UpstreamState("web", "/edge/web"),))),
+    }
+    traffic = {
+        "Pairs": [],
+        "Sidecars": [meshes.sidecar("edge", "n1") | edge, meshes.sidecar("shop", "n1")],
+        "Silent": [],
+    }
+    mesh = Mesh(traffic, entries={("api-gateway", "edge"): GATEWAY} | route() | (entries or {}))
+    running = InstanceHealth(Node("n1", address="10.0.0.1"), ServiceInstance("n1", "edge", "edge"), ())
+    known: dict[str, Any] = {
+        "services": frozenset(("edge", "shop")),
+        "instances": {"edge": [running]},
+        "default_allow": True,
+    }
+    return diagnose(Evidence(mesh, **(known | changes)))
+
+
+def streak(reason: str, origin: str, status: int, attempts: int = 20) -> FailureStreak:
+    """Return twenty failures in ten seconds at the gateway's listener."""
+    return FailureStreak(reason, origin, status, "ingress", "web", "edge", "", 20, attempts, 1.0, 11.0, "GET /x")
+
+
+def test_a_working_mesh_is_healthy_and_an_older_sidecar_is_only_a_note() -> None:
+    found = report()
+    assert (found.is_healthy, found.problems, len(found.notes)) == (True, [], 1)
+    assert [one.id for one in found.objects] == [
+        "api-gateway/edge",
+        "http-route/r",
+        "listener/edge/web",
+        "service/shop",
+    ]
+
+
+@pytest.mark.parametrize("kind", stored_kinds())
+def test_an_entry_of_any_kind_has_a_state(kind: str) -> None:
+    assert f"{kind}/x" in {one.id for one in report({(kind, "x"): {}}).objects}
+
+
+@pytest.mark.parametrize(
+    ("change", "culprit", "words"),
+    [
+        ({"instances": {}}, "api-gateway/edge", "lictor gateway edge"),
+        ({"entries": route(parent="egde")}, "http-route/r", "did you mean edge?"),
+        ({"entries": route(service="shpo")}, "service/shpo", "did you mean shop?"),
+        ({"default_allow": False}, "http-route/r", "lictor intentions create edge shop"),
+    ],
+)
+def test_the_root_cause_comes_first(change: dict[str, Any], culprit: str, words: str) -> None:
+    found = report(**change)
+    assert (found.is_healthy, found.problems[0].object) == (False, culprit)
+    assert words in found.problems[0].remedy
+    assert next(one for one in found.objects if one.id == "http-route/r").state == "failing"
+
+
+def test_a_listener_that_its_own_agent_cannot_reach_fails() -> None:
+    key = ("n1", meshes.sidecar("edge", "n1")["Instance"], "web")
+    (one,) = report(listener_probes={key: ProbeResult("timeout", "no response", "127.0.0.1:80")}).problems
+    assert (one.object, one.cause) == ("listener/edge/web", "port")
+
+
+def test_a_failure_with_an_unknown_reason_is_reported_with_its_sample() -> None:
+    (one,) = report(failure=streak("new-reason", "new-origin", 502, attempts=100_000)).problems
+    assert "502 new-reason" in one.text
+    assert one.text.endswith("GET /x")
+
+
+@pytest.mark.parametrize(
+    "noise",
+    [
+        streak("no-route", "no-route", 404),
+        streak("jwt-missing", "denied", 401),
+        streak("bad-request", "malformed", 505, attempts=40),
+        streak("plain-text", "handshake", 0, attempts=40),
+    ],
+)
+def test_noise_from_the_internet_raises_no_alarm(noise: FailureStreak) -> None:
+    assert report(failure=noise).problems == []
+
+
+def test_a_listener_at_which_no_handshake_succeeds_fails() -> None:
+    assert not report(failure=streak("plain-text", "handshake", 0)).is_healthy
