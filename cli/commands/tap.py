@@ -29,7 +29,7 @@ def tap(args: Args) -> int:
     """Stream live calls to a service from all its sidecars, until Ctrl-C."""
     api = Api.of(args)
     service = args.words[0]
-    if not api.get(f"/v1/catalog/connect/{quote(service)}").json():
+    if not api.get(f"/v1/health/connect/{quote(service)}").json():
         raise CliError(
             f"no instance of {service!r} has a sidecar, so there is nothing to tap. See: lictor catalog services"
         )

@@ -26,23 +26,27 @@ commands = Commands()
     *API_FLAGS,
     words="[SOURCE] DESTINATION",
     details="Without SOURCE, it shows the gateways, listeners and routes through which external clients reach the "
-    "service.\n\n"
+    "service. If DESTINATION is a URL, it follows that request through the gateway.\n\n"
     "The source's sidecar sends probes, which the destination's sidecars authorize. The probes\n"
     "never reach the apps. You can run this against any agent.\n" + _CODES,
     example="web api -path /v2/users",
 )
 def why(args: Args) -> int:
     """Diagnose why calls to a service fail, from another service or instance, or from external clients."""
-    if len(args.words) == 1:
+    is_url = len(args.words) == 1 and "://" in args.words[0]
+    if len(args.words) == 1 and not is_url:
         return _explain_ingress(args, args.words[0])
-    source, destination = args.words
+    if args.text("path") and is_url:
+        raise UsageError("lictor why: -path does not apply to a URL: put the path in the URL")
     if args.text("path") and not args.text("path").startswith("/"):
         raise UsageError("lictor why: -path must begin with /")
-    params = {"source": source, "destination": destination}
+    params = dict(zip(("url",) if is_url else ("source", "destination"), args.words, strict=True))
     params |= {name: args.text(name) for name in ("method", "path") if args.text(name)}
     found = Api.of(args).get("/v1/mesh/why", params).json()
     if print_if_json(args, found):
         return int(found["Status"])
+    for step in found.get("Steps", ()):
+        say(f"{step['Name'] + ':':<13}{one_line(step['Text'])}")
     healthy = found["Cause"] == NOTHING
     say(Styled(one_line(found["Text"]), "green" if healthy else "red"))
     if found["Remedy"]:

@@ -17,7 +17,7 @@ from node.diagnosis.references import read_command, services_of
 from node.mesh.older import Entries
 from node.mesh.problems import ERRORS_MANY, ERRORS_MIN, STOPPED, WEAKENED, Problem
 from proxy.message import local_reply
-from raftstate.model.observations import ABANDONED, HANDSHAKE, INBOUND, INGRESS, ROUTE_REMOVED, FailureStreak
+from raftstate.model.observations import ABANDONED, HANDSHAKE, INBOUND, INGRESS, FailureStreak
 from raftstate.model.traffic import SERVER_ERROR
 
 SUSTAINED_COUNT, SUSTAINED_S = 3, 2.0
@@ -80,7 +80,7 @@ def _is_problem(one: FailureStreak) -> bool:
         return one.count >= ERRORS_MIN * one.attempts
     if one.reason == ABANDONED:
         return one.count >= ALL_SHARE * one.attempts
-    if one.direction != INGRESS or one.reason in (NO_CERTIFICATE, ROUTE_REMOVED):
+    if one.direction != INGRESS or one.reason == NO_CERTIFICATE:
         return True
     if one.origin in (HANDSHAKE, local_reply.MALFORMED):
         return is_all
@@ -147,8 +147,6 @@ def _explanation(one: FailureStreak, entries: Entries) -> tuple[str, str, str]:
     if one.origin in (HANDSHAKE, local_reply.MALFORMED):
         remedy = "check that the listener's Protocol, TLS settings and certificates are what its clients expect"
         return "protocol", "fail", remedy
-    if one.reason == ROUTE_REMOVED:
-        return "route", "lost their route in a recent change", "restore the route, unless it was removed on purpose"
     if one.destination:
         return "failures", "fail", f"lictor why {one.source} {one.destination}"
     return "failures", "fail", f"check the log of {one.source}"

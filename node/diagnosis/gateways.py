@@ -117,9 +117,16 @@ class Gateways:
             serves_challenges = uses_acme and listener.tls is None
             if not attached and not serves_challenges and one.finding.state == WORKING:
                 remedy = f"write a route with the parent {gateway.name}; see docs/tasks/ingress.md"
-                finding = failing("route", f"{what} has no route", remedy, WEAKENED, service=gateway.name)
+                finding = failing(
+                    "route", f"{what} has no route", remedy, self._level_without_route(one), service=gateway.name
+                )
                 one = replace(one, finding=finding)
             yield one
+
+    def _level_without_route(self, listener: Declared) -> int:
+        """Return the severity of a listener without routes, which depends on whether it has clients."""
+        reports = filter(None, (one.observations for one in self._evidence.proxies_of(listener.owner)))
+        return STOPPED if any(one.listener == listener.name for each in reports for one in each.failures) else NOTED
 
     def _listener(self, gateway: Declared, listener: Listener) -> Declared:
         name = listener_label(listener)

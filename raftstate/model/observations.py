@@ -14,8 +14,6 @@ HANDSHAKE, CONNECTION = "handshake", "connection"
 """The origins of failures that have no HTTP request."""
 ABANDONED = "abandoned"
 """The reason code of a request that ended before any response."""
-ROUTE_REMOVED = "route-removed"
-"""The reason code of a request that has no route, but had one before a recent change."""
 STREAKS_MAX = 64
 """Failure streaks that one proxy reports."""
 FILES_MAX = 200

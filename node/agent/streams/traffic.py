@@ -36,7 +36,8 @@ class TrafficReports:
 
     def subscribe(self, sidecar: ConnectedSidecar) -> None:
         """Ask a sidecar for reports."""
-        taps = tuple(tap for tap in self._watch.taps if tap.service == sidecar.service)
+        served = {sidecar.service, *(one.service for one in sidecar.outside)}
+        taps = tuple(tap for tap in self._watch.taps if tap.service in served)
         sidecar.feed.watch = msgspec.structs.replace(self._watch, taps=taps, details=True, reason_codes=True)
 
     def watch(self, watch: Watch) -> None:

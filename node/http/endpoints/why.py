@@ -14,11 +14,16 @@ from node.access.needs import Need, intention_need
 from node.agent.traffic import endpoints_of, mode_of
 from node.diagnosis.evidence import proxies_of
 from node.diagnosis.failures import failures, sustained
+from node.diagnosis.request import parse_url
 from node.errors import BadRequest as BadRequestFromServer
+from node.errors import Refused
 from node.http.context import BODY, Context, Routes
 from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.intentions import resolved
+from node.http.endpoints.mesh_status import RESTRICTED
+from node.http.endpoints.why_url import explain_url
 from node.http.errors import BadRequest
+from node.http.evidence import may_diagnose
 from node.http.permit import permit
 from node.http.respond import json_response
 from node.http.responses.mesh import InstanceProbe, Why
@@ -54,7 +59,7 @@ from raftstate.model.wire import made_from, to_msgpack
 from raftstate.state.intentions import described
 
 routes = Routes("why", read=BODY)
-PARAMETERS = frozenset({"source", "destination", "method", "path", "dc", "token"})
+PARAMETERS = frozenset({"source", "destination", "method", "path", "url", "dc", "token"})
 
 
 @dataclass(frozen=True)
@@ -71,8 +76,10 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     query = request.query
     if unknown := set(query) - PARAMETERS:
         raise BadRequest(
-            f"unknown parameter {min(unknown)!r}; the supported parameters are source, destination, method, path"
+            f"unknown parameter {min(unknown)!r}; the supported parameters are source, destination, method, path, url"
         )
+    if "url" in query:
+        return await _of_url(ctx, query["url"], query.get("method", "").upper() or "GET")
     if not query.get("source") or not query.get("destination"):
         raise BadRequest("source and destination are required")
     path, method = query.get("path", ""), query.get("method", "").upper()
@@ -90,6 +97,24 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     )
     troubles = instance_problems((*facts.callers, *facts.callees), reason.cause)
     return json_response(made_from(Why, reason, status=CAUSES[reason.cause], tried=tried, troubles=troubles))
+
+
+async def _of_url(ctx: Context, text: str, method: str) -> web.StreamResponse:
+    """Explain one request to a gateway."""
+    if not may_diagnose(ctx):
+        raise Refused(f"Permission denied: {RESTRICTED}", http_status=403)
+    try:
+        url = parse_url(text)
+    except ValueError as error:
+        raise BadRequest(f"url is invalid: {error}") from None
+
+    async def explain_calls(gateway: str, service: str) -> tuple[Facts, Reason]:
+        return await explained(ctx, (gateway, ""), (service, ""), (method, url.target), tokens=False)
+
+    steps, reason = await explain_url(ctx, url, method, explain_calls)
+    return json_response(
+        made_from(Why, reason, status=CAUSES[reason.cause], tried=(), troubles=[], steps=tuple(steps))
+    )
 
 
 async def explained(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TypedDict
 
 from node.diagnosis.objects import ObjectState
+from node.diagnosis.request import Step
 from node.mesh.parties import Reason
 from node.mesh.problems import Problem
 from raftstate.chain.ingress_paths import IngressPath
@@ -120,6 +121,8 @@ class Why(Reason, frozen=True, kw_only=True):
     status: int
     tried: tuple[InstanceProbe, ...]
     troubles: list[str]
+    steps: tuple[Step, ...] = ()
+    """For a URL: the stages that the request passes."""
 
 
 class IngressRouteStatus(IngressPath, frozen=True, kw_only=True):

@@ -1,0 +1,87 @@
+"""Follows one URL through the listeners and rules of the gateways, for ``lictor why URL``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from urllib.parse import urlsplit
+
+from node.diagnosis.certificates import covers as certificate_covers
+from node.diagnosis.objects import LISTENER, ObjectState
+from raftstate.chain.gateway_routes import covers
+from raftstate.model.plan import GatewayRule, Match, Plan, Route
+from raftstate.model.wire import Wire, consul_name
+
+
+class Step(Wire, frozen=True):
+    """One stage of a request's path."""
+
+    name: str
+    text: str
+
+
+@dataclass(frozen=True)
+class Url:
+    """The parts of a URL that decide its route."""
+
+    is_tls: bool
+    host: str
+    port: int
+    target: str
+
+
+def parse_url(text: str) -> Url:
+    """Parse an HTTP URL. Raises ValueError."""
+    parts = urlsplit(text)
+    if parts.scheme not in ("http", "https") or not parts.hostname:
+        raise ValueError("it must begin with http:// or https://, and a host")
+    is_tls, query = parts.scheme == "https", f"?{parts.query}" if parts.query else ""
+    return Url(is_tls, parts.hostname.rstrip("."), parts.port or (443 if is_tls else 80), (parts.path or "/") + query)
+
+
+def listeners_for(url: Url, objects: Iterable[ObjectState]) -> list[ObjectState]:
+    """Return the HTTP listeners that accept a URL, those with the most specific hostname first."""
+    found = [
+        one
+        for one in objects
+        if one.kind == LISTENER
+        and (one.details["Protocol"], one.details["Port"], one.details["TLS"]) == ("http", url.port, url.is_tls)
+        and covers(one.details["Hostname"] or "*", url.host)
+    ]
+    return sorted(found, key=lambda one: ("*" in (one.details["Hostname"] or "*"), -len(one.details["Hostname"])))
+
+
+def certificate_for(url: Url, certificates: Iterable[ObjectState]) -> ObjectState | None:
+    """Return the certificate that is valid for a URL's host, or else one whose hosts are not known."""
+    ranked = sorted(
+        certificates, key=lambda one: (url.host not in one.details.get("Hosts", ()), "Hosts" not in one.details)
+    )
+    valid = (one for one in ranked if certificate_covers(frozenset(one.details.get("Hosts", [url.host])), url.host))
+    return next(valid, None)
+
+
+def rule_for(url: Url, method: str, plan: Plan) -> tuple[str, int, GatewayRule] | None:
+    """Return the route, the rule's number and the rule that a request without further headers takes."""
+    # Imported late: agents do not route requests.
+    from proxy.matching.conditions import DecodedRequest
+    from proxy.message.head import RequestView
+    from proxy.message.headers import headers_of
+    from proxy.router.route_index import RouteIndex
+
+    index = RouteIndex()
+    index.update(plan.http_routes)
+    headers = headers_of([(b"host", url.host.encode())])
+    match = index.find(DecodedRequest(RequestView(method.encode(), url.target.encode(), headers)))
+    if match is None:
+        return None
+    return match.route, plan.http_routes[match.route].rules.index(match.rule) + 1, match.rule
+
+
+def filters_of(rule: GatewayRule, plan: Plan) -> list[str]:
+    """Return the names of the settings that a rule applies to its requests."""
+    plain = Route(Match(), "")
+    fields = [name for name in Route.__struct_fields__ if name not in ("match", "next_node", "jwt")]
+    found = [
+        consul_name(name.removesuffix("_s")) for name in fields if getattr(rule.action, name) != getattr(plain, name)
+    ]
+    return (["JWT"] if (plan.jwt if rule.listener_jwt else rule.action.jwt) else []) + found

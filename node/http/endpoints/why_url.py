@@ -1,0 +1,82 @@
+"""Explains one request to a gateway, for ``GET /v1/mesh/why?url=``. The URL's host is never resolved or dialled."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+
+from node.diagnosis.objects import WORKING, ObjectState
+from node.diagnosis.request import Step, Url, certificate_for, filters_of, listeners_for, rule_for
+from node.http.context import Context
+from node.http.endpoints.mesh_status import report_of
+from node.mesh.parties import Reason
+from node.mesh.why import CAUSES, NOTHING, Facts
+from raftstate.chain.listener_name import listener_service
+from raftstate.model.plan import Plan
+
+Explain = Callable[[str, str], Awaitable[tuple[Facts, Reason]]]
+"""Diagnoses the calls from a gateway to a service."""
+
+
+async def explain_url(ctx: Context, url: Url, method: str, explain: Explain) -> tuple[list[Step], Reason]:
+    """Return the stages that a request passes, and what stops it. Of several gateways, one that works is chosen."""
+    states = {one.id: one for one in (await report_of(ctx)).objects}
+    by_gateway = {one.parents[0]: one for one in reversed(listeners_for(url, states.values()))}
+    found = []
+    for listener in by_gateway.values():
+        steps: list[Step] = []
+        found.append((steps, await _follow(ctx, url, method, listener, states, steps, explain)))
+    if not found:
+        text = f"no gateway has an {'HTTPS' if url.is_tls else 'HTTP'} listener for {url.host} on port {url.port}"
+        return [], Reason("port", text, "to see the listeners: lictor status -all")
+    return min(found, key=lambda one: (one[1].cause != NOTHING, -len(one[0])))
+
+
+async def _follow(
+    ctx: Context,
+    url: Url,
+    method: str,
+    listener: ObjectState,
+    states: Mapping[str, ObjectState],
+    steps: list[Step],
+    explain: Explain,
+) -> Reason:
+    """Append each stage that the request passes to ``steps``, and return what stops it."""
+    gateway = states[listener.parents[0]]
+    if gateway.state != WORKING or (listener.state != WORKING and not listener.because):
+        return _reason(gateway if gateway.state != WORKING else listener)
+    steps.append(Step("listener", f"{listener.name} of the gateway {gateway.name}, port {url.port}"))
+    if ids := listener.details["Certificates"]:
+        certificate = certificate_for(url, (states[id] for id in ids))
+        if certificate is None:
+            text = f"no certificate of listener {listener.name} is valid for {url.host}"
+            return Reason("certificate", text, f"add a certificate for {url.host} to the listener")
+        if certificate.state != WORKING:
+            return _reason(certificate)
+        steps.append(Step("certificate", f"{certificate.kind} {certificate.name}: {certificate.text}"))
+    name = "" if listener.name == f"port {url.port}" else listener.name
+    params = {"service": listener_service(gateway.name, name), "datacenter": ctx.agent.options.datacenter}
+    plan = (await ctx.whole.query("discovery.chain", params)).decode(Plan)
+    if (found := rule_for(url, method, plan)) is None:
+        text = f"no rule matches {method} {url.host}{url.target}, so the gateway {gateway.name} responds with 404"
+        return Reason("route", text, "check the routes' Parents, Hostnames and Matches: lictor status -all")
+    route, number, rule = found
+    steps += (
+        Step("rule", f"number {number} of the route {route}"),
+        Step("filters", ", ".join(filters_of(rule, plan)) or "none"),
+    )
+    if not rule.backends:
+        if rule.action.redirect is not None:
+            return Reason(NOTHING, "the gateway responds with a redirect")
+        return Reason("route", f"rule {number} of the route {route} has no service", "add one to its Services")
+    for backend in [one for one in rule.backends if one.weight]:
+        facts, reason = await explain(gateway.name, backend.service)
+        if facts.verdict.allowed:
+            steps.append(Step("intention", facts.verdict.intention or "allowed by default"))
+        if reason.cause != NOTHING:
+            return reason
+        steps.append(Step("instances", f"{backend.service}: {', '.join(one.named for one in facts.callees)}"))
+    return Reason(NOTHING, f"nothing is blocking {method} {url.host}{url.target}")
+
+
+def _reason(one: ObjectState) -> Reason:
+    return Reason(one.cause if one.cause in CAUSES else "unclear", one.text, one.remedy)
