@@ -10,6 +10,7 @@ from cli.commands.monitor import lines_of
 from cli.errors import CliError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, note, one_line, say
+from raftstate.model.catalog import GATEWAYS
 
 commands = Commands()
 
@@ -33,6 +34,8 @@ def tap(args: Args) -> int:
         raise CliError(
             f"no instance of {service!r} has a sidecar, so there is nothing to tap. See: lictor catalog services"
         )
+    if any(row["ServiceKind"] in GATEWAYS for row in api.get(f"/v1/catalog/service/{quote(service)}").json()):
+        raise CliError(f"{service} is a gateway: tap a service behind it, with lictor tap SERVICE -from {service}")
     params = {name: args.text(flag) for flag, name in _FILTERS.items() if args.given(flag)}
     # The stream starts once the sidecars are notified. While idle, it sends an empty line several times a second.
     for line in lines_of(api.read_stream(f"/v1/mesh/tap/{quote(service)}", params)):

@@ -13,6 +13,7 @@ from cli.errors import NoAgent, NoLeader
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, has_colours, one_line, print_json, print_table, say
 from raftstate.model.address import host_port
+from raftstate.model.catalog import GATEWAYS
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -50,9 +51,14 @@ def view_of(traffic: dict[str, Any], leader: str) -> View:
         service = row(sidecar["Service"])
         service["Sidecars"] += 1
         service["Ready"] += bool(sidecar["Ready"])
-    for pair in traffic["Pairs"]:
-        service = row(pair["Destination"])
+    # A gateway's row shows the calls that pass through it.
+    rows = [(row(pair["Destination"]), pair) for pair in traffic["Pairs"]]
+    for service, _ in rows:
         service["Callers"] += 1
+    gateways = {one["Service"] for one in traffic["Sidecars"] if one.get("Kind") in GATEWAYS}
+    for service, pair in rows + [
+        (row(pair["Source"]), pair) for pair in traffic["Pairs"] if pair["Source"] in gateways
+    ]:
         for name in ("CallsPerSecond", "ErrorsPerSecond", "RefusalsPerSecond", "Active"):
             service[name] = round(service[name] + pair[name], 3)
         for name in ("P50Ms", "P99Ms"):

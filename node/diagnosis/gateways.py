@@ -23,6 +23,7 @@ from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.chain.references import providers_of
 from raftstate.model.catalog import ALL_GATEWAYS, GATEWAYS
+from raftstate.model.observations import HANDSHAKE
 
 
 def gateway_names(entries: Entries, proxies: Sequence[ProxyState]) -> list[str]:
@@ -126,7 +127,8 @@ class Gateways:
     def _level_without_route(self, listener: Declared) -> int:
         """Return the severity of a listener without routes, which depends on whether it has clients."""
         reports = filter(None, (one.observations for one in self._evidence.proxies_of(listener.owner)))
-        return STOPPED if any(one.listener == listener.name for each in reports for one in each.failures) else NOTED
+        failures = (one for each in reports for one in each.failures if one.origin != HANDSHAKE)
+        return STOPPED if any(one.listener == listener.name for one in failures) else NOTED
 
     def _listener(self, gateway: Declared, listener: Listener) -> Declared:
         name = listener_label(listener)

@@ -88,8 +88,8 @@ def _merged(known: Sequence[Problem], declared: Iterable[Declared]) -> list[Prob
     unapplied = {one.node for one in own.values() if one.cause in ("port", "certificate")}
     kept = []
     for problem in known:
-        if problem.cause in _SYMPTOMS and (key := by_service.get(problem.service)) is not None:
-            own[key] = _with_callers(own[key], problem)
+        if problem.cause in _SYMPTOMS and (cause := by_service.get(problem.service)) is not None:
+            own[cause] = _with_callers(own[cause], problem)
         elif not (problem.cause == "sidecar" and problem.level == NOTED and problem.node in unapplied):
             kept.append(problem)
     return [*kept, *own.values()]

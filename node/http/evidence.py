@@ -50,7 +50,7 @@ async def evidence_of(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence:
 
 
 async def _health(ctx: Context, query: str, names: Sequence[str]) -> dict[str, list[InstanceHealth]]:
-    found = {}
+    found: dict[str, list[InstanceHealth]] = {}
     for start in range(0, len(names), READS_AT_ONCE):
         part = names[start : start + READS_AT_ONCE]
         results = await asyncio.gather(*(ctx.whole.query(query, {"service": name}, mode="stale") for name in part))
