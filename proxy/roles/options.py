@@ -44,12 +44,18 @@ class SidecarOptions:
     """Resource attributes of the spans beside the sidecar's own."""
     otlp_sample: float = 0.0
     """Share of requests without a trace for which one is started, 0 to 1."""
-    ticket_secret: TicketSecret = field(default_factory=TicketSecret, repr=False)
-    """The source of the keys of a gateway's TLS session tickets; its workers share it."""
+    ticket_keys: bytes = field(default=b"", repr=False)
+    """The initial ticket secret, from a parent process of release 0.3.0 that starts a worker after an upgrade."""
     buffer_bytes: int = BUFFER_BYTES
     """Limit of the data held for slow peers and apps, in each worker process."""
     forward_proxy: ForwardProxy | None = None
     """The proxy through which a terminating gateway reaches external services."""
+    ticket_secret: TicketSecret = field(default_factory=TicketSecret, repr=False)
+    """The source of the keys of a gateway's TLS session tickets; its workers share it."""
+
+    def __post_init__(self) -> None:
+        if self.ticket_keys:
+            self.ticket_secret.secret = self.ticket_keys
 
 
 @dataclass(frozen=True)
