@@ -42,11 +42,12 @@ class Report:
 def diagnose(evidence: Evidence) -> Report:
     """Return the state of every declared object, and the problems."""
     known = [one for one in find_problems(evidence.mesh) if one.cause != "missing-entry"]
-    declared = _declared(evidence, known)
+    access = Access(evidence)
+    declared = _declared(evidence, access, known)
     states = {one.id: one for one in states_of(declared.values())}
     streaks = failures.sustained(evidence.proxies)
     found = failures.failures(streaks, evidence.mesh.traffic["Pairs"], evidence.entries)
-    problems = _merged(known, declared.values())
+    problems = _merged(known, declared.values(), access)
     for failure in found:
         if _add_failure(problems, failure, states) and failure.problem.level == STOPPED:
             _mark(declared, failure)
@@ -54,8 +55,7 @@ def diagnose(evidence: Evidence) -> Report:
     return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX])
 
 
-def _declared(evidence: Evidence, known: Sequence[Problem]) -> dict[str, Declared]:
-    access = Access(evidence)
+def _declared(evidence: Evidence, access: Access, known: Sequence[Problem]) -> dict[str, Declared]:
     found = {one.id: one for one in certificates(evidence)}
     for objects in (
         Gateways(evidence, access, dict(found)).objects(),
@@ -68,7 +68,7 @@ def _declared(evidence: Evidence, known: Sequence[Problem]) -> dict[str, Declare
     return found | {one.id: one for one in other_entries(evidence, found)}
 
 
-def _merged(known: Sequence[Problem], declared: Iterable[Declared]) -> list[Problem]:
+def _merged(known: Sequence[Problem], declared: Iterable[Declared], access: Access) -> list[Problem]:
     """Return the known problems and those of declared objects, with each cause once."""
     own: dict[tuple[str, ...], Problem] = {}
     denied = {(caller, one.service) for one in known if one.cause == "denied" for caller in one.callers}
@@ -88,9 +88,12 @@ def _merged(known: Sequence[Problem], declared: Iterable[Declared]) -> list[Prob
     unapplied = {one.node for one in own.values() if one.cause in ("port", "certificate")}
     kept = []
     for problem in known:
-        if problem.cause in _SYMPTOMS and (cause := by_service.get(problem.service)) is not None:
+        called = (problem.service, *access.targets(problem.service)) if problem.cause in _SYMPTOMS else ()
+        if cause := next((by_service[name] for name in called if name in by_service), None):
             own[cause] = _with_callers(own[cause], problem)
-        elif not (problem.cause == "sidecar" and problem.level == NOTED and problem.node in unapplied):
+        elif not (problem.cause == "sidecar" and problem.level == NOTED):
+            kept.append(problem)
+        elif problem.node not in unapplied and problem.service not in by_service:
             kept.append(problem)
     return [*kept, *own.values()]
 

@@ -32,7 +32,13 @@ SERVICES = 60
 CALL_EVERY_S = 0.1
 PATIENT = '[liveness]\nnode_ttl = "60s"\n'
 """All nodes share one loop here, which a busy machine may stop for seconds."""
-ALLOWED = (("web", "api"), ("web", "db"), ("api", "db"))
+ALLOWED = (("web", "api"), ("web", "db"), ("api", "db"), ("web", "cart"))
+CART = {
+    "Node": "host-0",
+    "Address": "10.0.1.0",
+    "Service": {"Service": "cart", "ID": "cart-0", "Port": 7000, "Connect": {"Native": True}},
+}
+"""The usual instance of ``cart``, an upstream that is not called."""
 
 
 class Web:
@@ -167,7 +173,8 @@ async def _fill(shown: Stage) -> None:
     for n, name in enumerate(shown.made.servers, 1):
         row = {"Node": name, "Address": f"10.0.0.{n}", "Service": {"Service": "consul", "ID": "consul", "Port": 8300}}
         await shown.put("/v1/catalog/register", row)
-    for n in range(SERVICES - 3):
+    await shown.put("/v1/catalog/register", CART)
+    for n in range(SERVICES - 4):
         node = f"host-{n % 12}"
         row = {"Service": f"service-{n}", "ID": f"service-{n}-1", "Port": 8000 + n}
         check = {"CheckID": f"service-{n}:up", "Name": "HTTP", "Status": "passing", "ServiceID": row["ID"]}
@@ -275,12 +282,12 @@ def rows(**changes: str) -> Callable[[Stage], AbstractAsyncContextManager[None]]
 @asynccontextmanager
 async def sidecar_ends(shown: Stage) -> AsyncIterator[None]:
     """The sidecar of a new instance, the only one of ``cart``, ends."""
-    await shown.allow("web", "cart")
     async with shown.instance("cart", shown.db.port):
-        pass
+        await shown.put("/v1/catalog/deregister", {"Node": "host-0", "ServiceID": "cart-0"})
     try:
         yield
     finally:
+        await shown.put("/v1/catalog/register", CART)
         await _deregister(shown, "cart")
 
 
@@ -330,13 +337,14 @@ async def in_maintenance(shown: Stage) -> AsyncIterator[None]:
 @asynccontextmanager
 async def wrong_port(shown: Stage) -> AsyncIterator[None]:
     """``cart`` is registered with a port at which nothing listens, and is called."""
-    await shown.allow("web", "cart")
     async with shown.instance("cart", 9):
+        await shown.put("/v1/catalog/deregister", {"Node": "host-0", "ServiceID": "cart-0"})
         task = asyncio.ensure_future(shown.call(shown.ports["cart"], b"hello\n"))
         try:
             yield
         finally:
             task.cancel()
+            await shown.put("/v1/catalog/register", CART)
             await _deregister(shown, "cart")
 
 
@@ -407,7 +415,7 @@ WAYS = [
     Way("revoked", writes("/v1/connect/revocations", REVOCATION, "/v1/connect/revocations?kind=service&value=web"),
         "identity is revoked", "lictor why web"),
     Way("audited", audited, "web to api are allowed only by audit mode", "lictor intentions create web api"),
-    Way("redirected-to-nobody", routed(Kind="service-resolver", Redirect={"Service": "nobody"}), "nobody", "why"),
+    Way("redirected-to-nobody", routed(Kind="service-resolver", Redirect={"Service": "nobody"}), "nobody", "remove the reference"),
     Way("empty-subset", routed(Kind="service-resolver", DefaultSubset="v2", Subsets=V2), "v2", "lictor why web api"),
     Way("clock-is-wrong", rows(**CLOCK, Output="the clock of host-3 is 90 s behind"), "clock of host-3", "NTP"),
     Way("host-is-silent", rows(**ALIVE, Output="no heartbeat"), "host-5 is not responding", "lictor cluster up"),
