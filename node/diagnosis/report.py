@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 import msgspec
@@ -91,11 +91,14 @@ def _merged(known: Sequence[Problem], declared: Iterable[Declared], access: Acce
         called = (problem.service, *access.targets(problem.service)) if problem.cause in _SYMPTOMS else ()
         if cause := next((by_service[name] for name in called if name in by_service), None):
             own[cause] = _with_callers(own[cause], problem)
-        elif not (problem.cause == "sidecar" and problem.level == NOTED):
-            kept.append(problem)
-        elif problem.node not in unapplied and problem.service not in by_service:
+        elif (problem.cause, problem.level) != ("sidecar", NOTED) or not _is_covered(problem, unapplied, by_service):
             kept.append(problem)
     return [*kept, *own.values()]
+
+
+def _is_covered(warning: Problem, nodes: Container[str], services: Container[str]) -> bool:
+    """Whether a proxy's own warning repeats a finding about one of these nodes or services."""
+    return warning.node in nodes or warning.service in services
 
 
 def _with_callers(cause: Problem, symptom: Problem) -> Problem:
