@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from http.client import HTTPException
 from typing import Any
 
 from cli.cluster.ports import free_ports
@@ -37,7 +38,7 @@ def traffic(url: str) -> Iterator[None]:
     def send() -> None:
         while not done.wait(0.2):
             for path in ("/cart", "/wp-login.php"):
-                with suppress(OSError):
+                with suppress(OSError, HTTPException):
                     get(url + path)
 
     thread = threading.Thread(target=send)
@@ -122,12 +123,27 @@ def test_each_breakage_is_named_and_its_repair_restores_health(lictor: Mesh) -> 
             edge[0].wait(PATIENCE_S)
             edge[0] = start(*advice(await_problem("the gateway edge is")))
 
+        def freeze() -> None:
+            edge[0].send_signal(signal.SIGSTOP)
+            try:
+                await_problem("edge")
+            finally:
+                edge[0].send_signal(signal.SIGCONT)
+
+        def change_listener(word: str, **fields: object) -> None:
+            api.put("/v1/config", gateway | {"Listeners": [{"Name": "web", "Port": listener} | fields]})
+            await_problem(word)
+            api.put("/v1/config", gateway)
+
         breakages: list[Callable[[], None]] = [
             partial(misspell, "parent", "edge"),
             partial(misspell, "service", "shop"),
             partial(misspell, "section", "web"),
             partial(delete, "http-route", "store", route),
             deny,
+            freeze,
+            partial(change_listener, "http-route store", Protocol="tcp"),
+            partial(change_listener, "is not listening", Port=port),
             partial(stop, signal.SIGTERM),
             partial(stop, signal.SIGKILL),
         ]

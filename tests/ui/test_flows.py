@@ -28,7 +28,7 @@ async def test_a_refused_call_is_seen_explained_and_allowed(shop: Node, page: Pa
     await expect(page.get_by_role("status").filter(has_text="reports may call ledger")).to_be_visible()
     made = await shop.get("/v1/connect/intentions/exact?source=reports&destination=ledger")
     assert made["Action"] == "allow"
-    backend_of(shop).traffic = meshes.traffic([meshes.pair("reports", "ledger", 1.2)])
+    backend_of(shop).traffic |= {"Pairs": [meshes.pair("reports", "ledger", 1.2)]}
     await expect(needs.get_by_role("listitem")).to_have_count(1)
     await expect(needs).to_contain_text("1 of 3 instances of catalog are unavailable")
 
