@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from proxy.http.client import Client
 from proxy.http.h1.downstream import Http1Connection
 from proxy.http.h2.protocol_detector import ProtocolDetector
-from proxy.http.manager import ConnectionManager
+from proxy.http.manager import ConnectionManager, DownstreamConnection
 from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel, Early
 from proxy.router.app_client import AppClient
@@ -22,13 +22,22 @@ class AppHttp:
         self.manager = manager
         self._detecting: dict[Channel, Callable[[Exception | None], None]] = {}
         """Connections whose version is not known yet, with their cleanup callbacks."""
+        self._app_address = ("", 0)
 
     def configure(self, options: HttpOptions) -> None:
         """Apply new options."""
         self.manager.options = options
 
+    def use_app_address(self, address: tuple[str, int]) -> None:
+        """Stop reusing connections to the app if its address has changed. Requests in flight continue."""
+        if address != self._app_address:
+            self._app_address = address
+            for connection in list(self.manager.connections):
+                _leave_old_app(connection)
+
     def serve(self, client: AppClient, app: Channel, app_early: Early) -> None:
         """Serve a client. ``app`` is an existing connection to the app, and ``app_early`` is its current peer."""
+        address = self._app_address
 
         def begin(http2: bool) -> None:
             connection = (
@@ -36,6 +45,8 @@ class AppHttp:
             )
             connection.adopt(app)
             app_early.release(app.peer)
+            if address != self._app_address:
+                _leave_old_app(connection)
 
         self._detect(client, begin, app)
 
@@ -77,3 +88,10 @@ class AppHttp:
         for channel, end in list(self._detecting.items()):
             channel.abort()
             end(None)
+
+
+def _leave_old_app(connection: DownstreamConnection) -> None:
+    if isinstance(connection, AppHttp1Connection):
+        connection.app_moved()
+    elif isinstance(connection, AppHttp2Connection):
+        connection.drain()  # the caller opens another connection, and loses no request

@@ -125,6 +125,8 @@ class AppService:
             dial_timeout_s=self.connect_timeout_s,
         )
         self.http_if_used.configure(options)
+        if me is not None:
+            self.http_if_used.use_app_address((me.local_address, me.local_port))
         context = FilterContext(
             service,
             me,

@@ -83,6 +83,18 @@ class _Rule:
                 return permission
         return None
 
+    def jwt_for(self, permission: CompiledPermission, request: Request) -> tuple[JwtRequirement, ...]:
+        """Return the JWT requirements for a request that ``permission`` allows.
+
+        Most apps run their GET handler for HEAD, so HEAD also needs what GET needs, unless the permission names it.
+        """
+        if not self.by_method or request.method != "HEAD" or permission.methods:
+            return permission.asks
+        of_get = self.first_covering(request.read_as("GET"))
+        if of_get is None:
+            return permission.asks
+        return permission.asks + tuple([one for one in of_get.asks if one not in permission.asks])
+
     def denial_by(self, permission: CompiledPermission | None) -> Decision:
         return self.unmatched if permission is None else self.invalid if permission.problem else self.denied
 
@@ -133,9 +145,10 @@ class Policy:
             return rule.denial_by(permission)
         overrides = overriding_methods(request.method, request.headers) if rule.by_method else []
         paths = request.other_paths if rule.by_path else ()
+        asks = rule.jwt_for(permission, request)
         if overrides or paths:
-            return self._decide_readings(rule, permission.asks, request, overrides, paths)
-        return self._with_token(rule.allowed, permission.asks, request) if permission.asks else rule.allowed
+            return self._decide_readings(rule, asks, request, overrides, paths)
+        return self._with_token(rule.allowed, asks, request) if asks else rule.allowed
 
     def _decide_readings(
         self,
@@ -154,7 +167,7 @@ class Policy:
             permission = rule.first_covering(reading)
             if permission is None or not permission.allow:
                 return rule.denial_by(permission) if position < len(overrides) else rule.ambiguous
-            asks += tuple([one for one in permission.asks if one not in asks])
+            asks += tuple([one for one in rule.jwt_for(permission, reading) if one not in asks])
         return self._with_token(rule.allowed, asks, request) if asks else rule.allowed
 
     def _with_token(self, allowed: Decision, asks: tuple[JwtRequirement, ...], request: Request) -> Decision:

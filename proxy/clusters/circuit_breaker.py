@@ -16,6 +16,13 @@ class QueuedRequest(Protocol):
         """Continue: a slot was taken for the request."""
 
 
+class DisplaceableRequest(Protocol):
+    """A pending request whose client has ended its side of the connection."""
+
+    def displace(self) -> None:
+        """Reject the request, to make room for another."""
+
+
 class CircuitBreaker:
     """Tracks the usage of one cluster's limits, across all HTTP versions."""
 
@@ -29,6 +36,8 @@ class CircuitBreaker:
         """Requests that wait for a slot, or for their connection to be established."""
         self.slots_taken = 0
         """Connections that each serve one request, as those of HTTP/1.1 do."""
+        self.displaceable: dict[DisplaceableRequest, None] = {}
+        """A client that has gone looks like one that has half-closed, so these wait until their place is needed."""
         self._queue: dict[QueuedRequest, None] = {}
         self._admitting = False
 
@@ -42,6 +51,12 @@ class CircuitBreaker:
     def may_wait(self) -> bool:
         """Whether one more request may be pending."""
         return self.pending < self.options.pending_max
+
+    def make_room(self) -> bool:
+        """Return whether one more request may be pending, after displacing another if necessary."""
+        if self.displaceable and not self.may_wait:
+            next(iter(self.displaceable)).displace()
+        return self.may_wait
 
     def take_slot(self) -> bool:
         """Take a connection slot if one is free."""

@@ -18,7 +18,7 @@ from proxy.clusters.h1_pool import Http1Source
 from proxy.clusters.h2_pool import Http2Pool
 from proxy.errors import StreamClosed, StreamRefused
 from proxy.http.client import NO_CLIENT
-from proxy.http.h1.head import trailer_lines
+from proxy.http.h1.head import reason_phrase, trailer_lines
 from proxy.http.h1.upstream import ResponseHandler, UpstreamConnection
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
 from proxy.http.h2.exchange import ExchangeOwner, Part, StreamExchange, add_data, pump
@@ -141,7 +141,7 @@ class StreamedRequest(ExchangeOwner):
                 fields.append((b"transfer-encoding", b"chunked"))
             elif not sized:
                 fields.append((b"content-length", b"0"))
-        self._respond(b"HTTP/1.1 %d %b\r\n\r\n" % (status, Headers(fields).block()), end=end)
+        self._respond(b"HTTP/1.1 %d %b%b\r\n\r\n" % (status, reason_phrase(status), Headers(fields).block()), end=end)
 
     def response_data(self, exchange: StreamExchange, data: bytes, flow: int, *, end: bool) -> None:
         if self._paused:

@@ -10,7 +10,7 @@ from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
 from proxy.logs.limited_log import BurstLog
-from proxy.message.local_reply import CIRCUIT_BREAKER, LocalReply
+from proxy.message.local_reply import CIRCUIT_BREAKER, INJECTED_FAULT, LocalReply
 
 log = logging.getLogger("lictor.proxy.http")
 
@@ -27,6 +27,8 @@ _MESSAGES: Final = {
 def _concealed(reply: LocalReply) -> LocalReply:
     if reply.reason is CIRCUIT_BREAKER:
         return reply.with_message("too many requests are in flight")
+    if reply.reason is INJECTED_FAULT:
+        return reply.with_message(_MESSAGES.get(reply.status, "an injected fault"))
     if reply.reason.public or reply.status not in _MESSAGES:
         return reply
     return reply.with_message(_MESSAGES[reply.status])

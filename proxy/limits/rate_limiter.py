@@ -239,6 +239,8 @@ class RequestLimiter:
         overrides = overriding_methods(request.method, request.headers) if self._by_method else []
         if len(overrides) > OVERRIDES_MAX:
             return []
+        if self._by_method and (request.method == "HEAD" or "HEAD" in overrides):
+            overrides.append("GET")  # most apps run their GET handler for HEAD
         try:
             readings = [[for_conditions(request)], *other_readings(sent, by_values=self._by_values)]
             for method in overrides:

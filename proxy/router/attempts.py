@@ -11,6 +11,7 @@ The methods that handle a failure return the client's reply, or None if the requ
 from __future__ import annotations
 
 from asyncio import Task, TimerHandle
+from collections.abc import Callable
 from random import random
 from time import monotonic
 from typing import Final
@@ -68,6 +69,8 @@ class Attempts:
         self.backoff: TimerHandle | None = None
         """Starts the next attempt; cancelled if the request ends first."""
         self._connecting = False
+        self._reject: Callable[[LocalReply], None] | None = None
+        """Set while another request may take this one's place."""
         self._closed = False
         self._limits: CircuitBreaker = router.limits_of(route)
         self._limits.in_flight += 1
@@ -79,7 +82,7 @@ class Attempts:
         limits = self._limits
         if self._has_slot or limits.take_slot():
             self._has_slot = True
-        elif limits.may_wait and limits.options.connections_max:
+        elif limits.make_room() and limits.options.connections_max:
             self.queued = waiter
             limits.enqueue(waiter)
         else:
@@ -92,6 +95,28 @@ class Attempts:
     def slot_granted(self) -> None:
         """Record that the queued request has been given a slot."""
         self.queued, self._has_slot = None, True
+        self._keep_place()
+
+    def offer_place(self, reject: Callable[[LocalReply], None]) -> None:
+        """Let a new request take this one's place if it is pending, because its client has probably gone.
+
+        ``reject`` then gets the reply, and must :meth:`close` the attempts.
+        """
+        if (self.queued is not None or self._connecting) and self._reject is None:
+            self._reject = reject
+            self._limits.displaceable[self] = None
+
+    def displace(self) -> None:
+        """Reject the request, to make room for another."""
+        reject = self._reject
+        self._keep_place()
+        if reject is not None:
+            reject(self._router.overflow("has too many requests waiting for a connection", self._route))
+
+    def _keep_place(self) -> None:
+        if self._reject is not None:
+            self._reject = None
+            del self._limits.displaceable[self]
 
     def backoff_s(self) -> float:
         """Return the pause before the next attempt: at least the route's backoff, with exponential jitter."""
@@ -131,7 +156,7 @@ class Attempts:
     def wait_for_connection(self) -> LocalReply | None:
         """Count the request as pending until it is :meth:`connected` or the attempt ends, or reject it."""
         limits = self._limits
-        if not limits.may_wait:
+        if not limits.make_room():
             return self._router.overflow(f"has {limits.pending} requests waiting for a connection", self._route)
         limits.pending += 1
         self._connecting = True
@@ -148,6 +173,8 @@ class Attempts:
     def _stop_waiting(self) -> None:
         self._connecting = False
         self._limits.pending -= 1
+        self._keep_place()
+        self._router.limits.pending -= 1
         dial, self.dial = self.dial, None
         if dial is not None:
             dial.cancel()
@@ -231,6 +258,8 @@ class Attempts:
         """Handle the lost connection of a replayable request that is :attr:`repeatable`, or was not sent."""
         repeat = may_repeat_instance or (self._route is not None and self._route.counts_resets)
         return self._retry(failure, replayable=True, free=False, may_repeat_instance=repeat)
+        may_repeat_instance = may_repeat_instance or (self._route is not None and self._route.retry_resets)
+        return self._retry(failure, replayable=True, free=False, may_repeat_instance=may_repeat_instance)
 
     @property
     def repeatable(self) -> bool:
@@ -285,6 +314,7 @@ class Attempts:
         limits = self._limits
         limits.in_flight -= 1
         if self.queued is not None:
+            self._keep_place()
             limits.dequeue(self.queued)
             self.queued = None
         elif self._has_slot:

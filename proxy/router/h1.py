@@ -61,7 +61,8 @@ class RoutedHttp1Connection(Http1Connection):
     def _connect(self, message: Message) -> None:
         attempts = self._attempts
         assert attempts is not None
-        reply = attempts.take_slot(self)
+        # A translated request is a stream of an HTTP/2 link, whose pool applies the limit on connections.
+        reply = attempts.take_slot(self) if self._source is self._router.pools.http1 else None
         if reply is not None:
             self._reply(reply)
             return
@@ -89,6 +90,14 @@ class RoutedHttp1Connection(Http1Connection):
             self._connecting = False
             self._connect(message)
             self._advance()
+
+    def _pass_end(self) -> None:
+        super()._pass_end()
+        if self._attempts is not None:
+            self._attempts.offer_place(self._displaced)
+
+    def _displaced(self, reply: LocalReply) -> None:
+        self._reply(reply, close=True)
 
     def _start_attempt(
         self, message: Message, attempts: Attempts, instance: Instance, server: UpstreamConnection | None

@@ -24,6 +24,7 @@ class AppHttp1Connection(Http1Connection):
     def __init__(self, manager: ConnectionManager, client: AppClient) -> None:
         super().__init__(manager, client, replay_bytes_max=0)
         self._caller = client
+        self._app_moved = False
 
     def adopt(self, channel: Channel) -> None:
         """Use an existing connection to the app for the first request. Call before any bytes arrive."""
@@ -32,15 +33,20 @@ class AppHttp1Connection(Http1Connection):
         channel.peer = server
         self._server = server
 
+    def app_moved(self) -> None:
+        """Send the next request on a new connection, because the app has another address."""
+        self._app_moved = True
+
     def _route(self, message: Message, exchange: Exchange) -> None:
         exchange.timeouts = app_timeouts(self._manager.options, exchange.started)
         self._launch(message, exchange)
 
     def _connect(self, message: Message) -> None:
         server = self._server
-        if server is not None and server.reusable:
+        if server is not None and server.reusable and not self._app_moved:
             self._send(message, server)
         else:
+            self._app_moved = False
             self._drop_server()
             self._connecting = True
             self._manager.tasks.spawn(self._dial(message))

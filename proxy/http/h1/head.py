@@ -275,6 +275,11 @@ class Http1Response(ResponseHead):
         return b"HTTP/1.1 %b %b%b\r\n%b\r\n%b" % (status, self.reason, self.headers.block(), extra, body)
 
 
+def reason_phrase(status: int) -> bytes:
+    """Return the phrase for a status line. Some clients fail without one."""
+    return _PHRASES.get(status, b"Unknown")
+
+
 def local_response(status: int, headers: Headers) -> Http1Response:
     """Return the head of a local reply."""
     head = Http1Response(status, _PHRASES.get(status, b"Error"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from proxy.http.counters import METHODS
 from proxy.http.errors import BadRequest
 from proxy.http.h2.errors import malformed
 from proxy.http.h2.fields import (
@@ -31,6 +32,7 @@ from proxy.message.octets import ALPHANUMERIC, COLON, octet_set
 
 _METHOD_OCTETS: Final = octet_set(ALPHANUMERIC + b"!#$%&'*+-.^_`|~")
 """RFC 9110, section 5.6.2."""
+_UPPERCASE_OCTETS: Final = octet_set(b"ABCDEFGHIJKLMNOPQRSTUVWXYZ-")
 _SCHEME_OCTETS: Final = octet_set(ALPHANUMERIC + b"+-.")
 """RFC 3986, section 3.1."""
 _AUTHORITY_OCTETS: Final = octet_set(ALPHANUMERIC + b"-._~%!$&'()*+,;=:[]")
@@ -208,6 +210,9 @@ def _rejection(head: Http2Request, present: int) -> BadRequest | None:
         return head.rejection
     if head.method == b"CONNECT":
         return BadRequest(405, "CONNECT is not supported")
+    if not consists_of(head.method, _UPPERCASE_OCTETS) and head.method.decode("ascii").upper() in METHODS:
+        # An app that ignores case would execute a method that no rule has checked.
+        return BadRequest(400, "the method must be in upper case")
     if head.target.startswith(b"/"):
         valid = consists_of(head.target, _PATH_OCTETS)
     else:

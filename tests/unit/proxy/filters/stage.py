@@ -10,6 +10,7 @@ from typing import Any
 
 import h2.config
 import h2.connection
+import h2.errors
 import h2.events
 import msgspec
 import pytest
@@ -28,6 +29,8 @@ SIDECAR, INGRESS, EGRESS = "sidecar", "ingress gateway", "terminating gateway"
 CASES = [(role, version, version) for role in (SIDECAR, INGRESS, EGRESS) for version in ("http", "http2")]
 CASES += [(INGRESS, "http", "http2"), (INGRESS, "http2", "http")]
 """Role, the client's version and the server's. Only an ingress gateway translates."""
+RESET = 0
+"""In place of a status: the HTTP/2 server resets the stream."""
 
 RESET = 0
 """As one of an HTTP/1.1 server's ``statuses``: drop the connection."""
@@ -86,7 +89,10 @@ class Server:
 
         async def respond(stream_id: int) -> None:
             status = await self._status(requests[stream_id])
-            if stream_id in requests:
+            if status == RESET:
+                peer.reset_stream(stream_id, h2.errors.ErrorCodes.INTERNAL_ERROR)
+                writer.write(peer.data_to_send())
+            elif stream_id in requests:
                 fields = [(":status", str(status)), ("server", "app"), ("content-length", "2")]
                 peer.send_headers(stream_id, fields)
                 peer.send_data(stream_id, b"ok", end_stream=True)
@@ -236,7 +242,7 @@ def _gateway_rule(action: dict[str, Any]) -> dict[str, Any]:
         "URLRewrite": {"Path": action["PrefixRewrite"]} if "PrefixRewrite" in action else None,
         "Headers": [action["RequestHeaders"]] if "RequestHeaders" in action else None,
         "TimeoutFilter": {key: action[key] for key in ("RequestTimeout", "IdleTimeout") if key in action},
-        "RetryFilter": {key: action[key] for key in ("NumRetries", "RetryOnStatusCodes") if key in action},
+        "RetryFilter": {key: action[key] for key in ("NumRetries", "RetryOn", "RetryOnStatusCodes") if key in action},
     }
     return {
         "Matches": [{"Path": {"Match": "prefix", "Value": "/a"}}],

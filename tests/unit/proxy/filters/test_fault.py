@@ -17,6 +17,7 @@ from raftstate.model.plan import Match
 from raftstate.model.request_tests import Fault, RequestTests
 from tests.support.http_filter import App, policy_of, rig
 from tests.support.sidecars import until
+from tests.unit.proxy.filters.stage import INGRESS, stage
 from tests.unit.proxy.http.h2.support_inbound import setting
 
 GET = b"GET /a HTTP/1.1\r\nHost: db\r\n\r\n"
@@ -120,3 +121,11 @@ async def test_http2_and_grpc() -> None:
         async with asyncio.timeout(5):
             while not (s.apps and s.apps[0].of(h2.events.RequestReceived)):
                 await s.step()
+
+
+@pytest.mark.parametrize("version", ["http", "http2"])
+async def test_ingress_clients_do_not_learn_the_name_of_the_entry(version) -> None:
+    async with stage((INGRESS, version, version)) as s:
+        await s.policy(tests=entries(Fault(100, status=500)))
+        response = await s.request()
+        assert (response.status, response.body) == (500, b'{"error": "an injected fault"}\n')

@@ -155,7 +155,7 @@ async def test_max_connections(case) -> None:
     """A connection carries one HTTP/1.1 request, or as many HTTP/2 streams as the peer accepts."""
     async with stage(case) as s:
         await s.route(config={"limits": {"max_connections": 1}})
-        multiplexed = s.version == s.protocol == "http2"
+        multiplexed = s.protocol == "http2"
         capacity = 128 if multiplexed else 1
         assert (await s.request()).status == 200
         s.server.open.clear()

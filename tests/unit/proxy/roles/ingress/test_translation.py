@@ -109,7 +109,7 @@ async def test_an_http1_app_cannot_send_hints_without_end() -> None:
 async def test_http1_clients_get_the_hints_of_an_http2_app() -> None:
     async with in_front_of(http2_app, "http2") as edge:
         response = await converse(edge, (b"GET /hints HTTP/1.1\r\nHost: a\r\n\r\n", b"hello"))
-        assert response.startswith(b"http/1.1 103 \r\nlink: </a.css>\r\n\r\nhttp/1.1 200 ")
+        assert response.startswith(b"http/1.1 103 early hints\r\nlink: </a.css>\r\n\r\nhttp/1.1 200 ")
         old = await converse(edge, (b"GET /hints HTTP/1.0\r\nHost: a\r\n\r\n", b"hello"))
         assert old.startswith(b"http/1.1 200 ")
 
