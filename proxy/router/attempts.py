@@ -172,9 +172,8 @@ class Attempts:
 
     def _stop_waiting(self) -> None:
         self._connecting = False
-        self._limits.pending -= 1
         self._keep_place()
-        self._router.limits.pending -= 1
+        self._limits.pending -= 1
         dial, self.dial = self.dial, None
         if dial is not None:
             dial.cancel()
@@ -256,10 +255,9 @@ class Attempts:
 
     def retry_lost(self, failure: str, *, may_repeat_instance: bool) -> LocalReply | None:
         """Handle the lost connection of a replayable request that is :attr:`repeatable`, or was not sent."""
-        repeat = may_repeat_instance or (self._route is not None and self._route.counts_resets)
+        route = self._route
+        repeat = may_repeat_instance or (route is not None and (route.counts_resets or route.retry_resets))
         return self._retry(failure, replayable=True, free=False, may_repeat_instance=repeat)
-        may_repeat_instance = may_repeat_instance or (self._route is not None and self._route.retry_resets)
-        return self._retry(failure, replayable=True, free=False, may_repeat_instance=may_repeat_instance)
 
     @property
     def repeatable(self) -> bool:

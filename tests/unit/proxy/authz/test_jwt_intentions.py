@@ -135,3 +135,13 @@ async def test_sidecars_check_tokens_of_http1_requests() -> None:
         (counts,) = [one for one in server.sidecar.report().traffic if one.source == client.service]
         assert "requires a token for GET" in counts.refused_by.text
         assert "has expired" in counts.refused_by.text
+
+
+def test_a_request_allowed_by_its_token_is_forwarded_with_the_authorized_path() -> None:
+    tokens = JwtVerifier(time.time)
+    tokens.use([provider()])
+    optional = msgspec.structs.replace(JWT, allow_missing=True)
+    permissions = (Permission("allow", HTTPMatch(path_prefix="/a"), optional),)
+    policy = compile_policy([with_jwt(Intention("web", "api", permissions=permissions), None)], False, tokens)
+    decision = policy.decide_request(WEB, "api", "", Request.of("GET", "/b/../a"))
+    assert (decision.allowed, decision.by_path, decision.key_wait) == (True, True, None)
