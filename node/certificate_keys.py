@@ -9,8 +9,8 @@ import msgspec
 
 from node.errors import BadRequest
 from node.verbs import SealKey, ask
-from raftstate.chain.key_material import sanitized
-from raftstate.chain.kinds.acme_certificate import ACCOUNT_KEY, ACME_CERTIFICATE, EXTERNAL, EXTERNAL_KEY
+from raftstate.chain.key_material import SECRET_FIELDS, field_of, sanitized, with_field, without_secrets
+from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.certificates import INLINE_CERTIFICATE
 from raftstate.chain.kinds.certificates import KEY_FIELD as FIELD
 from raftstate.state.commands import Batch, SetConfigEntry
@@ -28,7 +28,7 @@ async def with_sealed_keys(backend: Reads, command: Any) -> Any:
         ]
         return msgspec.structs.replace(command, changes=tuple(changes))
     if isinstance(command, SetConfigEntry) and command.kind == ACME_CERTIFICATE.name:
-        return await _with_sealed_account(backend, command)
+        return await _with_sealed_secrets(backend, command)
     if not isinstance(command, SetConfigEntry) or command.kind != INLINE_CERTIFICATE.name:
         return command
     key = str(command.entry.get(FIELD) or "")
@@ -41,26 +41,21 @@ async def with_sealed_keys(backend: Reads, command: Any) -> Any:
     return msgspec.structs.replace(command, entry={**command.entry, FIELD: key})
 
 
-async def _with_sealed_account(backend: Reads, command: SetConfigEntry) -> SetConfigEntry:
-    account = command.entry.get(EXTERNAL)
-    if not account:
-        return command
-    key = str(account.get(EXTERNAL_KEY) or "")
-    if not key:
-        stored = (await backend.query("config.get", {"kind": command.kind, "name": command.name})).value
-        key = str(((stored or {}).get(EXTERNAL) or {}).get(EXTERNAL_KEY) or "")
+async def _with_sealed_secrets(backend: Reads, command: SetConfigEntry) -> SetConfigEntry:
+    entry = command.entry
+    for path in SECRET_FIELDS[command.kind]:
+        key = field_of(entry, path)
+        if key is None:
+            continue
         if not key:
-            raise BadRequest(f"{command.kind} {command.name!r}: {ACCOUNT_KEY} must not be empty: none is stored yet")
-    key = await ask(backend, SealKey(command.name, key=key, account=True))
-    return msgspec.structs.replace(command, entry={**command.entry, EXTERNAL: {**account, EXTERNAL_KEY: key}})
+            stored = (await backend.query("config.get", {"kind": command.kind, "name": command.name})).value
+            if not (key := field_of(stored or {}, path)):
+                raise BadRequest(f"{command.kind} {command.name!r}: {path} must not be empty: none is stored yet")
+        entry = with_field(entry, path, await ask(backend, SealKey(command.name, key=key, account=True)))
+    return msgspec.structs.replace(command, entry=entry)
 
 
 def without_key(entry: dict[str, Any]) -> dict[str, Any]:
     """Return an entry as the API shows it: without its secret, and without keys that an older server returns."""
     kind = entry.get("Kind", INLINE_CERTIFICATE.name)
-    shown = sanitized(kind, entry)
-    if kind == INLINE_CERTIFICATE.name:
-        shown.pop(FIELD, None)
-    elif kind == ACME_CERTIFICATE.name and shown.get(EXTERNAL):
-        shown[EXTERNAL] = {name: value for name, value in shown[EXTERNAL].items() if name != EXTERNAL_KEY}
-    return shown
+    return without_secrets(kind, sanitized(kind, entry))

@@ -144,6 +144,8 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     zone: Annotated[str, Setting(consul="locality.zone")] = ""
     meta: Annotated[dict[str, str], Setting(consul="node_meta")] = {}
     enable_script_checks: Annotated[bool, Setting(consul="enable_script_checks")] = False
+    acme_dns_hook: File = ""
+    """The program with which this server publishes the records of DNS-01 challenges; empty for none."""
     external_checks: Literal["on", "off", "local"]
     """Whether this agent runs health checks for external nodes. ``local`` also allows loopback and link-local
     targets, and is the default for a node that is reachable only from its own host."""

@@ -19,9 +19,8 @@ from node.input.given_entries import stored_entry
 from raftstate.chain import INTENTIONS, KINDS, stored_kinds
 from raftstate.chain.form import converted, shape_of
 from raftstate.chain.given import given_entry
+from raftstate.chain.key_material import without_secrets
 from raftstate.chain.kinds import unknown_kind
-from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, EXTERNAL, EXTERNAL_KEY
-from raftstate.chain.kinds.certificates import INLINE_CERTIFICATE, KEY_FIELD
 from raftstate.chain.parts import unserved_in
 from raftstate.model.acl import MANAGEMENT_ID, READ_ONLY_ID, NodeIdentity, ServiceIdentity, TemplatedPolicy
 from raftstate.model.input_warnings import warn
@@ -51,11 +50,7 @@ class Row:
 
     def shown(self) -> dict[str, Any]:
         """Return the fields without certificate or ACME account keys, which the API never returns."""
-        if self.kind == ACME_CERTIFICATE.name and (account := self.fields.get(EXTERNAL)):
-            return {**self.fields, EXTERNAL: {name: account[name] for name in account if name != EXTERNAL_KEY}}
-        if self.kind != INLINE_CERTIFICATE.name:
-            return self.fields
-        return {name: value for name, value in self.fields.items() if name != KEY_FIELD}
+        return without_secrets(self.kind, self.fields)
 
 
 @dataclass

@@ -1,52 +1,49 @@
-"""ACME client, built on PyPI's ``acme``. The library blocks, so each call runs in a thread."""
+"""ACME client: accounts, orders and renewal information (RFC 8555, RFC 9773)."""
 
 from __future__ import annotations
 
 import asyncio
-import datetime
-import re
-import threading
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future
+import base64
+import logging
+import random
+import time
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar, cast
+from typing import Any
 
-import josepy
-import requests
-from acme import challenges, client, errors, messages
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from node.acme.schedule import OrderError
-from node.version import LICTOR_VERSION
-from proxy.net.memory_file import memory_file
-from raftstate.chain.kinds.acme_certificate import TLS_ALPN_01, AcmeEntry
-from raftstate.model import pem
+from node.acme.schedule import OrderError, hosts_failed, seconds_of
+from node.acme.transport import Response, Transport, base64url, rejection, signed
+from node.login.fetch import trusting
+from raftstate.chain.kinds.acme_certificate import AcmeEntry
 from raftstate.model.acme import AcmeChallenge
 
-T = TypeVar("T")
-REQUEST_TIMEOUT_S = 30
-VALIDATION_TIMEOUT = datetime.timedelta(seconds=90)
-"""How long the CA may take to validate the hosts. It gets the same time again to issue the certificate."""
-_NO_ACCOUNT = "accountDoesNotExist"
+log = logging.getLogger("lictor.acme")
+
+POLL_MIN_S, POLL_MAX_S, RETRY_AFTER_MAX_S = 0.25, 30.0, 3600.0
+VALIDATION_TIMEOUT_S, ISSUANCE_TIMEOUT_S = 3600.0, 86_400.0
 
 
 @dataclass(frozen=True)
 class OpenChallenge:
-    """One challenge of an order, with the library's representation of it."""
+    """One challenge of an order."""
 
     challenge: AcmeChallenge
-    body: messages.ChallengeBody
+    url: str
+    authorization_url: str
 
 
 @dataclass(frozen=True)
 class Order:
     """A pending order. Hosts that the CA validated recently have no challenge."""
 
-    resource: messages.OrderResource
+    url: str
+    request: bytes
     challenges: tuple[OpenChallenge, ...]
 
 
@@ -74,185 +71,162 @@ def signing_request(form: AcmeEntry) -> tuple[str, bytes]:
     return _pem(key), request.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
 
-class _TlsAlpnResponse(challenges.KeyAuthorizationChallengeResponse):
-    typ = TLS_ALPN_01
-
-
-@challenges.Challenge.register
-class _TlsAlpn(challenges.KeyAuthorizationChallenge):
-    """The TLS-ALPN-01 challenge (RFC 8737), which the library does not implement."""
-
-    typ, response_cls = TLS_ALPN_01, _TlsAlpnResponse
-
-    def validation(self, account_key: josepy.jwk.JWK, **_: Any) -> str:
-        return self.key_authorization(account_key)
+def certificate_id(chain: str) -> str:
+    """Return a certificate's identifier (RFC 9773, section 4.1); empty if it does not name its issuer's key."""
+    leaf = x509.load_pem_x509_certificates(chain.encode())[0]
+    try:
+        issuer = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
+    except x509.ExtensionNotFound:
+        return ""
+    serial = leaf.serial_number.to_bytes(leaf.serial_number.bit_length() // 8 + 1, signed=True)
+    return f"{base64url(issuer)}.{base64url(serial)}" if issuer else ""
 
 
 class Directory:
-    """An ACME directory, accessed with one account."""
+    """An ACME directory, accessed with one account. All methods raise OrderError."""
 
     def __init__(self, form: AcmeEntry, account_key: str, external_key: str, proxy: str) -> None:
         """``external_key`` is the external account binding key and ``proxy`` an HTTP proxy URL. Both may be empty."""
-        self._form, self._external_key = form, external_key
-        self._key = josepy.jwk.JWK.load(account_key.encode())
-        self._net = client.ClientNetwork(
-            self._key, alg=josepy.jwa.ES256, user_agent=f"lictor/{LICTOR_VERSION}", timeout=REQUEST_TIMEOUT_S
-        )
-        self._net.session.trust_env = False  # only the cluster's configuration applies
-        if proxy:
-            self._net.session.proxies = {"http": proxy, "https": proxy}
-        self._net.session.hooks["response"].append(self._note_retry_after)
-        self._retry_after_s = 0.0
-        self._client: client.ClientV2 | None = None
+        self._form, self._account_key, self._external_key, self._proxy = form, account_key, external_key, proxy
+        self._urls: dict[str, Any] = {}
+        self._transport: Transport
 
-    def _note_retry_after(self, response: requests.Response, *_: Any, **__: Any) -> None:
-        """Record the ``Retry-After`` header, which the library's exceptions omit."""
-        if response.status_code >= 400 and "Retry-After" in response.headers:
-            until = client.ClientV2.retry_after(response, 0)
-            self._retry_after_s = max(0.0, (until - _now()).total_seconds())
+    async def order(self, request: bytes, replaces: str = "") -> Order:
+        """Place an order for a CSR, creating the account if necessary. The entry's ``challenge`` must be set.
 
-    async def order(self, request: bytes) -> Order:
-        """Place an order for a CSR, creating the account if necessary.
-
-        The entry's ``challenge`` must be set. Raises OrderError, like all methods of this class.
+        ``replaces``: the chain that the new certificate succeeds, which exempts the order from rate limits.
         """
-        return await self._run(lambda acme: self._order(acme, request))
+        with self._malformed_responses():
+            await self._connect()
+            if not self._transport.account_url:
+                await self._use_account()
+            response = await self._new_order(certificate_id(replaces) if replaces else "")
+            found = [await self._challenge(url) for url in response.document["authorizations"]]
+            return Order(response.headers["Location"], request, tuple(filter(None, found)))
 
     async def finish(self, order: Order) -> str:
         """Ask the CA to validate the hosts, and return the issued chain in PEM."""
-        return await self._run(lambda acme: self._finish(acme, order))
+        with self._malformed_responses():
+            await self._validate(order.challenges)
+            state = await self._poll(order.url, "pending", VALIDATION_TIMEOUT_S)
+            if state["status"] == "ready":
+                csr = base64url(x509.load_pem_x509_csr(order.request).public_bytes(Encoding.DER))
+                try:
+                    await self._transport.post(state["finalize"], {"csr": csr})
+                except OrderError as error:
+                    if error.kind != "orderNotReady":  # an earlier attempt has arrived, but its response was lost
+                        raise
+            state = await self._poll(order.url, "processing", ISSUANCE_TIMEOUT_S)
+            if state["status"] != "valid":
+                raise rejection(state.get("error") or {"detail": f"the order is {state['status']}"})
+            chain = (await self._transport.post(state["certificate"])).body
+            x509.load_pem_x509_certificates(chain)  # raises ValueError
+            return chain.decode()
 
     async def renewal_s(self, chain: str) -> float | None:
         """Return the CA's suggested renewal time (RFC 9773) in seconds since the epoch, or None if it has none.
 
         Before a mass revocation, the CA suggests renewing immediately.
         """
-        at, _ = await self._run(lambda acme: acme.renewal_time(chain.encode()))
-        return at.timestamp() if at is not None else None
+        with self._malformed_responses():
+            await self._connect()
+            if "renewalInfo" not in self._urls or not (id := certificate_id(chain)):
+                return None
+            response = await self._transport.get(f"{self._urls['renewalInfo'].rstrip('/')}/{id}")
+            window = response.document["suggestedWindow"]
+            return random.Random(id).uniform(seconds_of(window["start"]), seconds_of(window["end"]))
 
-    # -- in a thread -----------------------------------------------------------------------------------------------
+    async def _connect(self) -> None:
+        if not self._urls:
+            tls = await asyncio.to_thread(trusting, self._form.directory_ca_cert, "DirectoryCACert")
+            self._transport = Transport(self._account_key, tls, self._proxy)
+            self._urls = (await self._transport.get(self._form.url)).document
+            self._transport.nonce_url = self._urls.get("newNonce", "")
 
-    def _use_account(self, acme: client.ClientV2) -> None:
-        """Look up the account by its key, or create it."""
-        form = self._form
+    async def _use_account(self) -> None:
+        """Create the account or, if its key is known to the CA, find it and update its contact."""
+        transport, url = self._transport, self._urls["newAccount"]
+        contact = [f"mailto:{self._form.email}"] if self._form.email else []
+        wanted: dict[str, Any] = {"termsOfServiceAgreed": True, **({"contact": contact} if contact else {})}
+        if (external := self._form.external_account) is not None:
+            key = base64.urlsafe_b64decode(self._external_key + "==")
+            header = {"kid": external.key_id, "url": url}
+            wanted["externalAccountBinding"] = signed(transport.jwk, key, "HS256", header)
         try:
-            acme.query_registration(messages.RegistrationResource(body=messages.Registration(), uri=""))
-            return
-        except messages.Error as error:
-            if error.code != _NO_ACCOUNT:
+            response = await transport.post(url, wanted)
+        except OrderError as error:
+            if external is None or not error.refused:
                 raise
-        external = None
-        if form.external_account is not None:
-            external = messages.ExternalAccountBinding.from_data(
-                self._key.public_key(), form.external_account.key_id, self._external_key, acme.directory
-            )
-        acme.new_account(
-            messages.NewRegistration.from_data(
-                email=form.email or None, terms_of_service_agreed=True, external_account_binding=external
-            )
-        )
+            try:  # the binding may be void because it has created this account
+                response = await transport.post(url, {"onlyReturnExisting": True})
+            except OrderError:
+                raise error from None
+        transport.account_url = response.headers["Location"]
+        if contact and response.status == 200 and response.document.get("contact") != contact:
+            try:
+                await transport.post(transport.account_url, {"contact": contact})
+            except OrderError as error:
+                log.warning("acme: cannot update the account's contact at %s: %s", self._form.url, error)
 
-    def _order(self, acme: client.ClientV2, request: bytes) -> Order:
-        self._use_account(acme)
-        resource = acme.new_order(request)
-        return Order(resource, tuple(self._challenges(resource)))
+    async def _new_order(self, replaces: str) -> Response:
+        wanted = {"identifiers": [{"type": "dns", "value": name} for name in self._form.names]}
+        if replaces and "renewalInfo" in self._urls:
+            try:
+                return await self._transport.post(self._urls["newOrder"], {**wanted, "replaces": replaces})
+            except OrderError as error:  # it may be replaced already, or belong to another account or CA
+                if error.kind == "rateLimited" or error.retry_after_s:
+                    raise
+        return await self._transport.post(self._urls["newOrder"], wanted)
 
-    def _challenges(self, resource: messages.OrderResource) -> Iterator[OpenChallenge]:
-        for authorization in resource.authorizations:
-            if authorization.body.status == messages.STATUS_VALID:
-                continue
-            host = authorization.body.identifier.value
-            offered = {one.chall.to_partial_json()["type"]: one for one in authorization.body.challenges}
-            body = offered.get(self._form.challenge)
-            if body is None:
-                raise OrderError(f"{host} can only be validated by {', '.join(offered)}", refused=True)
-            answer = body.chall.key_authorization(self._key)
-            yield OpenChallenge(AcmeChallenge(host, body.chall.encode("token"), answer), body)
+    async def _challenge(self, url: str) -> OpenChallenge | None:
+        authorization = (await self._transport.post(url)).document
+        if authorization["status"] == "valid":
+            return None
+        host = ("*." if authorization.get("wildcard") else "") + authorization["identifier"]["value"]
+        offered = {one["type"]: one for one in authorization["challenges"]}
+        if (found := offered.get(self._form.challenge)) is None:
+            raise hosts_failed({host: f"can only be validated by {', '.join(offered)}"})
+        token = found["token"]
+        return OpenChallenge(AcmeChallenge(host, token, f"{token}.{self._transport.thumbprint}"), found["url"], url)
 
-    def _finish(self, acme: client.ClientV2, order: Order) -> str:
-        until = _now() + VALIDATION_TIMEOUT
-        for one in order.challenges:
-            acme.answer_challenge(one.body, one.body.chall.response(self._key))
-        resource = acme.poll_authorizations(order.resource, until)
-        chain = str(acme.finalize_order(resource, until + VALIDATION_TIMEOUT).fullchain_pem)
-        x509.load_pem_x509_certificates(chain.encode())  # raises ValueError
-        return chain
+    async def _validate(self, challenges: tuple[OpenChallenge, ...]) -> None:
+        for one in challenges:
+            try:
+                await self._transport.post(one.url, {})
+            except OrderError as error:
+                if error.kind != "malformed":  # the challenge is in progress or decided already
+                    raise
+        failed = {}
+        for one in challenges:
+            state = await self._poll(one.authorization_url, "pending", VALIDATION_TIMEOUT_S)
+            if state["status"] != "valid":
+                errors = [str(rejection(each["error"])) for each in state["challenges"] if each.get("error")]
+                failed[one.challenge.host] = errors[0] if errors else f"its authorization is {state['status']}"
+        if failed:
+            raise hosts_failed(failed)
 
-    def _connected(self) -> client.ClientV2:
-        if self._client is None:
-            self._client = client.ClientV2(client.ClientV2.get_directory(self._form.url, self._net), self._net)
-        return self._client
+    async def _poll(self, url: str, status: str, timeout_s: float) -> dict[str, Any]:
+        """Return a resource once it has left a status. An outage of the CA does not end the wait."""
+        deadline, pause_s = time.monotonic() + timeout_s, POLL_MIN_S
+        while time.monotonic() < deadline:
+            try:
+                response = await self._transport.post(url)
+                if response.document["status"] != status:
+                    return response.document
+                wanted_s = response.retry_after_s
+            except OrderError as error:
+                if error.refused and error.kind != "rateLimited":
+                    raise
+                log.warning("acme: still waiting for an order: %s", error)
+                wanted_s = error.retry_after_s
+            await asyncio.sleep(min(max(pause_s, wanted_s), RETRY_AFTER_MAX_S))
+            pause_s = min(pause_s * 1.5, POLL_MAX_S)
+        raise OrderError(f"timed out waiting for {self._form.url} to complete the order", refused=True)
 
     @contextmanager
-    def _trusting(self) -> Iterator[None]:
-        """Trust the entry's custom CA certificate for the directory, if it has one."""
-        if not self._form.directory_ca_cert:
-            yield
-            return
-        with memory_file(pem.certificates(self._form.directory_ca_cert).encode()) as path:
-            cast(Any, self._net).verify_ssl = path
-            yield
-
-    async def _run(self, call: Callable[[client.ClientV2], T]) -> T:
-        def blocking() -> T:
-            with self._trusting():
-                return call(self._connected())
-
-        self._retry_after_s = 0.0
+    def _malformed_responses(self) -> Iterator[None]:
         try:
-            return await in_thread(blocking)
-        except errors.ValidationError as error:
-            why = "; ".join(_failed(error)) or "the CA could not validate the hosts"
-            raise OrderError(why, refused=True, retry_after_s=self._retry_after_s) from None
-        except errors.IssuanceError as error:
-            raise self._rejection(error.error) from None
-        except messages.Error as error:
-            raise self._rejection(error) from None
-        except errors.TimeoutError:
-            raise OrderError(f"timed out waiting for {self._form.url} to complete the order", refused=True) from None
-        except OrderError:
-            raise
-        except Exception as error:  # noqa: BLE001 - the library may raise anything on a malformed response
-            raise OrderError(f"cannot reach {self._form.url}: {_plain(error)}", refused=False) from None
-
-    def _rejection(self, error: messages.Error) -> OrderError:
-        parts = [part for part in (error, *(error.subproblems or ())) if part.detail]
-        text = "; ".join(_of_host(part) for part in parts) or str(error.code or error.typ)
-        return OrderError(text, refused=True, retry_after_s=self._retry_after_s)
-
-
-def _now() -> datetime.datetime:
-    """Return the local time without a zone, as the library expects it."""
-    return datetime.datetime.now()  # noqa: DTZ005
-
-
-def _of_host(error: messages.Error) -> str:
-    return f"{error.identifier.value}: {error.detail}" if error.identifier is not None else str(error.detail)
-
-
-def _failed(error: errors.ValidationError) -> Iterator[str]:
-    """Yield why each host was not validated."""
-    for authorization in error.failed_authzrs:
-        for one in authorization.body.challenges:
-            if one.error is not None:
-                yield f"{authorization.body.identifier.value}: {one.error.detail or one.error.code}"
-
-
-def _plain(error: Exception) -> str:
-    """Return the message of a ``requests`` error without object reprs and connection pool names."""
-    return re.sub(r"<[^>]*>[,:]?\s*|HTTPS?ConnectionPool\([^)]*\): ", "", str(error))[:500] or type(error).__name__
-
-
-async def in_thread(call: Callable[[], T]) -> T:
-    """Run a blocking call in a daemon thread, so that it cannot delay process exit."""
-    done: Future[T] = Future()
-    done.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            done.set_result(call())
-        except Exception as error:  # noqa: BLE001 - the caller gets it
-            done.set_exception(error)
-
-    threading.Thread(target=run, name="acme", daemon=True).start()
-    return await asyncio.wrap_future(done)
+            yield
+        except (LookupError, TypeError, ValueError, AttributeError) as error:
+            text = f"{self._form.url} sent a response that is not valid ACME: {error!r:.200}"
+            raise OrderError(text, refused=False) from None

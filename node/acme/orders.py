@@ -11,6 +11,8 @@ import logging
 import random
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from contextlib import AsyncExitStack
+from functools import partial
 from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
@@ -18,10 +20,12 @@ import msgspec
 from msgspec.structs import replace
 
 from node.acme import schedule, self_check
+from node.acme.accounts import account_for, account_id
 from node.errors import NodeError
 from node.tasks import Tasks
 from node.tls.served_certificates import key_problem
-from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, AcmeEntry, challenge_for
+from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, DNS_01, AcmeEntry, challenge_for
+from raftstate.chain.kinds.acme_dns import DnsSettings
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.errors import RaftError
 from raftstate.model.acme import AcmeAccount, AcmeCertificate, AcmeChallenge, issued_name
@@ -35,7 +39,7 @@ log = logging.getLogger("lictor.acme")
 
 POLL_S = 1.0
 CONCURRENCY_MAX = 4
-"""Maximum concurrent ACME requests. Each one uses a thread."""
+"""Maximum number of orders that are being placed at a time."""
 PROPAGATION_S, SELF_CHECK_TIMEOUT_S = 10.0, 120.0
 """How long gateways may take to serve the challenge responses before a problem is reported, and how long to wait for
 them in total.
@@ -67,13 +71,14 @@ class CertificateOrders:
         secrets: Secrets,
         external_key: Callable[[str, str], str],
         proxy: str,
+        dns_hook: str = "",
     ) -> None:
         """``write`` must not forward to another server: a decision is invalid once the leader changes.
 
-        ``external_key`` decrypts an entry's external account key, given the entry's name.
+        ``external_key`` decrypts an entry's external account key or TSIG secret, given the entry's name.
         """
         self._store, self._is_leader, self._write, self._secrets = store, is_leader, write, secrets
-        self._external_key, self._proxy = external_key, proxy
+        self._external_key, self._proxy, self._dns_hook = external_key, proxy, dns_hook
         self._tasks = Tasks("acme")
         self._in_flight: dict[str, tuple[int, asyncio.Task[None]]] = {}
         """Each entry's running task, with the ModifyIndex that it was started for."""
@@ -176,32 +181,63 @@ class CertificateOrders:
     async def _order(self, name: str, form: AcmeEntry, index: int) -> None:
         """Order a certificate and store the result."""
         try:
-            # Let's Encrypt returns an open order again for the same hosts, and only one key can finalize it.
-            async with self._same_hosts.setdefault((form.url, frozenset(form.names)), asyncio.Lock()):
-                row = await self._ordered(name, form)
-            log.info("acme: %s has a new certificate; next renewal at about %s", name, row.renew_at)
+            row = await self._ordered_in_turn(name, form)
         except (NodeError, RaftError) as error:
             log.warning("acme: no certificate for %s: %s", name, error)
             failures = self._row(name).failures + 1
+            row, problem = await self._without_failed_hosts(name, form, error)
             retry_at = time_of(time.time() + schedule.pause_s(error, failures, random.random()))
-            row = replace(self._row(name), challenges=(), problem=str(error), failures=failures, retry_at=retry_at)
+            row = replace(row, challenges=(), problem=problem, failures=failures, retry_at=retry_at)
         command = SetAcmeCertificate(replace(row, tried_index=index))
         while not await self._try(command) and self._is_leader():
             pass  # retry the write: another order would count against the CA's duplicate certificate limit
 
+    async def _without_failed_hosts(
+        self, name: str, form: AcmeEntry, error: Exception
+    ) -> tuple[AcmeCertificate, str]:
+        """Return the row to keep after a failure, and the problem. If only some hosts have failed, the others get a
+        certificate of their own when they need one."""
+        problem = str(error)
+        failed: dict[str, str] = {}
+        while isinstance(error, schedule.OrderError) and error.hosts.keys() - failed.keys():
+            failed |= error.hosts
+            current = self._row(name)
+            if not await self._is_usable(current):
+                current = replace(current, certificate="")
+            if not (hosts := schedule.fallback_hosts(form, current, failed, time.time())):
+                break
+            try:
+                return await self._ordered_in_turn(name, replace(form, hosts=hosts)), problem
+            except (NodeError, RaftError) as next_error:
+                error, problem = next_error, f"{problem}; {next_error}"
+        return self._row(name), problem
+
+    async def _ordered_in_turn(self, name: str, form: AcmeEntry) -> AcmeCertificate:
+        # Let's Encrypt returns an open order again for the same hosts, and only one key can finalize it.
+        async with self._same_hosts.setdefault((form.url, frozenset(form.names)), asyncio.Lock()):
+            row = await self._ordered(name, form)
+        log.info("acme: %s has a new certificate; next renewal at about %s", name, row.renew_at)
+        return row
+
     async def _ordered(self, name: str, form: AcmeEntry) -> AcmeCertificate:
         """Return the row with a new certificate. Raises NodeError, RaftError."""
-        from node.acme.directory import Directory, in_thread, signing_request  # imported lazily: it costs 10 MB
+        from node.acme.directory import Directory, signing_request  # imported lazily: few servers need it
 
         external = self._external_key(name, form.external_account.hmac_key) if form.external_account else ""
         directory = Directory(form, await self._account_key(form), external, self._proxy)
+        current = self._row(name)
         async with self._slots:
-            key, request = await in_thread(lambda: signing_request(form))
-            order = await directory.order(request)
-        if challenges := tuple(one.challenge for one in order.challenges):
-            await self._write(SetAcmeCertificate(replace(self._row(name), challenges=challenges, retry_at="")))
-            await self._wait_for_gateways(name, challenges, form.challenge)
-        async with self._slots:
+            key, request = await asyncio.to_thread(signing_request, form)
+            order = await directory.order(
+                request, current.certificate if set(current.hosts) & set(form.names) else ""
+            )
+        async with AsyncExitStack() as cleanup:
+            challenges = tuple(one.challenge for one in order.challenges)
+            if challenges and form.challenge == DNS_01:
+                await self._publish_records(name, form.dns or DnsSettings(), challenges, cleanup)
+            elif challenges:
+                await self._write(SetAcmeCertificate(replace(self._row(name), challenges=challenges, retry_at="")))
+                await self._wait_for_gateways(name, challenges, form.challenge)
             chain = await directory.finish(order)
         if problem := await asyncio.to_thread(key_problem, chain, key):
             raise schedule.OrderError(f"{form.url} issued an unusable certificate: {problem}", refused=False)
@@ -214,6 +250,19 @@ class CertificateOrders:
             expires_at=time_of(ends_s),
             renew_at=time_of(renew_s),
         )
+
+    async def _publish_records(
+        self, name: str, settings: DnsSettings, challenges: Iterable[AcmeChallenge], cleanup: AsyncExitStack
+    ) -> None:
+        """Publish the records of DNS-01 challenges until ``cleanup`` ends, and give them time to propagate."""
+        from node.acme import dns_challenge
+
+        publish: dns_challenge.Publish = partial(dns_challenge.run_hook, self._dns_hook)
+        if (server := settings.rfc2136) is not None:
+            publish = partial(dns_challenge.update, server, self._external_key(name, server.secret))
+        if failed := await cleanup.enter_async_context(dns_challenge.published(challenges, publish)):
+            raise schedule.hosts_failed(failed, refused=False)
+        await asyncio.sleep(settings.propagation_seconds)
 
     async def _wait_for_gateways(self, name: str, challenges: Iterable[AcmeChallenge], kind: str) -> None:
         """Wait until the hosts resolve to gateways that serve the challenges, and report any problem meanwhile."""
@@ -246,11 +295,11 @@ class CertificateOrders:
         """Return the account key. A new key is stored before its first use."""
         from node.acme.directory import new_account_key
 
-        external = form.external_account.key_id if form.external_account is not None else ""
-        id = " ".join(filter(None, (form.url, form.email, external)))
         async with self._accounts:
-            account = self._store().of(AcmeAccounts).rows.get(id)
-            if account is None or not self._can_open(id, account.sealed_key):
+            rows = self._store().of(AcmeAccounts).rows.values()
+            account = account_for(form, [row for row in rows if self._can_open(row.id, row.sealed_key)])
+            if account is None:
+                id = account_id(form)
                 account = AcmeAccount(id, self._secrets.seal(id, new_account_key()))
                 await self._write(SetAcmeAccount(account))
-        return self._secrets.opened(id, account.sealed_key)
+        return self._secrets.opened(account.id, account.sealed_key)

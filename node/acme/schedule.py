@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import datetime
+from email.utils import parsedate_to_datetime
 
 from cryptography import x509
 
@@ -25,13 +27,53 @@ It doubles with each failure: Let's Encrypt allows five failures per host per ho
 class OrderError(NodeError):
     """An order has failed."""
 
-    def __init__(self, text: str, *, refused: bool, retry_after_s: float = 0.0) -> None:
+    def __init__(
+        self,
+        text: str,
+        *,
+        refused: bool,
+        retry_after_s: float = 0.0,
+        kind: str = "",
+        hosts: Mapping[str, str] | None = None,
+    ) -> None:
         """``refused`` is true if the CA rejected the order, and false if it was unreachable.
 
-        ``retry_after_s`` is the value of its ``Retry-After`` header.
+        ``retry_after_s`` is the value of its ``Retry-After`` header, and ``kind`` its error type. ``hosts`` has the
+        reasons, if particular hosts have failed.
         """
         super().__init__(text)
         self.refused, self.retry_after_s = refused, retry_after_s
+        self.kind, self.hosts = kind, hosts or {}
+
+
+def hosts_failed(hosts: Mapping[str, str], *, refused: bool = True) -> OrderError:
+    """Return the error for hosts that cannot be validated, given the reason for each."""
+    return OrderError("; ".join(f"{host}: {why}" for host, why in hosts.items()), refused=refused, hosts=hosts)
+
+
+def retry_after_s(header: str, now: float) -> float:
+    """Parse a ``Retry-After`` header, in seconds or as a date; 0 if it is invalid."""
+    try:
+        wait_s = int(header) if header.isdigit() else parsedate_to_datetime(header).timestamp() - now
+    except ValueError:
+        return 0.0
+    return min(max(wait_s, 0.0), 30 * 86_400.0)
+
+
+def fallback_hosts(form: AcmeEntry, row: AcmeCertificate, failed: Mapping[str, str], now: float) -> tuple[str, ...]:
+    """Return the hosts to order a certificate for after others have failed; empty if the current one should stay.
+
+    A failed host keeps its place in the current certificate for half of the time between renewal and expiry.
+    """
+    good = tuple(host for host in form.names if host not in failed)
+    if len(good) == len(form.names):
+        return ()
+    if not row.certificate:
+        return good
+    renew_s, covered = seconds_of(row.renew_at), set(row.hosts)
+    if covered & failed.keys():
+        return good if now >= (renew_s + seconds_of(row.expires_at)) / 2 else ()
+    return good if now >= renew_s or not covered.issuperset(good) else ()
 
 
 def seconds_of(text: str) -> float:

@@ -13,7 +13,7 @@ from node.server.token_secrets import TokenSecrets
 from node.tls.served_certificates import key_problem
 from node.verbs import OpenKeys, SealKey
 from raftstate.chain.key_material import SECRET_FIELDS
-from raftstate.chain.kinds.acme_certificate import ACCOUNT_KEY, ACME_CERTIFICATE
+from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, CertificateRef, GatewayEntry
 from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD, SEALED
 from raftstate.model import pem
@@ -42,7 +42,9 @@ class GatewayKeys:
             try:
                 key = self.opened(account_name(name) if asked.account else _bound(name), key)
             except ValueError:
-                raise BadRequest(f"{kind} {name!r}: {SECRET_FIELDS[kind]} was stored by another cluster") from None
+                raise BadRequest(
+                    f"{kind} {name!r}: {' or '.join(SECRET_FIELDS[kind])} was stored by another cluster"
+                ) from None
         if not asked.account and (problem := await asyncio.to_thread(key_problem, asked.certificate, key)):
             raise BadRequest(f"{kind} {name!r}: {problem}")
         return self.sealed(kind, name, key)
@@ -54,6 +56,10 @@ class GatewayKeys:
         else:
             data = self._secrets.seal(_bound(name), pem.private_keys(key) or key)
         return SEALED + base64.b64encode(data).decode()
+
+    def sealed_once(self, kind: str, name: str, key: str) -> str:
+        """Like `sealed`, but a value that is empty or encrypted already is returned unchanged."""
+        return self.sealed(kind, name, key) if key and not key.startswith(SEALED) else key
 
     def _is_stored(self, name: str, certificate: str, key: str) -> bool:
         entries = self._store().config_entries
@@ -69,11 +75,13 @@ class GatewayKeys:
         return self._secrets.opened(bound, base64.b64decode(key.removeprefix(SEALED), validate=True))
 
     def account_key(self, name: str, sealed: str) -> str:
-        """Return the key of an ``acme-certificate``'s external account. Raises Refused."""
+        """Return the key of an ``acme-certificate``'s external account, or its TSIG secret. Raises Refused."""
         try:
             return self.opened(account_name(name), sealed)
         except ValueError:
-            raise Refused(f"{ACCOUNT_KEY} was stored by another cluster: write it again") from None
+            raise Refused(
+                f"{' or '.join(SECRET_FIELDS[ACME_CERTIFICATE.name])} was stored by another cluster: write it again"
+            ) from None
 
     async def open(self, asked: OpenKeys) -> dict[str, str]:
         """Return the keys of the certificates that a gateway's listeners use. The gateway must run on the calling

@@ -18,8 +18,7 @@ from node.tls.served_certificates import ca_problem
 from node.verbs import SealKey
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, key_material
 from raftstate.chain.form import shape_of
-from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
-from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD, SEALED
+from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD
 from raftstate.chain.spelling import spell
 from raftstate.model.private_keys import redacted
 from raftstate.state import commands as c
@@ -67,9 +66,7 @@ class KeyAdmission:
             entry[KEY_FIELD] = await self._keys.seal(SealKey(name, str(entry.get(CERTIFICATE_FIELD, "")), key))
         else:
             await require_loadable_cas(kind, name, entry, stored)
-        secret = key_material.secret_of(kind, entry)
-        if kind == ACME_CERTIFICATE.name and secret and not secret.startswith(SEALED):
-            entry = key_material.with_secret(kind, entry, lambda _: self._keys.sealed(kind, name, secret))
+        entry = key_material.with_secret(kind, entry, lambda secret: self._keys.sealed_once(kind, name, secret))
         return command if entry == given else replace(command, entry=entry)
 
 

@@ -17,7 +17,7 @@ from node.errors import NodeError
 from node.server.gateway_keys import GatewayKeys
 from node.tls import fingerprints
 from raftstate.chain import key_material
-from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, SEALED
+from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE
 from raftstate.model.exposed_key import INTENTION, ExposedKey
 from raftstate.model.intention import Intention
 from raftstate.state import commands as c
@@ -72,10 +72,10 @@ class KeyRepair:
         return succeeded
 
     def _entry_changes(self, row: ConfigEntry) -> Iterator[c.BatchChange]:
-        entry = key_material.sanitized(row.kind, row.entry)
-        secret = key_material.secret_of(row.kind, row.entry)
-        if secret and not secret.startswith(SEALED):
-            entry = key_material.with_secret(row.kind, entry, lambda _: self._keys.sealed(row.kind, row.name, secret))
+        sealed = key_material.with_secret(
+            row.kind, row.entry, lambda key: self._keys.sealed_once(row.kind, row.name, key)
+        )
+        entry = key_material.sanitized(row.kind, sealed)
         yield c.BatchChange(c.SetConfigEntry(row.kind, row.name, entry), row.modify_index)
         if key_material.exposes_key(row.kind, row.entry):
             exposed = ExposedKey(row.kind, row.name, _affected_certificates(row))

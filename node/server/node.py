@@ -338,6 +338,7 @@ class ServerNode:
             secrets,
             keys.account_key,
             self.config.acme_proxy,
+            self.node.acme_dns_hook,
         )
 
     def _make_certificates(self, cluster_key: bytes, verbs: OperatorVerbs) -> NodeCertificates:

@@ -27,7 +27,7 @@ class CertificateStatus(msgspec.Struct, frozen=True):
     text: str = ""
     """The status as a sentence."""
     missing_hosts: tuple[str, ...] = ()
-    """The hosts that were added to the entry after the certificate that is served was issued."""
+    """The entry's hosts that the served certificate does not cover: they are new, or have failed validation."""
     expires: float = 0.0
     """When that certificate expires, in seconds since the epoch."""
 
@@ -46,14 +46,12 @@ def certificate_statuses(
 
 def _for_hosts(status: CertificateStatus, row: AcmeCertificate, hosts: Iterable[str]) -> CertificateStatus:
     """Complete the status of a certificate that is served, which may lack some of the entry's hosts."""
-    if not status.is_served:
+    if not status.is_served or not row.hosts:
         return status
-    try:
-        issued_for = msgspec.json.decode(row.ordered, type=list[Any])[0]
-    except (msgspec.DecodeError, IndexError):
-        return status
-    missing = tuple(host for host in hosts if host.lower() not in issued_for)
-    text = f"it is being ordered for {', '.join(missing)}" if missing and not status.problem else status.text
+    missing = tuple(host for host in hosts if host.lower() not in row.hosts)
+    text, listed = status.text, ", ".join(missing)
+    if missing:
+        text = f"it does not cover {listed}: {text}" if status.problem else f"it is being ordered for {listed}"
     expires = datetime.fromisoformat(row.expires_at).timestamp()
     return msgspec.structs.replace(status, text=text, missing_hosts=missing, expires=expires)
 

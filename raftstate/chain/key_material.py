@@ -12,6 +12,7 @@ from typing import Any
 
 from raftstate.chain.form import Problems
 from raftstate.chain.kinds.acme_certificate import ACCOUNT_KEY, ACME_CERTIFICATE
+from raftstate.chain.kinds.acme_dns import TSIG_KEY
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD, SEALED
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
@@ -20,8 +21,8 @@ from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS, from_base64, has_p
 
 Entry = Mapping[str, Any]
 
-SECRET_FIELDS = {INLINE_CERTIFICATE.name: KEY_FIELD, ACME_CERTIFICATE.name: ACCOUNT_KEY}
-"""By kind, the path of the field that is stored sealed."""
+SECRET_FIELDS = {INLINE_CERTIFICATE.name: (KEY_FIELD,), ACME_CERTIFICATE.name: (ACCOUNT_KEY, TSIG_KEY)}
+"""By kind, the paths of the fields that are stored sealed."""
 _TRUSTED_CA = "JSONWebKeySet.Remote.JWKSCluster.TLSCertificates.TrustedCA"
 _IN_BASE64 = f"{_TRUSTED_CA}.InlineBytes"
 _CERTIFICATE_FIELDS = {
@@ -65,14 +66,34 @@ def sanitized(kind: str, entry: Entry) -> dict[str, Any]:
     return result
 
 
-def secret_of(kind: str, entry: Entry) -> str:
-    """Return the value of an entry's secret field, or ""."""
-    return next(_values(entry, SECRET_FIELDS[kind].split(".")), "") if kind in SECRET_FIELDS else ""
-
-
 def with_secret(kind: str, entry: Entry, change: Callable[[str], str]) -> dict[str, Any]:
-    """Return an entry with its secret field changed, if it has one."""
-    return dict(_changed(entry, SECRET_FIELDS[kind].split("."), change) if kind in SECRET_FIELDS else entry)
+    """Return an entry with each of its secret fields changed."""
+    for path in SECRET_FIELDS.get(kind, ()):
+        entry = _changed(entry, path.split("."), change)
+    return dict(entry)
+
+
+def without_secrets(kind: str, entry: Entry) -> dict[str, Any]:
+    """Return an entry without its secret fields, as the API shows it."""
+    for path in SECRET_FIELDS.get(kind, ()):
+        entry = with_field(entry, path, None)
+    return dict(entry)
+
+
+def field_of(entry: Entry, path: str) -> str | None:
+    """Return the string at a path: "" if it is not set, and None if the object that would hold it is absent."""
+    name, _, rest = path.partition(".")
+    if not rest:
+        return str(entry.get(name) or "")
+    return field_of(entry[name], rest) if entry.get(name) else None
+
+
+def with_field(entry: Entry, path: str, value: str | None) -> dict[str, Any]:
+    """Return an entry with the field at a path set or, for None, removed, if the object that holds it exists."""
+    name, _, rest = path.partition(".")
+    if rest:
+        return {**entry, name: with_field(entry[name], rest, value)} if entry.get(name) else dict(entry)
+    return {key: entry[key] for key in entry if key != name} if value is None else {**entry, name: value}
 
 
 def certificate_fields(kind: str, entry: Entry) -> Iterator[tuple[str, str]]:

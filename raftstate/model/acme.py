@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 from raftstate.model.wire import Row, Wire
 
 
@@ -41,6 +43,11 @@ class AcmeCertificate(Row, frozen=True):
     tried_index: int = 0
     """The entry's ModifyIndex at the last attempt."""
 
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """The hosts that the certificate was issued for."""
+        return tuple(json.loads(self.ordered)[0]) if self.ordered else ()
+
 
 def issued_name(name: str) -> str:
     """Return the name under which the key of an ``acme-certificate`` is encrypted and decrypted."""
@@ -51,7 +58,7 @@ class AcmeAccount(Row, frozen=True):
     """An ACME account. Its key is stored before it is registered, so that a retry never creates a second account."""
 
     id: str
-    """Identifies the directory, email address and external account binding."""
+    """Identifies the directory and the external account binding."""
     sealed_key: bytes
 
 

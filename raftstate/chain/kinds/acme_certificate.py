@@ -9,13 +9,15 @@ import msgspec
 
 from raftstate.chain.form import Problems, StatusEntry
 from raftstate.chain.http_parts import HOSTNAME
+from raftstate.chain.kinds.acme_dns import DnsSettings
 from raftstate.chain.kinds.api_gateway import Listener
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.address import is_ip
+from raftstate.model.levels import NOTHING, Needed
 from raftstate.model.wire import Wire
 
 LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
-HTTP_01, TLS_ALPN_01 = "http-01", "tls-alpn-01"
+CHALLENGES = HTTP_01, TLS_ALPN_01, DNS_01 = "http-01", "tls-alpn-01", "dns-01"
 HTTP_PORT, HTTPS_PORT = 80, 443
 """The ports on which CAs validate these challenges (RFC 8555, section 8.3; RFC 8737, section 3)."""
 KEY_TYPES = ("ec256", "ec384", "rsa2048", "rsa4096")
@@ -45,6 +47,16 @@ class AcmeEntry(StatusEntry, frozen=True):
     key_type: str = ""
     challenge: str = ""
     external_account: ExternalAccount | None = None
+    dns: DnsSettings | None = None
+
+    @property
+    def uses_dns(self) -> bool:
+        """Whether the hosts are validated by DNS-01."""
+        return self.dns is not None or self.challenge == DNS_01
+
+    def needed_level(self) -> Needed:
+        """Return the feature level that the entry needs."""
+        return Needed(2, "the dns-01 challenge") if self.uses_dns else NOTHING
 
     @property
     def url(self) -> str:
@@ -62,12 +74,13 @@ class AcmeEntry(StatusEntry, frozen=True):
         if len(self.names) > HOSTS_MAX:
             yield "Hosts", f"has {len(self.names)} hosts; the maximum is {HOSTS_MAX}: put the rest in another entry"
         for number, host in enumerate(self.hosts):
-            if "*" in host:
+            name = host.removeprefix("*.")
+            if name != host and not self.uses_dns:
                 yield (
                     f"Hosts[{number}]",
-                    f"{host!r} is a wildcard, which needs the unsupported DNS-01 challenge: list each host",
+                    f'{host!r} is a wildcard: set DNS or Challenge = "dns-01", or list each host',
                 )
-            elif is_ip(host) or "." not in host or not HOSTNAME.fullmatch(host):
+            elif is_ip(name) or "." not in name or "*" in name or not HOSTNAME.fullmatch(name):
                 yield f"Hosts[{number}]", f"{host!r} is not a fully qualified hostname such as shop.example.com"
         if self.email and not ("@" in self.email.strip("@") and self.email.isascii() and self.email.isprintable()):
             yield "Email", f"{self.email!r} is not a valid email address"
@@ -85,8 +98,10 @@ class AcmeEntry(StatusEntry, frozen=True):
             )
         if self.key_type and self.key_type not in KEY_TYPES:
             yield "KeyType", f"{self.key_type!r} is not one of {', '.join(KEY_TYPES)}"
-        if self.challenge and self.challenge not in (HTTP_01, TLS_ALPN_01):
-            yield "Challenge", f"{self.challenge!r} is not one of {HTTP_01}, {TLS_ALPN_01}"
+        if self.challenge and self.challenge not in CHALLENGES:
+            yield "Challenge", f"{self.challenge!r} is not one of {', '.join(CHALLENGES)}"
+        if self.dns is not None and self.challenge not in ("", DNS_01):
+            yield "DNS", f"has no effect with Challenge {self.challenge!r}: remove one of them"
         if (external := self.external_account) is not None:
             if not external.key_id:
                 yield f"{EXTERNAL}.KeyID", "must not be empty: the CA provides it along with the key"
@@ -99,8 +114,8 @@ def challenge_for(form: AcmeEntry, listeners: Collection[Listener]) -> str:
 
     ``listeners``: those of all gateways that serve the certificate.
     """
-    if form.challenge:
-        return form.challenge
+    if form.challenge or form.uses_dns:
+        return form.challenge or DNS_01
     asked = [one.tls.client_validation for one in listeners if one.tls is not None]
     if any(one is not None and not one.allow_missing for one in asked):
         return HTTP_01  # the CA has no client certificate to present

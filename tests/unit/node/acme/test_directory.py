@@ -79,7 +79,7 @@ async def test_a_directory_that_cannot_be_asked_is_told_from_one_that_refuses(
     (port,) = free_ports(1)
     for wanted, why in (
         (replace(form(pebble, "a.example"), directory=f"https://127.0.0.1:{port}/dir"), "refused"),
-        (replace(form(pebble, "a.example"), directory_ca_cert=""), "certificate verify failed"),
+        (replace(form(pebble, "a.example"), directory_ca_cert=""), "certificate verification failed"),
     ):
         with pytest.raises(OrderError, match=why) as caught:
             await issued(wanted, new_account_key())

@@ -7,13 +7,16 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing, suppress
 from typing import Any
+from unittest.mock import patch
 
+import dns.message
+import dns.tsig
 import pytest
 from msgspec.structs import replace
 
 from node.acme import directory, orders, self_check
 from node.acme.orders import CertificateOrders
-from node.acme.schedule import seconds_of
+from node.acme.schedule import hosts_failed, seconds_of
 from node.server.gateway_keys import key_problem
 from node.server.token_secrets import TokenSecrets
 from raftstate.errors import RaftError
@@ -245,3 +248,36 @@ async def test_entries_with_the_same_hosts_are_ordered_in_turn(
     async with leader.leading():
         await eventually(lambda: len(steps) == 4)
     assert steps == ["begin", "end", "begin", "end"]
+
+
+async def test_a_failed_host_is_left_out(leader: Leader) -> None:
+    async def finish(self: directory.Directory, order: directory.Order) -> str:
+        if any(one.challenge.host == "dead.example" for one in order.challenges):
+            raise hosts_failed({"dead.example": "no response"})
+        return await original(self, order)
+
+    original = directory.Directory.finish
+    leader.want("shop.example", "dead.example")
+    with patch.object(directory.Directory, "finish", finish):
+        async with leader.leading():
+            await eventually(lambda: bool(leader.row.certificate))
+    assert (leader.row.hosts, leader.row.problem) == (("shop.example",), "dead.example: no response")
+
+
+async def test_a_wildcard_is_validated_by_signed_updates(leader: Leader) -> None:
+    key, updates = dns.tsig.Key("acme", "c2VjcmV0"), []
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            size = int.from_bytes(await reader.readexactly(2))
+            message = dns.message.from_wire(await reader.readexactly(size), keyring=key)
+            updates.append((message.had_tsig, message.update[0].name.to_text(), bool(message.update[0].deleting)))
+            writer.write(dns.message.make_response(message).to_wire(prepend_length=True))
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server, leader.leading():
+        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        update = {"Server": address, "Zone": "example", "KeyName": "acme", "Secret": "c2VjcmV0"}
+        leader.want("*.wild.example", DNS={"RFC2136": update, "PropagationSeconds": 0})
+        await eventually(lambda: bool(leader.row.certificate or leader.row.problem))
+    assert (leader.row.problem, leader.row.hosts) == ("", ("*.wild.example",))
+    assert updates == [(True, "_acme-challenge.wild.example.", deleting) for deleting in (False, True)]

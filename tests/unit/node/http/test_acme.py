@@ -7,6 +7,7 @@ import json
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from cli.main import main
 from node.mesh.why import CAUSES
@@ -14,6 +15,7 @@ from raftstate.model.acme import AcmeCertificate
 from raftstate.state.commands import SetAcmeCertificate
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import serving
+from tests.support.key_pairs import Pair
 
 SHOWN = {"Certificates": [{"Kind": "acme-certificate", "Name": "shop"}]}
 GATEWAY = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 443, "TLS": SHOWN}]}
@@ -25,6 +27,13 @@ ROUTE = {
 }
 ENTRY = {"Kind": "acme-certificate", "Name": "shop", "Hosts": ["shop.example"], "TermsAgreed": True}
 FAILED = AcmeCertificate("shop", problem="shop.example has no address in DNS", retry_at="2026-01-01T01:00:00Z")
+ISSUED = AcmeCertificate(
+    "shop",
+    Pair().certificate,
+    ordered='[["shop.example"]]',
+    expires_at="2099-03-01T00:00:00Z",
+    renew_at="2099-02-01T00:00:00Z",
+)
 
 
 async def test_why_there_is_no_certificate_is_said_where_people_look(
@@ -70,3 +79,25 @@ async def test_the_key_of_an_external_account_is_never_shown_and_stays(tmp_path:
             assert (await ask(node, "GET", "/v1/config/acme-certificate/shop", services))[0] == 403
             stored = node.backend.machine.store.config_entries.rows["acme-certificate", "shop"].entry
             assert stored["ExternalAccount"]["HMACKey"].startswith("sealed:")
+
+
+async def test_a_tsig_secret_is_sealed_kept_and_never_returned(tmp_path: Path) -> None:
+    update = {"Server": "ns1.example", "KeyName": "acme"}
+    async with guarded(tmp_path) as node:
+        for given in ({**update, "Secret": "c2VjcmV0"}, update):
+            entry = {**ENTRY, "Hosts": ["*.shop.example"], "DNS": {"RFC2136": given}}
+            assert (await ask(node, "PUT", "/v1/config", ROOT, json=entry))[0] == 200
+            _, text, _ = await ask(node, "GET", "/v1/config/acme-certificate/shop", ROOT)
+            assert json.loads(text)["DNS"] == {"RFC2136": update}
+            stored = node.backend.machine.store.config_entries.rows["acme-certificate", "shop"].entry
+            assert stored["DNS"]["RFC2136"]["Secret"].startswith("sealed:")
+
+
+async def test_status_reports_a_host_that_was_left_out(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    partial = replace(ISSUED, problem="dead.example: no response", failures=1, retry_at="2099-01-01T00:00:00Z")
+    async with serving(tmp_path) as node:
+        for entry in ({**ENTRY, "Hosts": ["shop.example", "dead.example"]}, GATEWAY, ROUTE):
+            await node.put("/v1/config", entry)
+        (await node.backend.apply(SetAcmeCertificate(partial))).unwrap()
+        await asyncio.to_thread(main, ["status", "-http-addr", node.url])
+    assert "it does not cover dead.example: dead.example: no response" in " ".join(capsys.readouterr().out.split())

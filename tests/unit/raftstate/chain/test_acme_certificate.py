@@ -43,7 +43,7 @@ def test_keys_are_taken_in_any_spelling() -> None:
         ({"Directory": "http://ca.example/dir"}, "not an https:// URL"),
         ({"DirectoryCACert": "/etc/ca.pem"}, "not in PEM format"),
         ({"KeyType": "dsa"}, "is not one of ec256, ec384, rsa2048, rsa4096"),
-        ({"Challenge": "dns-01"}, "is not one of http-01, tls-alpn-01"),
+        ({"Challenge": "dns-02"}, "is not one of http-01, tls-alpn-01"),
         ({"Email": "me"}, "not a valid email address"),
         ({"ExternalAccount": {"HMACKey": "a"}}, "ExternalAccount.KeyID: must not be empty"),
         ({"ExternalAccount": {"KeyID": "a", "HMACKey": "$"}}, "ExternalAccount.HMACKey: is not valid base64url"),

@@ -1,0 +1,29 @@
+"""Selects the ACME account for an entry: there is one for each directory and external key ID. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from raftstate.chain.kinds.acme_certificate import AcmeEntry
+from raftstate.model.acme import AcmeAccount
+
+
+def account_id(form: AcmeEntry, email: str = "") -> str:
+    """Return the ID of an entry's account. Release 0.3.0 includes the email address."""
+    external = form.external_account.key_id if form.external_account is not None else ""
+    return " ".join(filter(None, (form.url, email, external)))
+
+
+def account_for(form: AcmeEntry, accounts: Iterable[AcmeAccount]) -> AcmeAccount | None:
+    """Return the stored account for an entry; None if there is none.
+
+    Release 0.3.0 stored one for each email address. A binding may be valid only once, so the oldest is the one that
+    it created. Without a binding, an entry keeps the account that it had, because CAA records may name it.
+    """
+    found = [one for one in accounts if one.id in (account_id(form), account_id(form, _email_in(one.id)))]
+    own = account_id(form, form.email) if form.external_account is None else ""
+    return min(found, key=lambda one: (one.id != own, one.create_index), default=None)
+
+
+def _email_in(id: str) -> str:
+    return next((part for part in id.split(" ")[1:] if "@" in part), "")

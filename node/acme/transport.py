@@ -1,0 +1,154 @@
+"""Signed requests to an ACME CA (RFC 8555, section 6), retried while their failure is temporary."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import hashlib
+import json
+import ssl
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, cast
+
+import aiohttp
+import jwt
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from node.acme.schedule import OrderError, retry_after_s
+from node.errors import reason_of
+from node.version import LICTOR_VERSION
+
+REQUEST_TIMEOUT_S, BYTES_MAX = 30.0, 1024 * 1024
+NONCE_ATTEMPTS, ATTEMPTS, RETRY_S, RETRY_AFTER_MAX_S = 10, 6, 1.0, 120.0
+"""A longer ``Retry-After`` ends the attempt, and schedules the next one."""
+
+
+@dataclass(frozen=True)
+class Response:
+    """A response of the CA."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: bytes
+
+    @property
+    def document(self) -> dict[str, Any]:
+        """The body as a JSON object; empty if it is none."""
+        try:
+            found = json.loads(self.body)
+        except (ValueError, RecursionError):
+            return {}
+        return found if isinstance(found, dict) else {}
+
+    @property
+    def retry_after_s(self) -> float:
+        """How long the CA asks the client to wait."""
+        return retry_after_s(self.headers.get("Retry-After", ""), time.time())
+
+
+def base64url(data: bytes) -> str:
+    """Encode without padding."""
+    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+
+def signed(payload: Any, key: Any, algorithm: str, header: dict[str, Any]) -> dict[str, str]:
+    """Return a JWS in flattened JSON form. A payload of None is empty, as in a POST-as-GET request."""
+    data = b"" if payload is None else json.dumps(payload).encode()
+    compact = jwt.api_jws.encode(data, key, algorithm, {**header, "typ": None})
+    return dict(zip(("protected", "payload", "signature"), compact.split("."), strict=True))
+
+
+def rejection(problem: dict[str, Any], wait_s: float = 0.0) -> OrderError:
+    """Return the error for a problem document (RFC 8555, section 6.7)."""
+    kind = str(problem.get("type", "")).rpartition(":")[2]
+    parts = [one for one in problem.get("subproblems") or () if one.get("identifier")]
+    hosts = {str(one["identifier"]["value"]): str(one.get("detail", kind)) for one in parts}
+    text = "; ".join([str(problem.get("detail") or kind), *(f"{host}: {why}" for host, why in hosts.items())])
+    return OrderError(text[:2000], refused=True, retry_after_s=wait_s, kind=kind, hosts=hosts)
+
+
+class Transport:
+    """Sends the requests of one account."""
+
+    def __init__(self, account_key: str, tls: ssl.SSLContext, proxy: str) -> None:
+        self._key = cast(EllipticCurvePrivateKey, load_pem_private_key(account_key.encode(), None))
+        self._tls, self._proxy = tls, proxy
+        point = self._key.public_key().public_numbers()
+        self.jwk = {"crv": "P-256", "kty": "EC", "x": _coordinate(point.x), "y": _coordinate(point.y)}
+        self.thumbprint = base64url(hashlib.sha256(json.dumps(self.jwk, separators=(",", ":")).encode()).digest())
+        self.nonce_url = self.account_url = self._nonce = ""
+
+    async def get(self, url: str) -> Response:
+        """Send an unsigned request. Raises OrderError."""
+        return _checked(url, await self._send("GET", url))
+
+    async def post(self, url: str, payload: Any = None) -> Response:
+        """Send a signed request. Raises OrderError."""
+        for attempt in range(ATTEMPTS - 1):
+            wait_s = RETRY_S * 2**attempt
+            try:
+                response = await self._post_with_nonce(url, payload)
+            except OrderError as error:
+                if error.refused:
+                    raise
+            else:
+                is_temporary = response.status >= 500 or (response.status == 429 and response.retry_after_s > 0)
+                if not is_temporary or response.retry_after_s > RETRY_AFTER_MAX_S:
+                    return _checked(url, response)
+                wait_s = response.retry_after_s or wait_s
+            await asyncio.sleep(wait_s)
+        return _checked(url, await self._post_with_nonce(url, payload))
+
+    async def _post_with_nonce(self, url: str, payload: Any) -> Response:
+        for _ in range(NONCE_ATTEMPTS):
+            if not self._nonce and (response := await self._send("HEAD", self.nonce_url)).status >= 400:
+                return response
+            signer = {"kid": self.account_url} if self.account_url else {"jwk": self.jwk}
+            body = signed(payload, self._key, "ES256", {"url": url, "nonce": self._nonce, **signer})
+            self._nonce = ""
+            response = await self._send("POST", url, json.dumps(body).encode())
+            if not str(response.document.get("type")).endswith(":badNonce"):
+                break
+        return response
+
+    async def _send(self, method: str, url: str, body: bytes | None = None) -> Response:
+        if not url.startswith("https://"):
+            raise OrderError(f"the CA refers to {url[:200]!r}, which is not an https:// URL", refused=True)
+        headers = {"User-Agent": f"lictor/{LICTOR_VERSION}"}
+        if body is not None:
+            headers["Content-Type"] = "application/jose+json"
+        data = bytearray()
+        try:
+            async with (
+                asyncio.timeout(REQUEST_TIMEOUT_S),
+                aiohttp.ClientSession(headers=headers) as session,
+                session.request(method, url, data=body, ssl=self._tls, proxy=self._proxy or None) as response,
+            ):
+                async for chunk in response.content.iter_any():
+                    data += chunk
+                    if len(data) > BYTES_MAX:
+                        raise OrderError(f"{url} responded with more than {BYTES_MAX} bytes", refused=True)
+        except TimeoutError:
+            raise OrderError(f"{url} did not respond within {REQUEST_TIMEOUT_S:g} s", refused=False) from None
+        except aiohttp.ClientHttpProxyError as error:  # its text would include the proxy's password
+            raise OrderError(f"acme_proxy responded with {error.status} for {url}", refused=False) from None
+        except (aiohttp.ClientError, OSError, ValueError) as error:
+            raise OrderError(f"cannot reach {url}: {reason_of(error.__cause__ or error)}", refused=False) from None
+        self._nonce = response.headers.get("Replay-Nonce", self._nonce)
+        return Response(response.status, response.headers, bytes(data))
+
+
+def _coordinate(value: int) -> str:
+    return base64url(value.to_bytes(32))
+
+
+def _checked(url: str, response: Response) -> Response:
+    if response.status < 400:
+        return response
+    if response.status < 500 and "type" in response.document:
+        raise rejection(response.document, response.retry_after_s)
+    text = f"{url} responded with {response.status} {str(response.document.get('detail', ''))[:500]}".strip()
+    raise OrderError(text, refused=False, retry_after_s=response.retry_after_s)
