@@ -10,6 +10,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from node.config_reader import Address, Addresses, Domain, Domains, File, Setting, domain, proxy_url
+from node.config_workloads import Workloads
 from node.errors import ConfigErrors
 from raftstate.model.address import host_port
 from raftstate.model.address import is_loopback as is_loopback_ip
@@ -210,6 +211,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     nodes: dict[str, NodeConfig]
     renamed: dict[str, str]
     """Maps a section name to the name that this host's node was started with, if they differ."""
+    workloads: Workloads = Workloads()
 
     def servers(self) -> tuple[NodeConfig, ...]:
         """The servers, in the file's order."""

@@ -11,6 +11,8 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
+from msgspec.structs import replace
+
 from node.config import (
     CLIENT,
     SERVER,
@@ -24,6 +26,7 @@ from node.config import (
     name_problem,
 )
 from node.config_reader import TableReader
+from node.config_workloads import Workloads, read_workloads
 from node.errors import ConfigErrors
 from node.host.text_files import NotText, read_text
 from raftstate.model.address import host_port
@@ -63,12 +66,14 @@ def read_tables(document: Mapping[str, Any], path: Path, renamed: Mapping[str, s
     parts = {"raft": _raft(top), "limits": top.table("limits").read(Limits), "liveness": _liveness(top)}
     nodes: dict[str, NodeConfig] = {}
     known = {"path": path.absolute(), **parts, "dns": _dns(top), "nodes": nodes, "renamed": dict(renamed)}
+    known["workloads"] = Workloads()
     config = top.table("cluster").read(ClusterConfig, known, {"tls_dir": lambda cluster: cluster["data_dir"] / "tls"})
     sections = dict(_sections(top))
     for section, table in sections.items():
         name = renamed.get(section, section)
         name = section if name in sections else name  # another node has this name
         nodes[name] = _node(name, table, config)
+    config = replace(config, workloads=read_workloads(top, sections))
     top.finish()
     _check_whole(config, top.problems)
     if top.problems:

@@ -15,9 +15,12 @@ from cli.output import say
 
 if TYPE_CHECKING:
     from cli.chaos.runner import Options
+    from cli.cluster.layout import Layout
     from cli.cluster.supervisor import Supervisor
 
 DEFAULT_FAULTS = "kill,pause,partition,one-way,kill-all,disk-full"
+RECOVERY_S = 20.0
+"""How long services and gateways have to be healthy again after the last fault."""
 
 commands = Commands()
 
@@ -37,6 +40,7 @@ def _minutes(text: str) -> float:
     Flag("faults", f"kinds of faults to inject (default {DEFAULT_FAULTS}; also skew)", "LIST"),
     Flag("servers", "number of servers in the temporary cluster (default 3)", "N", parse=whole),
     Flag("dir", "use the running cluster in this directory instead of a temporary one", "DIR"),
+    Flag("config", "start the temporary cluster from this cluster.toml, with its services and gateways", "FILE"),
     Flag("out", "directory for the report, history and timeline (default ./chaos-SEED)", "DIR"),
     Flag(
         "port-offset",
@@ -52,6 +56,8 @@ def run(args: Args) -> int:
     from cli.cluster.layout import Layout
     from cli.cluster.supervisor import Supervisor
 
+    if args.given("config") and (flags := [flag for flag in ("dir", "servers", "port-offset") if args.given(flag)]):
+        raise UsageError(f"-{flags[0]} cannot be used with -config: the file specifies the cluster")
     options = _options(args)
     out = Path(args.text("out", f"chaos-{options.seed}"))
     try:
@@ -83,17 +89,17 @@ def _options(args: Args) -> Options:
 
 def _run_on_new_cluster(args: Args, directory: Path, options: Options, out: Path) -> int:
     from cli.chaos.system_faults import SmallDisks
-    from cli.cluster.layout import Layout, Plan, write_plan
-    from cli.cluster.ports import free_offset
-    from cli.cluster.supervisor import Supervisor
+    from cli.cluster.layout import Layout
+    from cli.cluster.mesh import Mesh
+    from cli.cluster.supervisor import Supervisor, remove
 
     layout = Layout(directory)
-    servers = args.number("servers", 3)
-    Plan(servers, 2)  # validates the number of servers
-    offset = args.number("port-offset") if args.given("port-offset") else free_offset(servers, 2, standard=False)
-    write_plan(layout, Plan(servers, 2, offset))
+    if args.given("config"):
+        _adopt_file(layout, Path(args.text("config")), options)
+    else:
+        _generate_file(layout, args)
     supervisor = Supervisor(layout)
-    disks = SmallDisks(supervisor)
+    disks, mesh = SmallDisks(supervisor), Mesh(supervisor, lambda text: say(f"  {text}"))
     if "disk-full" in options.faults:
         disks.make(supervisor.servers)
     say(f"Starting {', '.join(supervisor.names)} …")
@@ -101,22 +107,51 @@ def _run_on_new_cluster(args: Args, directory: Path, options: Options, out: Path
     try:
         supervisor.start(supervisor.names)
         supervisor.wait_ready(supervisor.names, lambda text: None)
+        if args.given("config"):
+            mesh.reconcile()
         code = _run_and_check(supervisor, options, out)
     finally:
-        for name in supervisor.names:
-            if supervisor.state(name) == "paused":
-                supervisor.resume(name)
+        mesh.stop(layout.workloads)
         supervisor.stop(supervisor.names)
         if code and not args.on("discard"):
             _keep(directory, out / "cluster")
         disks.unmake()
+        remove(layout)
     return code
+
+
+def _generate_file(layout: Layout, args: Args) -> None:
+    from cli.cluster.layout import Plan, write_plan
+    from cli.cluster.ports import free_offset
+
+    servers = args.number("servers", 3)
+    Plan(servers, 2)  # validates the number of servers
+    offset = args.number("port-offset") if args.given("port-offset") else free_offset(servers, 2, standard=False)
+    write_plan(layout, Plan(servers, 2, offset))
+
+
+def _adopt_file(layout: Layout, file: Path, options: Options) -> None:
+    """Use the user's file for a temporary cluster, unless the run would fail or touch existing data."""
+    from cli.cluster.layout import load
+    from cli.cluster.own_file import adopt
+
+    config = load(file)
+    if existing := [node.data_dir for node in config.nodes.values() if node.data_dir.exists()]:
+        raise CliError(
+            f"{existing[0]} already has data of this cluster, and a run writes test data. Delete it with lictor "
+            "cluster down -remove, or test the running cluster with -dir"
+        )
+    if config.acl_enabled:
+        raise CliError(f"{file} enables ACLs, but the clients of a run have no token: set acl_enabled = false")
+    if {"partition", "one-way"} & set(options.faults) and not config.fault_injection:
+        raise CliError(f"partitions need fault_injection = true in [cluster] of {file}. Set it, or choose -faults")
+    adopt(layout, file)
 
 
 def _keep(directory: Path, kept: Path) -> None:
     """Copy logs and data, without keys, for the analysis of a failure."""
     shutil.rmtree(kept, ignore_errors=True)
-    shutil.copytree(directory, kept, ignore=shutil.ignore_patterns("tls", "leaves", "*.sock"))
+    shutil.copytree(directory, kept, ignore=shutil.ignore_patterns("tls", "leaves", "*.sock", "cluster.json"))
     say(f"The nodes' logs and data are in {kept}.")
 
 
@@ -126,9 +161,14 @@ def _run_and_check(supervisor: Supervisor, options: Options, out: Path) -> int:
     from cli.chaos import report as text
     from cli.chaos.runner import run as run_chaos
     from cli.chaos.timeline import draw
+    from cli.cluster.mesh import Mesh
 
     report = asyncio.run(run_chaos(supervisor, options, say))
     lines = text.lines(report)
+    failing = Mesh(supervisor, say).unhealthy(RECOVERY_S)
+    lines += [f"FAILED: {status.name} is {status.state}, and its health is {status.health}." for status in failing]
+    if (workloads := supervisor.layout.workloads) and not failing:
+        lines.append(f"Still running and healthy: {', '.join(workload.name for workload in workloads)}.")
     (out / "report.txt").write_text("\n".join(lines) + "\n")
     (out / "timeline.svg").write_text(draw(report.history, supervisor.servers))
     (out / "history.json").write_bytes(msgspec.json.format(msgspec.json.encode(report.history)))
@@ -138,4 +178,4 @@ def _run_and_check(supervisor: Supervisor, options: Options, out: Path) -> int:
     if not answered:
         say("FAILED: no write was acknowledged, so the run proves nothing.")
         return 1
-    return 0 if report.passed else 1
+    return 0 if report.passed and not failing else 1

@@ -5,4 +5,7 @@ DIR/tls/            node certificates
 DIR/data/NODE/      a node's journal, snapshots, registrations
 DIR/logs/NODE.log   its output
 DIR/run/NODE.pid    its pid and start time
+
+A cluster that is started from the user's own file has ``DIR/cluster.json`` instead, which names that file. Its data
+is where the file specifies, and its services and gateways have logs and pid files like the nodes.
 """

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 
 from cli.cluster.layout import DEFAULT_DIR, Layout, Plan, write_plan
+from cli.cluster.mesh import Mesh, WorkloadStatus
 from cli.cluster.ports import PortsTaken, free_offset, port_offset, require_free_ports
-from cli.cluster.processes import DEAD, PAUSED, forget_children
-from cli.cluster.supervisor import Supervisor, remove
+from cli.cluster.processes import DEAD, PAUSED, forget_children, stop_all
+from cli.cluster.supervisor import STOP_TIMEOUT_S, Supervisor, remove
 from cli.connection import CONNECTION_FLAGS, token_of
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, whole
@@ -40,6 +42,7 @@ def _where(layout: Layout) -> str:
 
 @commands.add(
     "cluster up",
+    Flag("config", "start the nodes, services and gateways of this cluster.toml, and apply its mesh files", "FILE"),
     Flag("servers", f"number of servers (default {DEFAULT_SERVERS})", "N", parse=whole),
     Flag("clients", f"number of client agents (default {DEFAULT_CLIENTS})", "N", parse=whole),
     Flag(
@@ -55,40 +58,88 @@ def _where(layout: Layout) -> str:
     example="-servers 3 -clients 2",
 )
 def up(args: Args) -> None:
-    """Start servers and client agents as separate processes."""
-    layout = _layout(args)
-    if layout.config.exists():
-        supervisor = _supervisor(args)
-        _reject_conflicting_flags(args, supervisor)
-    else:
-        plan = _plan(args)
-        write_plan(layout, plan)
-        try:
-            supervisor = _supervisor(args)
-            require_free_ports(supervisor.config.nodes.values())
-        except PortsTaken as error:
-            remove(layout)  # the next attempt may choose other ports
-            free = free_offset(plan.servers, plan.clients)
-            raise PortsTaken(f"{error}. These ports are free: -port-offset {free}") from None
-        except CliError:
-            remove(layout)
-            raise
+    """Start servers and client agents as separate processes, or the whole mesh of a cluster.toml."""
+    supervisor = _from_file(args) if args.given("config") else _from_flags(args)
+    layout, mesh = supervisor.layout, _mesh(supervisor)
     try:
         started = supervisor.start(supervisor.names)
         if not started:
             say(f"The cluster in {layout.directory} is already running: {', '.join(supervisor.names)}.")
         else:
             _wait(supervisor, started)
+        if args.given("config"):
+            mesh.reconcile()
+        else:
+            mesh.start(layout.workloads)
     finally:
         forget_children()
+    _print_workloads(mesh.status())
+    if supervisor.config.workloads and not layout.record:
+        note(f"To start its services and gateways: lictor cluster up -config {layout.config}{_where(layout)}")
     _note_stopped(supervisor.layout, {name: supervisor.state(name) for name in supervisor.names})
     clients = [name for name in supervisor.names if name not in supervisor.servers]
     first = supervisor.http_addr((clients or supervisor.names)[0])
     say(f"Leader: {supervisor.leader() or '(none yet)'}.  Agent: {first}")
     if first != "127.0.0.1:8500":
         say(f"  export LICTOR_HTTP_ADDR={first}")
+    if token_file := supervisor.config.acl_token_file:
+        say(f"  export LICTOR_HTTP_TOKEN_FILE={shlex.quote(token_file)}")
     where = _where(layout)
     say(f"Next: lictor members; lictor cluster status{where}; lictor cluster down{where}")
+
+
+def _from_file(args: Args) -> Supervisor:
+    from cli.cluster.own_file import adopt
+
+    if flags := [flag for flag in ("servers", "clients", "port-offset", "ipv6") if args.given(flag)]:
+        raise UsageError(f"-{flags[0]} cannot be used with -config: the file specifies the nodes and their addresses")
+    adopt(_layout(args), Path(args.text("config")), has_token=bool(token_of(args)))
+    return _supervisor(args)
+
+
+def _from_flags(args: Args) -> Supervisor:
+    layout = _layout(args)
+    if layout.exists:
+        supervisor = _supervisor(args)
+        _reject_conflicting_flags(args, supervisor)
+        return supervisor
+    plan = _plan(args)
+    write_plan(layout, plan)
+    try:
+        supervisor = _supervisor(args)
+        require_free_ports(supervisor.config.nodes.values())
+    except PortsTaken as error:
+        remove(layout)  # the next attempt may choose other ports
+        free = free_offset(plan.servers, plan.clients)
+        raise PortsTaken(f"{error}. These ports are free: -port-offset {free}") from None
+    except CliError:
+        remove(layout)
+        raise
+    return supervisor
+
+
+def _mesh(supervisor: Supervisor) -> Mesh:
+    return Mesh(supervisor, lambda text: say(f"  {text}"))
+
+
+def _print_workloads(workloads: Sequence[WorkloadStatus]) -> None:
+    rows = [
+        (
+            workload.name,
+            workload.role,
+            workload.pid or "-",
+            workload.state,
+            workload.health,
+            workload.node,
+            workload.port or "-",
+            ", ".join(f"{name} at {address}" for name, address in workload.upstreams.items()) or "-",
+        )
+        for workload in workloads
+    ]
+    if rows:
+        say()
+        print_table(("Instance", "Role", "Pid", "State", "Health", "Node", "Port", "Upstreams"), rows)
+        say()
 
 
 def _plan(args: Args) -> Plan:
@@ -166,21 +217,23 @@ def _show_progress(supervisor: Supervisor, names: list[str], *, leader: bool) ->
     "cluster status", cluster_dir_flag, Flag("json", "print JSON", switch=True), *TOKEN_FLAGS, example="-json"
 )
 def status(args: Args) -> int:
-    """Show the status of every node (exit code 1 if one is not running)."""
+    """Show the status of every node, service and gateway (exit code 1 if one is not running)."""
     supervisor = _supervisor(args)
-    found = supervisor.status()
+    found, workloads = supervisor.status(), _mesh(supervisor).status()
+    states = {node.name: node.state for node in found} | {workload.name: workload.state for workload in workloads}
     if args.on("json"):
-        print_json([asdict(one) for one in found])
+        print_json([*map(asdict, found), *map(asdict, workloads)])
     else:
         rows = [
             (o.name, o.role, o.pid or "-", o.state, o.raft, o.term or "-", o.applied or "-", o.http) for o in found
         ]
         print_table(("Node", "Role", "Pid", "State", "Raft", "Term", "Applied", "HTTP"), rows)
-        _note_stopped(supervisor.layout, {one.name: one.state for one in found})
+        _print_workloads(workloads)
+        _note_stopped(supervisor.layout, states)
         _note_partition(supervisor.layout, supervisor.cut_off())
-        if refused := next((one for one in found if "ermission denied" in one.error), None):
+        if refused := next((node for node in found if node.denied), None):
             note(f"Note: term and applied index are hidden: {refused.error} Give a token: -token-file FILE")
-    return 0 if all(one.state != DEAD for one in found) else 1
+    return int(DEAD in states.values())
 
 
 _ON_NODES = (cluster_dir_flag, *TOKEN_FLAGS)
@@ -190,47 +243,49 @@ _ON_NODES = (cluster_dir_flag, *TOKEN_FLAGS)
     "cluster start",
     Flag("no-wait", "do not wait until they are ready", switch=True),
     *_ON_NODES,
-    words="NODE…",
+    words="NAME…",
     example="leader",
 )
 def start(args: Args) -> None:
-    """Start stopped nodes."""
-    supervisor = _supervisor(args)
-    names = [supervisor.find(word) for word in args.words]
+    """Start stopped nodes, services or gateways."""
+    supervisor, wait = _supervisor(args), not args.on("no-wait")
+    names = supervisor.find_all(args.words)
     try:
-        started = supervisor.start(names)
-        for name in names:
-            if name not in started:
-                say(f"{name} is already running.")
-        if started and not args.on("no-wait"):
+        started = supervisor.start(name for name in names if name in supervisor.names)
+        if started and wait:
             _wait(supervisor, started)
+        workloads = [workload for workload in supervisor.layout.workloads if workload.name in names]
+        started += _mesh(supervisor).start(workloads, wait=wait)
     finally:
         forget_children()
+    for name in names:
+        if name not in started:
+            say(f"{name} is already running.")
 
 
 def _each(args: Args, do: Callable[[Supervisor, str], None], done: str) -> None:
-    """Apply an action to each node that is given."""
+    """Apply an action to each process that is named."""
     supervisor = _supervisor(args)
-    for name in [supervisor.find(word) for word in args.words]:
+    for name in supervisor.find_all(args.words):
         do(supervisor, name)
         say(f"{done} {name}")
 
 
-@commands.add("cluster kill", *_ON_NODES, words="NODE…", example="leader")
+@commands.add("cluster kill", *_ON_NODES, words="NAME…", example="leader")
 def kill(args: Args) -> None:
-    """Kill nodes (SIGKILL)."""
+    """Kill nodes, services or gateways (SIGKILL)."""
     _each(args, Supervisor.kill, "Killed")
 
 
-@commands.add("cluster pause", *_ON_NODES, words="NODE…", example="leader")
+@commands.add("cluster pause", *_ON_NODES, words="NAME…", example="leader")
 def pause(args: Args) -> None:
-    """Pause nodes (SIGSTOP)."""
+    """Pause nodes, services or gateways (SIGSTOP)."""
     _each(args, Supervisor.pause, "Paused")
 
 
-@commands.add("cluster resume", *_ON_NODES, words="NODE…", example="leader")
+@commands.add("cluster resume", *_ON_NODES, words="NAME…", example="leader")
 def resume(args: Args) -> None:
-    """Resume paused nodes (SIGCONT)."""
+    """Resume paused nodes, services or gateways (SIGCONT)."""
     _each(args, Supervisor.resume, "Resumed")
 
 
@@ -239,6 +294,8 @@ def partition(args: Args) -> None:
     """Partition these nodes from all others."""
     supervisor = _supervisor(args)
     names = [supervisor.find(word) for word in args.words]
+    if workloads := [name for name in names if name not in supervisor.names]:
+        raise UsageError(f"{workloads[0]} is not a node: only nodes can be partitioned")
     supervisor.partition(names)
     say(f"Partitioned: {', '.join(names)}")
 
@@ -256,11 +313,11 @@ def heal(args: Args) -> None:
     Flag("f", "follow the log", switch=True),
     Flag("n", "how many lines (default 40)", "N", parse=whole),
     *TOKEN_FLAGS,
-    words="NODE",
+    words="NAME",
     example="-f server-1",
 )
 def logs(args: Args) -> None:
-    """Print the end of a node's log."""
+    """Print the end of the log of a node, a service instance or a gateway."""
     supervisor = _supervisor(args)
     name = supervisor.find(args.words[0])
     path = supervisor.layout.log(name)
@@ -280,14 +337,24 @@ def logs(args: Args) -> None:
     "cluster down", cluster_dir_flag, Flag("remove", "delete the cluster's data too", switch=True), example="-remove"
 )
 def down(args: Args) -> None:
-    """Stop every node."""
-    layout = _layout(args)
-    supervisor = Supervisor(layout)
-    clients = [name for name in supervisor.names if name not in supervisor.servers]
-    # Stop the clients first, because they deregister through the servers.
-    forced = supervisor.stop(clients) + supervisor.stop(supervisor.servers)
+    """Stop every node, service and gateway."""
+    layout, forced = _layout(args), []
+    for names in _stop_order(layout):
+        forced += stop_all({name: layout.pid(name) for name in names}, STOP_TIMEOUT_S)
     if forced:
         say(f"Killed after a timeout: {', '.join(forced)}")
     if args.on("remove"):
         remove(layout)
     say(f"The cluster in {layout.directory} is down" + (", its data removed." if args.on("remove") else "."))
+
+
+def _stop_order(layout: Layout) -> list[list[str]]:
+    """Return the workloads, the client agents and the servers: each group deregisters through the next."""
+    try:
+        servers = Supervisor(layout).servers
+    except CliError:
+        if not layout.exists:
+            raise
+        servers = []  # the file has been broken or deleted since, which must not keep its processes alive
+    workloads = [workload.name for workload in layout.workloads]
+    return [workloads, [name for name in layout.processes() if name not in (*workloads, *servers)], servers]

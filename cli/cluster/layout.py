@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from cli.cluster.record import Record, read_record
+from cli.cluster.workloads import Workload
 from cli.errors import CliError, UsageError
 
 if TYPE_CHECKING:
@@ -26,14 +28,38 @@ class Layout:
     directory: Path
 
     @property
+    def record_file(self) -> Path:
+        return self.directory / "cluster.json"
+
+    @property
+    def record(self) -> Record | None:
+        """Set if the cluster was started from the user's own file."""
+        return read_record(self.record_file)
+
+    @property
+    def workloads(self) -> tuple[Workload, ...]:
+        return record.workloads if (record := self.record) else ()
+
+    @property
     def config(self) -> Path:
-        return self.directory / "cluster.toml"
+        return Path(record.config) if (record := self.record) else self.directory / "cluster.toml"
+
+    @property
+    def exists(self) -> bool:
+        return self.record_file.exists() or self.config.exists()
 
     def log(self, node: str) -> Path:
         return self.directory / "logs" / f"{node}.log"
 
     def pid(self, node: str) -> Path:
         return self.directory / "run" / f"{node}.pid"
+
+    def token(self, workload: str) -> Path:
+        return self.directory / "run" / f"{workload}.token"
+
+    def processes(self) -> list[str]:
+        """Return the names of everything that has a pid file, whether or not it is still declared."""
+        return sorted(path.stem for path in (self.directory / "run").glob("*.pid"))
 
     @property
     def partition(self) -> Path:
@@ -42,17 +68,22 @@ class Layout:
 
     def load(self) -> ClusterConfig:
         """Read the cluster's file. Raises :class:`CliError`."""
-        from node.config_file import load_config
-        from node.errors import NodeError
-
-        if not self.config.exists():
+        if not self.exists:
             raise CliError(
                 f"there is no cluster in {self.directory}. Start one: lictor cluster up -dir {self.directory}"
             )
-        try:
-            return load_config(self.config)
-        except NodeError as error:
-            raise CliError(str(error)) from None
+        return load(self.config)
+
+
+def load(file: Path) -> ClusterConfig:
+    """Read a ``cluster.toml``. Raises :class:`CliError`."""
+    from node.config_file import load_config
+    from node.errors import NodeError
+
+    try:
+        return load_config(file)
+    except NodeError as error:
+        raise CliError(str(error)) from None
 
 
 @dataclass(frozen=True)

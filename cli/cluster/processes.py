@@ -1,7 +1,7 @@
-"""Node processes: started in a session of their own, and found again by their pid files.
+"""Supervised processes: started in a session of their own, and found again by their pid files.
 
 The system reuses pids, so the file also has the process's start time by the kernel's clock: a process with another
-start time is not the node.
+start time is not ours.
 """
 
 from __future__ import annotations
@@ -12,12 +12,15 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 RUNNING, PAUSED, DEAD = "running", "paused", "dead"
 _POLL_S = 0.02
+_MARKER = "LICTOR_PID_FILE"
+"""Set in the environment of a process, and so inherited by its descendants."""
 _children: dict[int, subprocess.Popen[bytes]] = {}
 """Processes that this process started; kept so that they can be reaped."""
 
@@ -97,7 +100,15 @@ class Process:
 LICTOR = (sys.executable, "-P", "-m", "cli")
 
 
-def spawn(arguments: Sequence[str], log: Path, pid_file: Path, program: Sequence[str] = LICTOR) -> Process:
+def spawn(
+    arguments: Sequence[str],
+    log: Path,
+    pid_file: Path,
+    program: Sequence[str] = LICTOR,
+    *,
+    directory: Path | None = None,
+    environment: Mapping[str, str] = os.environ,
+) -> Process:
     """Start ``PROGRAM ARGUMENTS`` in the background; its output goes to the end of ``log``.
 
     A wrapper program must exec, as ``env`` does, so that the started process is the node itself.
@@ -107,13 +118,63 @@ def spawn(arguments: Sequence[str], log: Path, pid_file: Path, program: Sequence
     command = [*program, *arguments]
     with log.open("ab") as output:
         child = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, start_new_session=True
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+            cwd=directory,
+            env={**environment, _MARKER: str(pid_file.resolve())},
         )
     _children[child.pid] = child
     stat = _stat(child.pid)
     process = Process(child.pid, stat[1] if stat else 0)
     process.write(pid_file)
     return process
+
+
+def descendants(pid_file: Path) -> list[Process]:
+    """Return what the process of a pid file has started in its session, even if it has exited itself."""
+    leader = Process.read(pid_file)
+    if leader is None:
+        return []
+    marker, found = os.fsencode(f"{_MARKER}={pid_file.resolve()}"), []
+    for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
+        with suppress(OSError):  # it has exited, or belongs to another user
+            if pid == leader.pid or os.getsid(pid) != leader.pid or (stat := _stat(pid)) is None:
+                continue
+            # Once the leader is dead, its pid may have been reused. Some programs overwrite their environment.
+            if leader.state() != DEAD or marker in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):
+                found.append(Process(pid, stat[1]))
+    return found
+
+
+def kill_all(processes: Sequence[Process]) -> None:
+    """Kill processes at once (SIGKILL), and wait until they are gone."""
+    for process in processes:
+        process.send(signal.SIGKILL)
+    for process in processes:
+        process.wait_for(DEAD, 5.0)
+
+
+def stop_all(pid_files: Mapping[str, Path], timeout_s: float) -> list[str]:
+    """Stop processes gracefully, then kill what is left of their sessions. Return the names of those that did not
+    stop in time.
+    """
+    started = {name: process for name, path in pid_files.items() if (process := Process.read(path))}
+    children = [child for path in pid_files.values() for child in descendants(path)]
+    for process in started.values():
+        process.send(signal.SIGTERM)
+    for process in (*started.values(), *children):
+        process.send(signal.SIGCONT)
+    deadline = time.monotonic() + timeout_s
+    forced = [
+        name for name, process in started.items() if not process.wait_for(DEAD, max(deadline - time.monotonic(), 0.0))
+    ]
+    kill_all([*(started[name] for name in forced), *children])
+    for path in pid_files.values():
+        path.unlink(missing_ok=True)
+    return forced
 
 
 def reap() -> None:

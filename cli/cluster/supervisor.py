@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from cli.client import Api
 from cli.cluster.layout import DEFAULT_DIR, Layout
 from cli.cluster.ports import require_free_ports
-from cli.cluster.processes import DEAD, LICTOR, PAUSED, RUNNING, Process, spawn
+from cli.cluster.processes import DEAD, LICTOR, PAUSED, RUNNING, Process, descendants, kill_all, spawn, stop_all
 from cli.errors import CliError, NoAgent, Rejected, UsageError
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ class NodeStatus:
     """The RPC address of the leader, according to this node."""
     error: str = ""
     """Why the node did not report its Raft state, such as an ACL denial."""
+    denied: bool = False
 
 
 class Supervisor:
@@ -90,19 +92,28 @@ class Supervisor:
         return process.state() if process else DEAD
 
     def find(self, typed: str) -> str:
-        """Resolve a node name, a unique name prefix, or ``leader``."""
-        if typed in self.config.nodes:
+        """Resolve the name of a node or workload, a unique prefix of one, or ``leader``."""
+        names = [*self.names, *(workload.name for workload in self.layout.workloads)]
+        if typed in names:
             return typed
         if typed == "leader":
             leader = self.leader()
             if not leader:
                 raise CliError("the cluster has no leader at the moment. See: lictor cluster status")
             return leader
-        fitting = [name for name in self.names if name.startswith(typed)]
+        fitting = [name for name in names if name.startswith(typed)]
         if len(fitting) == 1:
             return fitting[0]
-        known = ", ".join(fitting or self.names)
+        known = ", ".join(fitting or names)
         raise UsageError(f"{typed!r} {'could be' if fitting else 'is not a node of this cluster, which has'} {known}")
+
+    def find_all(self, words: Iterable[str]) -> list[str]:
+        """Like :meth:`find`, but the name of a service stands for all its instances."""
+        workloads, names = self.layout.workloads, []
+        for word in words:
+            instances = [workload.name for workload in workloads if workload.service == word]
+            names += instances if instances and word not in self.names else [self.find(word)]
+        return list(dict.fromkeys(names))
 
     # -- starting and stopping --------------------------------------------------------------------------------------
 
@@ -156,40 +167,28 @@ class Supervisor:
 
     def stop(self, names: Sequence[str], timeout_s: float = STOP_TIMEOUT_S) -> list[str]:
         """Stop nodes gracefully, and kill those that do not stop in time. Return the names of the killed ones."""
-        running = {name: process for name in names if (process := self.process(name)) and process.state() != DEAD}
-        for process in running.values():
-            process.send(signal.SIGTERM)
-            process.send(signal.SIGCONT)
-        deadline = time.monotonic() + timeout_s
-        forced = []
-        for name, process in running.items():
-            if not process.wait_for(DEAD, max(deadline - time.monotonic(), 0.0)):
-                process.send(signal.SIGKILL)
-                process.wait_for(DEAD, 5.0)
-                forced.append(name)
-        for name in names:
-            self.layout.pid(name).unlink(missing_ok=True)
-        return forced
+        return stop_all({name: self.layout.pid(name) for name in names}, timeout_s)
 
     def kill(self, *names: str) -> None:
-        """Kill nodes at once, as a power failure would (SIGKILL). Raises when one is not running."""
-        processes = [self._alive(name) for name in names]
-        for process in processes:
-            process.send(signal.SIGKILL)
-        for process in processes:
-            process.wait_for(DEAD, 5.0)
+        """Kill processes and their children at once, as a power failure would. Raises when one is not running."""
+        kill_all([process for name in names for process in self._family(name)])
 
     def pause(self, name: str) -> None:
-        """Stop a node's process (SIGSTOP)."""
-        process = self._alive(name)
-        process.send(signal.SIGSTOP)
-        process.wait_for(PAUSED, 2.0)
+        """Stop a process and its children (SIGSTOP)."""
+        self._signal(name, signal.SIGSTOP, PAUSED)
 
     def resume(self, name: str) -> None:
-        """Resume a paused node (SIGCONT)."""
-        process = self._alive(name)
-        process.send(signal.SIGCONT)
-        process.wait_for(RUNNING, 2.0)
+        """Resume a paused process and its children (SIGCONT)."""
+        self._signal(name, signal.SIGCONT, RUNNING)
+
+    def _signal(self, name: str, number: signal.Signals, state: str) -> None:
+        family = self._family(name)
+        for process in family:
+            process.send(number)
+        family[0].wait_for(state, 2.0)
+
+    def _family(self, name: str) -> list[Process]:
+        return [self._alive(name), *descendants(self.layout.pid(name))]
 
     def _alive(self, name: str) -> Process:
         process = self.process(name)
@@ -258,14 +257,14 @@ class Supervisor:
         state = process.state() if process else DEAD
         pid = process.pid if process and state != DEAD else 0
         raft: dict[str, Any] = {}
-        leader = error = ""
+        leader, error, denied = "", "", False
         if state == RUNNING:
             api = self._api(name, PROBE_WAIT_S)
             try:
                 leader = api.get("/v1/status/leader").json()  # needs no token
                 raft = (api.get("/v1/agent/self").json().get("Stats") or {}).get("raft") or {}
             except CliError as refusal:
-                error = str(refusal)
+                error, denied = str(refusal), isinstance(refusal, Rejected) and refusal.status == 403
         role = str(raft.get("state", "")).lower()
         if not role and leader:
             role = "leader" if leader == node.rpc_endpoint else "follower"
@@ -280,6 +279,7 @@ class Supervisor:
             http=self.http_addr(name),
             leader=leader,
             error=error,
+            denied=denied,
         )
 
     def _knows_leader(self, name: str) -> bool:
@@ -317,13 +317,19 @@ def log_end(path: Path, lines: int) -> str:
 
 def remove(layout: Layout) -> None:
     """Delete everything a local cluster wrote, but nothing that it did not."""
-    for part in ("data", "tls", "logs", "run"):
-        shutil.rmtree(layout.directory / part, ignore_errors=True)
-    layout.config.unlink(missing_ok=True)
-    try:
-        layout.directory.rmdir()
-    except OSError:
-        pass  # the user keeps other files there
+    record = layout.record
+    created = (
+        [Path(path) for path in record.created] if record else [layout.directory / "data", layout.directory / "tls"]
+    )
+    for path in (*created, layout.directory / "logs", layout.directory / "run"):
+        if path.is_dir():
+            shutil.rmtree(path, ignore_errors=True)
+        else:
+            path.unlink(missing_ok=True)
+    (layout.record_file if record else layout.config).unlink(missing_ok=True)
+    for directory in (*(path.parent for path in created if path.parent != Path.cwd()), layout.directory):
+        with suppress(OSError):  # the user keeps other files there
+            directory.rmdir()
 
 
 def advice(tried: str) -> str:
@@ -332,8 +338,6 @@ def advice(tried: str) -> str:
     ``tried`` is the error message; nodes whose address appears in it are skipped.
     """
     layout = Layout(Path(DEFAULT_DIR))
-    if not layout.config.exists():
-        return ""
     try:
         supervisor = Supervisor(layout)
     except CliError:

@@ -49,6 +49,7 @@ def run(args: Args) -> int:
         return run_consul(args)
     from node.main import run_agent
     from node.state_ownership import load_config_of
+    from node.tls.certificates import create_first_pki
 
     if cluster_files:
         _require_only(args, ("config", "node"), f"all settings come from {cluster_files[0]}")
@@ -61,7 +62,12 @@ def run(args: Args) -> int:
         _require_only(args, ("join", "token-file", "node", "data-dir", *_PORTS), why)
     node = args.text("node") or socket.gethostname().partition(".")[0]
     config = load_config_of(cluster_files[0] if cluster_files else _join(args, node), node)
-    return run_agent(config, config.node(node))
+    own = config.node(node)
+    if cluster_files:
+        create_first_pki(config)
+    if config.workloads:
+        note(f"Agents do not start the services and gateways of a file: lictor cluster up -config {config.path} does")
+    return run_agent(config, own)
 
 
 def _is_cluster(path: str) -> bool:

@@ -10,6 +10,7 @@ A TLS directory (0700; keys 0600) holds ``ca.pem``, ``ca-key.pem`` (needed to is
 from __future__ import annotations
 
 import datetime
+import fcntl
 import ipaddress
 import os
 from collections.abc import Sequence
@@ -244,6 +245,17 @@ def ensure_local_pki(config: ClusterConfig) -> TlsFiles:
         if not _fits(files, node.name, node.role, config.datacenter):
             issue_node_cert(config.tls_dir, node.name, node.role, config.datacenter)
     return files
+
+
+def create_first_pki(config: ClusterConfig) -> None:
+    """Create the certificates of a new cluster that is confined to this host. Any other cluster is left alone."""
+    if not config.is_local or not config.path.is_file():
+        return
+    with config.path.open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)  # its nodes may all start at once
+        paths = (config.tls_dir, *(node.data_dir for node in config.nodes.values()))
+        if not any(path.exists() for path in paths):
+            ensure_local_pki(config)
 
 
 def names_node(certificate_pem: str, node: str, role: str, datacenter: str) -> bool:

@@ -69,7 +69,8 @@ def load_cluster_key(path: Path) -> bytes:
     try:
         key = path.read_bytes()
     except OSError as error:
-        raise PkiError(f"cluster key {path} cannot be read ({error.strerror}): copy it from another server") from None
+        advice = "copy it from another server. For a new cluster, create it with lictor tls ca create"
+        raise PkiError(f"cluster key {path} cannot be read ({error.strerror}): {advice}") from None
     if len(key) != CLUSTER_KEY_BYTES:
         raise PkiError(f"cluster key {path} must hold {CLUSTER_KEY_BYTES} bytes: copy it from another server")
     return key

@@ -208,7 +208,7 @@ def explain_handshake_failure(error: BaseException) -> tuple[str, str]:
             if part in reason:
                 return label, f"{text} ({reason})"
         return "tls", f"TLS error ({reason})"
-    if isinstance(error, TimeoutError) or "timed out" in str(error) or "is taking longer" in str(error):
+    if isinstance(error, TimeoutError):
         return "timeout", "handshake took too long"
     if isinstance(error, ConnectionError | EOFError | OSError):
         return "closed", f"connection was lost during the handshake ({error or type(error).__name__})"

@@ -19,9 +19,10 @@ GOES_ON = re.compile(r"lictor connect|(go run|python3) .*echo.server")
 SAID = "Client received: "
 
 
-def typed(language: str) -> list[str]:
-    """Return the walkthrough's lines; where it has two ways, that of a language."""
-    text = (ROOT / "README.md").read_text().partition("\n## Walkthrough\n")[2]
+def typed(language: str, section: str = "Step by step") -> list[str]:
+    """Return the lines of one form of the walkthrough; where it has two ways, that of a language."""
+    intro, *sections = (ROOT / "README.md").read_text().partition("\n## Walkthrough\n")[2].split("\n### ")
+    text = intro + next(part for part in sections if part.startswith(section))
     lines = []
     for line in re.findall(r"^    (\S.*)$", text, re.MULTILINE):
         first, _, comment = line.partition("  #")
@@ -91,3 +92,18 @@ def test_the_walkthrough_works_as_it_is_written(terminals: Terminals, language: 
                 wait_until(lambda refused=refused: (terminals.type(call).returncode != 0) is refused)
     assert refused is False, "the permission was taken and given back"
     assert shutil.which("lictor", path=terminals.environment["PATH"])
+
+
+def test_the_one_terminal_form_works_as_it_is_written(terminals: Terminals) -> None:
+    examples = terminals.host.directory / "examples"
+    examples.unlink()
+    shutil.copytree(ROOT / "examples", examples)  # the cluster keeps its data beside its file
+    export, up, call, kill, down = typed("python", "In one terminal")
+    terminals.exports = f"{export}; "
+    started = terminals.type(up)
+    assert started.returncode == 0, started
+    assert terminals.type(call).stdout.startswith(SAID)
+    assert terminals.type(kill).returncode == 0
+    assert terminals.type(call).stdout.strip().endswith("port 8081!")
+    assert terminals.type(down).returncode == 0
+    assert not list(terminals.host.directory.rglob("lictor-data"))

@@ -49,7 +49,7 @@ def test_the_sample_shows_the_defaults_it_claims_to_show() -> None:
 
 def test_the_sample_has_every_key() -> None:
     sample = tomllib.loads((ROOT / "cluster.toml").read_text())
-    no_keys = {"path", "raft", "limits", "liveness", "dns", "nodes", "renamed", "name"}
+    no_keys = {"path", "raft", "limits", "liveness", "dns", "nodes", "renamed", "name", "workloads"}
     tables = {
         "cluster": ClusterConfig, "raft": RaftTimings, "limits": Limits, "liveness": Liveness, "dns": DnsSettings,
         "nodes": NodeConfig,

@@ -1,0 +1,251 @@
+"""Runs the services and gateways of a local cluster, and applies its mesh files."""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from cli.client import Api, quote
+from cli.cluster.ports import PortsTaken, owner_of
+from cli.cluster.processes import DEAD, RUNNING, descendants, kill_all, spawn
+from cli.cluster.record import write_record
+from cli.cluster.supervisor import READY_TIMEOUT_S, Supervisor
+from cli.cluster.workloads import SERVICE, Workload, workloads_of
+from cli.errors import CliError, Rejected
+from cli.ready_line import introduction
+from node.host.files import write_private
+from node.host.free_ports import is_free
+from raftstate.model.address import LOOPBACK, host_port
+
+CHECK_INTERVAL = "1s"
+SURVIVAL_S = 1.5
+"""An app without a port counts as ready once it has run for this long."""
+_POLL_S = 0.05
+_API_WAIT_S = 10.0
+_TOKEN_VARIABLES = ("LICTOR_HTTP_TOKEN", "CONSUL_HTTP_TOKEN", "LICTOR_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE")
+
+
+@dataclass(frozen=True)
+class WorkloadStatus:
+    """The status of one service instance or gateway."""
+
+    name: str
+    role: str
+    state: str
+    pid: int
+    node: str
+    port: int
+    health: str
+    """The worst status of its checks; ``-`` if it is not registered, or its agent does not respond."""
+    upstreams: dict[str, str]
+    """The local address of each upstream."""
+
+
+class Mesh:
+    """The workloads of one local cluster. ``report`` receives a line for each step."""
+
+    def __init__(self, cluster: Supervisor, report: Callable[[str], None]) -> None:
+        self._cluster, self._layout, self._report = cluster, cluster.layout, report
+
+    def reconcile(self) -> None:
+        """Make the mesh match the cluster's file: stop what was changed or removed, and start what is missing."""
+        record, declared = self._layout.record, workloads_of(self._cluster.config)
+        assert record is not None
+        outdated = [workload for workload in record.workloads if workload not in declared]
+        self.stop(outdated)
+        for workload in outdated:
+            self._deregister(workload)
+        write_record(self._layout.record_file, replace(record, workloads=tuple(declared)))
+        for workload in declared:  # before the mesh files, whose intentions may name instances
+            self._register(workload)
+        self._apply(self._cluster.config.workloads.mesh_files)
+        self.start(declared)
+
+    def start(self, workloads: Sequence[Workload], *, wait: bool = True) -> list[str]:
+        """Start those that are not running, one service after the other, and return their names."""
+        stopped = [workload for workload in workloads if self._cluster.state(workload.name) == DEAD]
+        for _, group in groupby(stopped, key=lambda workload: workload.service):
+            began = time.monotonic()
+            for workload, log_offset in [(workload, self._spawn(workload)) for workload in group]:
+                if wait:
+                    self._wait_ready(workload, log_offset, began)
+        return [workload.name for workload in stopped]
+
+    def stop(self, workloads: Sequence[Workload]) -> list[str]:
+        """Stop workloads gracefully. Return the names of those that had to be killed."""
+        return self._cluster.stop([workload.name for workload in workloads])
+
+    def status(self) -> list[WorkloadStatus]:
+        """Return the status of every workload."""
+        return [self._status(workload) for workload in self._layout.workloads]
+
+    def unhealthy(self, timeout_s: float) -> list[WorkloadStatus]:
+        """Wait until every workload runs and fails no check; return those for which that did not happen in time."""
+        deadline = time.monotonic() + timeout_s
+        while True:
+            failing = [status for status in self.status() if status.state != RUNNING or status.health == "critical"]
+            if not failing or time.monotonic() > deadline:
+                return failing
+            time.sleep(_POLL_S)
+
+    def _status(self, workload: Workload) -> WorkloadStatus:
+        process, state = self._cluster.process(workload.name), self._cluster.state(workload.name)
+        try:
+            health, upstreams = self._health(workload, 0.0), self._upstreams(workload)
+        except CliError:
+            health, upstreams = "-", {}
+        pid = process.pid if process and state != DEAD else 0
+        return WorkloadStatus(
+            workload.name, workload.role, state, pid, workload.node, workload.port, health, upstreams
+        )
+
+    def _api(self, workload: Workload, wait_s: float = _API_WAIT_S) -> Api:
+        if workload.node not in self._cluster.names or self._cluster.state(workload.node) != RUNNING:
+            raise CliError(
+                f"{workload.node}, the agent of {workload.name}, is not running. See: lictor cluster status"
+            )
+        return Api(self._cluster.http_addr(workload.node), wait_s=wait_s, token=self._cluster.token)
+
+    def _health(self, workload: Workload, wait_s: float) -> str:
+        checks = self._api(workload, wait_s).get("/v1/agent/checks").json().values()
+        own = (workload.name, f"{workload.name}-sidecar-proxy")
+        statuses = {check["Status"] for check in checks if check["ServiceID"] in own}
+        return next((status for status in ("critical", "warning", "passing") if status in statuses), "-")
+
+    def _upstreams(self, workload: Workload) -> dict[str, str]:
+        services = self._api(workload, 0.0).get("/v1/agent/services").json()
+        proxy = services.get(f"{workload.name}-sidecar-proxy", {}).get("Proxy") or {}
+        return {
+            upstream.get("UpstreamName") or upstream["DestinationName"]: host_port(
+                upstream.get("LocalBindAddress") or LOOPBACK, upstream["LocalBindPort"]
+            )
+            for upstream in proxy.get("Upstreams") or ()
+        }
+
+    # -- the catalog ------------------------------------------------------------------------------------------------
+
+    def _register(self, workload: Workload) -> None:
+        """Register a service instance unless it is registered. A gateway registers itself."""
+        api = self._api(workload)
+        if workload.role != SERVICE or workload.name in api.get("/v1/agent/services").json():
+            return
+        definition: dict[str, Any] = {"Name": workload.service, "ID": workload.name, "Port": workload.port}
+        if workload.port:
+            definition["Address"] = LOOPBACK
+            target = host_port(LOOPBACK, workload.port)
+            definition["Check"] = {"Name": "App listening", "TCP": target, "Interval": CHECK_INTERVAL}
+        api.put("/v1/agent/service/register", definition)
+
+    def _deregister(self, workload: Workload) -> None:
+        if workload.node not in self._cluster.names:
+            return  # its node was removed from the file too
+        try:
+            self._api(workload).put(f"/v1/agent/service/deregister/{quote(workload.name)}")
+        except Rejected as error:
+            if error.status != 404:
+                raise
+        self._layout.token(workload.name).unlink(missing_ok=True)
+        self._report(f"{workload.name} was changed or removed, and is stopped")
+
+    def _apply(self, files: Sequence[str]) -> None:
+        if not files:
+            return
+        address = self._cluster.http_addr(self._cluster.names[0])
+        applied = subprocess.run(
+            [*self._cluster.program, "apply", "-http-addr", address, *(f"-f={path}" for path in files)],
+            env=_environment({"LICTOR_HTTP_TOKEN": self._cluster.token}),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        if applied.returncode:
+            raise CliError(f"cannot apply the mesh files, so no service was started:\n{applied.stderr.strip()}")
+        for line in applied.stderr.splitlines():
+            self._report(line)
+        self._report(f"applied {', '.join(os.path.relpath(path) for path in files)}")
+
+    # -- processes --------------------------------------------------------------------------------------------------
+
+    def _spawn(self, workload: Workload) -> int:
+        """Start a workload, and return where its output begins in its log."""
+        log, pid_file = self._layout.log(workload.name), self._layout.pid(workload.name)
+        kill_all(descendants(pid_file))  # an app that has outlived its sidecar
+        if workload.command and workload.port and not is_free(LOOPBACK, workload.port):
+            raise PortsTaken(
+                f"port {workload.port} of {workload.name} is in use{owner_of(workload.port)}. "
+                "Stop that process, or choose another port"
+            )
+        self._register(workload)
+        arguments = [*workload.arguments, "-http-addr", self._cluster.http_addr(workload.node), "-admin-port", "0"]
+        if self._cluster.config.acl_enabled:
+            arguments += ["-token-file", str(self._token_file(workload).absolute())]
+        if workload.command:
+            arguments += ["--", *workload.command]
+        offset = log.stat().st_size if log.exists() else 0
+        directory, environment = self._layout.config.parent, _environment(workload.env)
+        spawn(arguments, log, pid_file, self._cluster.program, directory=directory, environment=environment)
+        return offset
+
+    def _token_file(self, workload: Workload) -> Path:
+        """Return the file with a workload's ACL token. A service gets a token with only its own identity. A gateway
+        runs no app, and uses the cluster's.
+        """
+        path = self._layout.token(workload.name)
+        if workload.role != SERVICE:
+            write_private(path, self._cluster.token.encode())
+        elif not path.exists():
+            body = {
+                "Description": f"{workload.name}, started by lictor cluster up",
+                "ServiceIdentities": [{"ServiceName": workload.service}],
+            }
+            write_private(path, self._api(workload).put("/v1/acl/token", body).json()["SecretID"].encode())
+        return path
+
+    def _wait_ready(self, workload: Workload, log_offset: int, began: float) -> None:
+        """Wait until the proxy is ready and, if its app was started, until that passes its check."""
+        name, log = workload.name, self._layout.log(workload.name)
+        running_since = 0.0
+        while True:
+            if self._cluster.state(name) == DEAD:
+                raise CliError(f"{name} exited during startup. The end of its log:\n{self._cluster.log_end(name)}")
+            with log.open("rb") as file:
+                file.seek(log_offset)
+                missing = "" if introduction(file.read(1 << 16).decode(errors="replace")) else "is not ready"
+            if not missing and workload.command and workload.port:
+                if not _accepts(workload.port):
+                    missing = f"does not listen on {host_port(LOOPBACK, workload.port)}"
+                elif self._health(workload, _API_WAIT_S) != "passing":
+                    missing = "fails its health checks"
+            elif not missing and workload.command:
+                running_since = running_since or time.monotonic()
+                missing = "has only just started" if time.monotonic() - running_since < SURVIVAL_S else ""
+            if not missing:
+                self._report(f"{name} is ready ({time.monotonic() - began:.1f} s)")
+                return
+            if time.monotonic() - began > READY_TIMEOUT_S:
+                raise CliError(
+                    f"{name} {missing} after {READY_TIMEOUT_S:.0f} s. It keeps running; to continue, run this "
+                    f"command again. The end of its log:\n{self._cluster.log_end(name)}"
+                )
+            time.sleep(_POLL_S)
+
+
+def _accepts(port: int) -> bool:
+    with socket.socket() as sock:
+        sock.settimeout(1.0)
+        return sock.connect_ex((LOOPBACK, port)) == 0
+
+
+def _environment(added: dict[str, str]) -> dict[str, str]:
+    """Return the environment for a child process. It never inherits the operator's ACL token."""
+    return {name: value for name, value in os.environ.items() if name not in _TOKEN_VARIABLES} | added

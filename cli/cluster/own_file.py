@@ -1,0 +1,64 @@
+"""Prepares a local cluster from the user's own ``cluster.toml``."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from cli.cluster.layout import Layout, load
+from cli.cluster.ports import node_ports
+from cli.cluster.record import Record, write_record
+from cli.cluster.workloads import workloads_of
+from cli.errors import CliError, UsageError
+from node.host.files import write_private
+from node.host.free_ports import bind_error
+
+if TYPE_CHECKING:
+    from node.config import ClusterConfig
+
+
+def adopt(layout: Layout, file: Path, *, has_token: bool = False) -> None:
+    """Make ``file`` the configuration of the cluster in ``layout``, and create its management token if that is
+    missing. Raises :class:`CliError`, before anything is written, if the cluster cannot run on this machine.
+    """
+    config = load(file)
+    if layout.exists and layout.config.resolve() != file.resolve():
+        raise UsageError(
+            f"the cluster in {layout.directory} was started from {layout.config}, not {file}. "
+            "Use another -dir, or lictor cluster down -remove first"
+        )
+    if problems := list(_problems(config, has_token=has_token)):
+        raise CliError("\n  ".join([f"{file} cannot be started on this machine:", *problems]))
+    workloads_of(config)  # validates the upstreams
+    before = layout.record or Record("")
+    missing = (str(path) for path in data_paths(config) if not path.exists())
+    created = tuple(dict.fromkeys((*before.created, *missing)))
+    write_record(layout.record_file, Record(str(file.absolute()), created, before.workloads))
+    if config.acl_token_file and not (token_file := Path(config.acl_token_file)).exists():
+        token_file.parent.mkdir(parents=True, exist_ok=True)
+        write_private(token_file, f"{uuid.uuid4()}\n".encode())
+
+
+def data_paths(config: ClusterConfig) -> list[Path]:
+    """Return the paths at which a cluster keeps its state and its secrets."""
+    paths = [config.tls_dir, *(node.data_dir for node in config.nodes.values())]
+    return [*paths, Path(config.acl_token_file)] if config.acl_token_file else paths
+
+
+def _problems(config: ClusterConfig, *, has_token: bool) -> Iterator[str]:
+    for name, node in config.nodes.items():
+        addresses = {node.advertise_address, *(address for address, _, _ in node_ports(node))}
+        for address in sorted(addresses):
+            if bind_error(address, 0, socket.SOCK_STREAM) == errno.EADDRNOTAVAIL:
+                yield f"nodes.{name}: {address} is not a local address. On its own host, run: lictor agent -config …"
+        if not node.http_port:
+            yield f"nodes.{name}.http_port: must not be 0, because the node is monitored through it"
+    for path in config.workloads.mesh_files:
+        if not Path(path).exists():
+            yield f"mesh.files: {path} does not exist"
+    if config.workloads and config.acl_enabled and not (config.acl_token_file or has_token):
+        yield "cluster.acl_token_file: must be set, to register the services. The file is created if it is missing"

@@ -1,0 +1,68 @@
+"""The processes of a local mesh, derived from ``cluster.toml``. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import cycle
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from cli.errors import UsageError
+from cli.sidecar.upstreams import merge, parse_upstreams
+
+if TYPE_CHECKING:
+    from node.config import ClusterConfig
+    from node.config_workloads import GatewayConfig, ServiceConfig
+
+SERVICE, GATEWAY = "service", "gateway"
+PORT_PLACEHOLDER = "{port}"
+
+
+class Workload(msgspec.Struct, frozen=True):
+    """One supervised process: a gateway, or a sidecar that runs its app as a child."""
+
+    name: str
+    """The ID of its instance."""
+    role: str
+    service: str
+    node: str
+    arguments: tuple[str, ...]
+    """For ``lictor``, without the flags that select the agent."""
+    command: tuple[str, ...] = ()
+    port: int = 0
+    env: dict[str, str] = {}
+
+
+def workloads_of(config: ClusterConfig) -> list[Workload]:
+    """Return the services' instances in the file's order, then the gateways. Raises :class:`UsageError`."""
+    agents = [name for name, node in config.nodes.items() if not node.is_server] or list(config.nodes)
+    workloads = [instance for service in config.workloads.services for instance in _instances(service, agents)]
+    return workloads + [_gateway(gateway, agents[0]) for gateway in config.workloads.gateways]
+
+
+def _instances(service: ServiceConfig, agents: list[str]) -> Iterator[Workload]:
+    upstreams = ",".join(service.upstreams)
+    try:
+        merge(parse_upstreams(upstreams))
+    except UsageError as error:
+        raise UsageError(f"services.{service.name}.upstreams: {error}") from None
+    nodes = cycle([service.node] if service.node else agents)
+    for (name, port), node in zip(service.instances(), nodes, strict=False):
+        yield Workload(
+            name,
+            SERVICE,
+            service.name,
+            node,
+            ("connect", "-service-id", name, *(("-upstreams", upstreams) if upstreams else ())),
+            tuple(word.replace(PORT_PLACEHOLDER, str(port)) for word in service.command),
+            port,
+            ({"PORT": str(port)} if port else {})
+            | {key: value.replace(PORT_PLACEHOLDER, str(port)) for key, value in service.env.items()},
+        )
+
+
+def _gateway(gateway: GatewayConfig, default_node: str) -> Workload:
+    kind = () if gateway.kind == "auto" else ("-kind", gateway.kind)
+    arguments = ("gateway", "-name", gateway.name, "-bind-address", gateway.bind_address, *kind)
+    return Workload(gateway.name, GATEWAY, gateway.name, gateway.node or default_node, arguments)

@@ -1,0 +1,3 @@
+Kind = "service-intentions"
+Name = "echo-server"
+Sources = [{ Name = "echo-client", Action = "allow" }]

@@ -1,0 +1,123 @@
+"""The tables of ``cluster.toml`` that declare a local mesh: ``[services.NAME]``, ``[gateways.NAME]`` and ``[mesh]``.
+
+Agents validate them but never run anything from them. ``lictor cluster up -config`` does.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Collection, Iterator
+from typing import Annotated, Literal
+
+import msgspec
+
+from node.config_reader import Address, Setting, TableReader, texts
+
+REPLICAS_MAX = 50
+_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_-]{0,61}[A-Za-z0-9])?")
+
+
+def command(table: TableReader, key: str, default: object = ()) -> tuple[str, ...]:
+    """A program and its arguments: a list, or a string that is split as a shell would split it."""
+    if not isinstance(table.values.get(key), str):
+        return texts(table, key)
+    line = table.get(key, "", str, "a string")
+    lexer = shlex.shlex(line, posix=True, punctuation_chars=True)
+    lexer.whitespace_split = True
+    try:
+        words = tuple(lexer)
+    except ValueError as error:
+        table.fault(key, f"cannot be split into arguments: {str(error).lower()}")
+        return ()
+    if "$" in line or any(word and not word.strip(lexer.punctuation_chars) for word in words):
+        table.fault(key, 'runs without a shell: for pipes, redirections or variables write ["sh", "-c", "…"]')
+    return tuple(shlex.split(line))
+
+
+def files(table: TableReader, key: str, default: object = ()) -> tuple[str, ...]:
+    """A list of paths."""
+    return tuple(str(table.directory / path) for path in texts(table, key))
+
+
+class ServiceConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """``[services.NAME]``: an app and its sidecar."""
+
+    name: str
+    command: Annotated[tuple[str, ...], Setting(read=command)] = ()
+    """Empty: only the sidecar is started."""
+    port: int = 0
+    """The port of the first replica; each further one uses the next. 0: the app accepts no calls."""
+    upstreams: tuple[str, ...] = ()
+    replicas: Annotated[int, Setting(1, REPLICAS_MAX)] = 1
+    node: str = ""
+    """Empty: the replicas are spread over the client agents."""
+    env: dict[str, str] = {}
+
+    def instances(self) -> Iterator[tuple[str, int]]:
+        """Yield the ID and the port of each replica."""
+        for number in range(self.replicas):
+            yield f"{self.name}-{number + 1}", self.port + number if self.port else 0
+
+
+class GatewayConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """``[gateways.NAME]``: a gateway, which the configuration entry of the same name configures."""
+
+    name: str
+    kind: Literal["auto", "api", "ingress", "terminating"] = "auto"
+    node: str = ""
+    bind_address: Address = "127.0.0.1"
+
+
+class MeshFiles(msgspec.Struct, frozen=True):
+    """``[mesh]``"""
+
+    files: Annotated[tuple[str, ...], Setting(read=files)] = ()
+    """Files or directories for ``lictor apply``."""
+
+
+class Workloads(msgspec.Struct, frozen=True):
+    """Everything that a file declares besides its nodes."""
+
+    services: tuple[ServiceConfig, ...] = ()
+    gateways: tuple[GatewayConfig, ...] = ()
+    mesh_files: tuple[str, ...] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.services or self.gateways or self.mesh_files)
+
+
+def read_workloads(top: TableReader, nodes: Collection[str]) -> Workloads:
+    """Read the tables, and record their errors in ``top``."""
+    services = tuple(table.read(ServiceConfig, {"name": name}) for name, table in _sections(top, "services"))
+    gateways = tuple(table.read(GatewayConfig, {"name": name}) for name, table in _sections(top, "gateways"))
+    workloads = Workloads(services, gateways, top.table("mesh").read(MeshFiles).files)
+    top.problems += _conflicts(workloads, nodes)
+    return workloads
+
+
+def _sections(top: TableReader, key: str) -> Iterator[tuple[str, TableReader]]:
+    tables = top.table(key)
+    for name in tables.values:
+        table = tables.table(name)
+        if not _NAME.fullmatch(name):
+            table.fault("", "a name must consist of at most 63 letters, digits, inner dashes and underscores")
+        yield name, table
+
+
+def _conflicts(workloads: Workloads, nodes: Collection[str]) -> Iterator[str]:
+    """Yield unknown nodes, and the names and ports that are used twice."""
+    names = {name: f"nodes.{name}" for name in nodes}
+    ports: dict[int, str] = {}
+    sections = [(f"services.{s.name}", s.node, list(s.instances())) for s in workloads.services]
+    sections += [(f"gateways.{g.name}", g.node, [(g.name, 0)]) for g in workloads.gateways]
+    for section, node, instances in sections:
+        if node and node not in nodes:
+            yield f"{section}.node: {node!r} is not in this file, which defines {', '.join(nodes)}"
+        for name, port in instances:
+            if (other := names.setdefault(name, section)) != section:
+                yield f"{section}: the name {name} is already used by {other}: rename one of them"
+            if port > 65535:
+                yield f"{section}.port: {name} would use port {port}: choose a lower one"
+            elif port and (other := ports.setdefault(port, name)) != name:
+                yield f"{section}.port: {name} would use port {port}, as {other} does: choose another one"

@@ -1,0 +1,126 @@
+"""``lictor cluster up -config`` runs a whole mesh, and the other commands cover its services and gateways."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import urllib.request
+from contextlib import closing
+
+import pytest
+
+from cli.cluster.layout import Plan
+from cli.cluster.ports import free_offset, free_ports
+from cli.cluster.processes import LICTOR
+from tests.e2e.support_e2e import ROOT
+
+ENTRIES = """
+ConfigEntries = [
+  {{ Kind = "proxy-defaults", Name = "global", Config = {{ protocol = "http" }} }},
+  {{ Kind = "api-gateway", Name = "edge", Listeners = [{{ Name = "web", Port = {port}, Protocol = "http" }}] }},
+  {{ Kind = "http-route", Name = "api", Parents = [{{ Name = "edge" }}],
+    Rules = [{{ Services = [{{ Name = "api" }}] }}] }},
+  {{ Kind = "service-intentions", Name = "api", Sources = [{{ Name = "*", Action = "allow" }}] }},
+]
+"""
+
+
+class Project:
+    """A directory with a cluster.toml and its mesh file."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        self.nodes = Plan(1, 1, free_offset(1, 1, standard=False)).toml()
+        self.app_port, _, self.edge_port = free_ports(27400, 3)
+        (directory / "mesh.hcl").write_text(ENTRIES.format(port=self.edge_port))
+
+    def write(self, *, replicas=1, cluster="", more=""):
+        command = json.dumps([sys.executable, str(ROOT / "examples/echo_server.py")])
+        (self.directory / "mesh.toml").write_text(
+            self.nodes.replace("[cluster]\n", f"[cluster]\n{cluster}\n")
+            + f'[mesh]\nfiles = ["mesh.hcl"]\n[gateways.edge]\n{more}\n'
+            + f"[services.api]\ncommand = {command}\nport = {self.app_port}\nreplicas = {replicas}\n"
+        )
+
+    def run(self, *arguments, code=0):
+        environment = os.environ | {"PYTHONPATH": str(ROOT)}
+        done = subprocess.run(
+            [*LICTOR, *arguments], cwd=self.directory, env=environment, capture_output=True, text=True, check=False
+        )
+        assert code in (None, done.returncode), done.stdout + done.stderr
+        return done
+
+    def status(self):
+        return {row["name"]: row for row in json.loads(self.run("cluster", "status", "-json", code=None).stdout)}
+
+
+def get(address):
+    with urllib.request.urlopen(f"http://{address}/", timeout=10) as response:
+        return response.read().decode()
+
+
+def listens(port):
+    with closing(socket.socket()) as sock:
+        return sock.connect_ex(("127.0.0.1", port)) == 0
+
+
+@pytest.fixture
+def project(tmp_path):
+    project = Project(tmp_path)
+    yield project
+    project.run("cluster", "down", code=None)
+
+
+def test_the_life_of_a_mesh_with_acls(project):
+    acls = 'acl_enabled = true\nacl_token_file = "root.token"'
+    project.write(replicas=2, cluster=acls, more='[services.web]\nupstreams = ["api"]')
+    project.run("cluster", "up", "-config", "mesh.toml")
+    before = project.status()
+    assert [before[name]["health"] for name in ("api-1", "api-2", "edge")] == ["passing"] * 3
+    assert "Hello" in get(before["web-1"]["upstreams"]["api"])
+    assert "Hello" in get(f"127.0.0.1:{project.edge_port}")
+    assert "echo-server listens" in project.run("cluster", "logs", "api-2").stdout
+    assert (project.directory / "root.token").stat().st_mode & 0o777 == 0o600
+
+    project.run("cluster", "kill", "api")
+    assert not listens(project.app_port)
+    project.run("cluster", "status", code=1)
+    project.run("cluster", "start", "api")
+    assert listens(project.app_port + 1)
+
+    project.write(replicas=1, cluster=acls)
+    project.run("cluster", "up", "-config", "mesh.toml")
+    after = project.status()
+    assert after.keys() == before.keys() - {"api-2", "web-1"}
+    assert after["edge"]["pid"] == before["edge"]["pid"], "what has not changed keeps running"
+    assert not listens(project.app_port + 1)
+
+    os.kill(after["api-1"]["pid"], signal.SIGKILL)  # the sidecar dies, and leaves its app behind
+    (project.directory / "mesh.toml").write_text("no longer valid")
+    project.run("cluster", "down", "-remove")
+    assert not listens(project.app_port)
+    assert not listens(project.edge_port)
+    assert sorted(path.name for path in project.directory.iterdir()) == ["mesh.hcl", "mesh.toml"]
+
+
+def test_only_a_named_file_runs_commands(project):
+    marker = project.directory / "ran"
+    (project.directory / "lictor-data").mkdir()
+    file = project.directory / "lictor-data/cluster.toml"
+    file.write_text(f'{project.nodes}[services.job]\ncommand = ["touch", "{marker}"]\n')
+    assert "-config lictor-data/cluster.toml" in project.run("cluster", "up").stderr
+    assert not marker.exists()
+    assert "job-1 exited during startup" in project.run("cluster", "up", "-config", str(file), code=1).stderr
+    assert marker.exists()
+
+
+def test_a_chaos_run_uses_the_file_and_leaves_no_data(project):
+    project.write()
+    report = project.run("chaos", "run", "-config", "mesh.toml", "-minutes", "0.1", "-faults", "pause").stdout
+    assert "Still running and healthy: api-1, edge." in report
+    assert not listens(project.app_port)
+    assert sorted(path.name for path in project.directory.iterdir()) == ["chaos-1", "mesh.hcl", "mesh.toml"]
