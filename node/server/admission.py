@@ -16,6 +16,7 @@ import msgspec
 from node.protocol import command_name
 from node.server.key_admission import KeyAdmission
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, check_entry
+from raftstate.chain.checks import own_fields
 from raftstate.chain.entry_limits import intention_entry, limit_problem
 from raftstate.chain.plan_limits import size_problem
 from raftstate.model.wire import to_msgpack
@@ -103,4 +104,4 @@ def _entry_changes(changes: list[Any]) -> Iterator[tuple[tuple[str, str], dict[s
         if isinstance(one, c.DeleteConfigEntry):
             yield (one.kind, one.name), None
         elif isinstance(one, c.SetConfigEntry) and one.kind in KINDS and KINDS[one.kind].stored:
-            yield (one.kind, one.name), check_entry(one.kind, one.name, config_entries.own_fields(one.entry))
+            yield (one.kind, one.name), check_entry(one.kind, one.name, own_fields(one.entry))

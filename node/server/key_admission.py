@@ -17,12 +17,12 @@ from node.server.gateway_keys import GatewayKeys
 from node.tls.served_certificates import ca_problem
 from node.verbs import SealKey
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, key_material
+from raftstate.chain.checks import own_fields
 from raftstate.chain.form import shape_of
 from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD
 from raftstate.chain.spelling import spell
 from raftstate.model.private_keys import redacted
 from raftstate.state import commands as c
-from raftstate.state.config_entries import own_fields
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.store import Store
 

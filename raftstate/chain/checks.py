@@ -24,6 +24,12 @@ from raftstate.chain.spelling import spell
 from raftstate.model.intention import MODE_KEY, MODES, HTTPMatch, Permission
 
 INTENTIONS = SERVICE_INTENTIONS.name
+_OWN = ("Kind", "Name", "CreateIndex", "ModifyIndex")
+
+
+def own_fields(entry: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an entry without its kind, name and indexes, which its row holds."""
+    return {field: value for field, value in entry.items() if field not in _OWN}
 
 
 def read_entry(kind: str, name: str, entry: Mapping[str, Any]) -> Any:

@@ -19,6 +19,9 @@ When you add something that the last release cannot apply, declare its level whe
 
     API_GATEWAY = Kind("api-gateway", …, level=1)       # a kind of configuration entry, in `raftstate.chain.kinds`
 
+An entry is logged with its keys as they were written, and an older server rejects a key that it does not know. A
+field of an entry therefore needs its level whenever its key is present, even with the default value.
+
 Nothing else is needed: no check in a handler, and none in the state machine. A new table needs no level, as only new
 commands write to it. A field that the last release stores, and merely ignores, needs none either.
 """
@@ -81,12 +84,45 @@ def _parts(value: Any) -> Iterator[Needed]:
         yield from _parts(tuple(value.values()))
 
 
-@cache
-def _fields(kind: type[msgspec.Struct]) -> list[tuple[FieldInfo, int]]:
-    """Return the fields of a struct that need a level or may contain values that do, each with its own level."""
+def newest_key(value: Any, form: inspect.Type) -> Needed:
+    """Return the highest level that a key of an undecoded value needs. ``form`` is the type that it decodes to."""
+    return max(_keys(value, form), default=NOTHING)
+
+
+def _keys(value: Any, form: inspect.Type) -> Iterator[Needed]:
+    match form, value:
+        case inspect.StructType(cls=kind, fields=known), dict():
+            levels = _field_levels(kind)
+            for field in known:
+                if field.encode_name in value:
+                    if level := levels.get(field.name, 0):
+                        yield Needed(level, field.encode_name)
+                    yield from _keys(value[field.encode_name], field.type)
+            if level := getattr(kind, "since_level", 0):
+                yield Needed(level, kind.__name__)
+        case inspect.UnionType(types=types), _:
+            for each in types:
+                yield from _keys(value, each)
+        case inspect.VarTupleType(item_type=item) | inspect.ListType(item_type=item), list() | tuple():
+            for each in value:
+                yield from _keys(each, item)
+        case inspect.DictType(value_type=item), dict():
+            for each in value.values():
+                yield from _keys(each, item)
+
+
+def _field_levels(kind: type[msgspec.Struct]) -> dict[str, int]:
+    """Return the levels that a struct and its bases declare, by field."""
     levels: dict[str, int] = {}
     for base in reversed(kind.__mro__):
         levels |= vars(base).get("field_levels", {})
+    return levels
+
+
+@cache
+def _fields(kind: type[msgspec.Struct]) -> list[tuple[FieldInfo, int]]:
+    """Return the fields of a struct that need a level or may contain values that do, each with its own level."""
+    levels = _field_levels(kind)
     found = fields(kind)
     if unknown := levels.keys() - {field.name for field in found}:
         raise TypeError(f"{kind.__name__}.field_levels names {', '.join(sorted(unknown))}, which it does not have")

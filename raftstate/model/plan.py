@@ -10,7 +10,7 @@ Times are in seconds, and 0 means unset. Source of the model: Consul's discovery
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 
@@ -81,6 +81,8 @@ class Redirect(Wire, frozen=True):
     status_code: int = 0
     """0 means 308."""
     path: PathModifier | None = None
+
+    field_levels: ClassVar[Mapping[str, int]] = {"path": 2}
 
 
 class Route(Wire, frozen=True):

@@ -5,11 +5,15 @@ Source of the fields and their meaning: the HTTPRoute of Kubernetes' Gateway API
 
 from __future__ import annotations
 
+from typing import ClassVar
+
 from raftstate.model.wire import Wire
 
 
 class PathModifier(Wire, frozen=True, omit_defaults=True):
     """The new path of a rewrite or redirect. Exactly one of the replacements is set."""
+
+    since_level: ClassVar[int] = 2
 
     type: str = ""
     """The name of that replacement; optional."""

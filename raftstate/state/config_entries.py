@@ -10,6 +10,7 @@ from typing import Any
 
 from raftstate.chain import KINDS, BadEntry, check_entry, compile_plan, problem_together
 from raftstate.chain.affected import Changes, Entries
+from raftstate.chain.checks import own_fields
 from raftstate.chain.flat_plan import flat_plan
 from raftstate.chain.kinds import kinds_at
 from raftstate.chain.listener_name import is_listener
@@ -28,8 +29,6 @@ from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.step import Step, as_expected
 from raftstate.state.store import Store
 from raftstate.state.table import in_order
-
-_OWN = ("Kind", "Name", "CreateIndex", "ModifyIndex")
 
 
 def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> bool:
@@ -51,11 +50,6 @@ def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> b
     row = ConfigEntry(command.kind, command.name, entry)
     step.put(step.store.config_entries, row, ("config", *key), ("config-kind", command.kind), ("config-all",))
     return True
-
-
-def own_fields(entry: Mapping[str, Any]) -> dict[str, Any]:
-    """Return an entry without its kind, name and indexes, which its row holds."""
-    return {field: value for field, value in entry.items() if field not in _OWN}
 
 
 def require_named(kind: str, name: str, level: int = LEVEL) -> None:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from raftstate.chain import KINDS, BadEntry, check_entry
-from raftstate.chain.checks import read_entry
+from raftstate.chain.checks import own_fields, read_entry
+from raftstate.chain.form import shape_of
 from raftstate.model.kv import INTERNAL_PREFIX
-from raftstate.model.levels import NOTHING, Needed, newest_part
+from raftstate.model.levels import NOTHING, Needed, newest_key, newest_part
 from raftstate.state.commands import Batch, SetConfigEntry, Txn
 from raftstate.state.store import Store
 
@@ -46,7 +47,9 @@ def _needed_by_entry(command: SetConfigEntry) -> Needed:
         return NOTHING  # the state machine rejects it, like any other invalid entry
     of_kind = Needed(KINDS[kind].level, f"the kind {kind}") if KINDS[kind].level else NOTHING
     try:
-        needed = newest_part(read_entry(kind, name, check_entry(kind, name, command.entry)))
+        entry = check_entry(kind, name, own_fields(command.entry))
     except BadEntry:
         return of_kind
+    by_value, by_key = newest_part(read_entry(kind, name, entry)), newest_key(entry, shape_of(KINDS[kind].form))
+    needed = by_key if by_key.level > by_value.level else by_value
     return Needed(needed.level, f"{needed.by} of {kind}") if needed.level > of_kind.level else of_kind

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from raftstate.chain.checks import own_fields
 from raftstate.model.acl import Policy
 from raftstate.model.catalog import Node
 from raftstate.model.intention import Intention
@@ -14,7 +15,6 @@ from raftstate.model.jwt import JwtRequirement
 from raftstate.model.levels import LEVEL
 from raftstate.state import commands as c
 from raftstate.state import entry_jwt, kv, levels
-from raftstate.state.config_entries import own_fields
 from raftstate.state.families import own_tables
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.step import Step

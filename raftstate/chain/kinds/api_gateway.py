@@ -90,8 +90,6 @@ class ListenerPolicy(Wire, frozen=True):
 class ProxyProtocol(Part, frozen=True):
     """``ProxyProtocol`` of a listener."""
 
-    since_level: ClassVar[int] = 2
-
     accept: bool = False
     """Connections from ``TrustedProxies`` must start with a header of version 1 or 2."""
     send: str = ""
@@ -105,7 +103,7 @@ class ProxyProtocol(Part, frozen=True):
 class Listener(Part, frozen=True):
     """One of a gateway's ``Listeners``."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"client_addresses": 2}
+    field_levels: ClassVar[Mapping[str, int]] = {"client_addresses": 2, "proxy_protocol": 2}
 
     name: str = ""
     port: int = 0

@@ -21,15 +21,19 @@ from raftstate.chain.kinds.record import Kind, Page
 from raftstate.chain.unserved import NO_PEERING
 from raftstate.model.intention import DENY, HTTPMatch
 from raftstate.model.jwt import JwtRequirement
+from raftstate.model.levels import NOTHING, Needed
 
 
 class PermissionPart(Part, frozen=True):
     """One of a source's ``Permissions``."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"jwt": 1}
     action: str = ""
     http: HTTPMatch | None = None
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
+
+    def needed_level(self) -> Needed:
+        """Return the feature level that ``JWT`` requires. Every release accepts the key with null."""
+        return NOTHING if self.jwt is None else Needed(1, "JWT")
 
     def unserved(self) -> Problems:
         yield from denial_problems(self.jwt, self.action)
@@ -77,10 +81,13 @@ class SourcePart(Form, frozen=True):
 class IntentionsEntry(Entry, frozen=True):
     """``service-intentions``"""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"jwt": 1}
     sources: tuple[SourcePart, ...] | None = None
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     hash: int = 0
+
+    def needed_level(self) -> Needed:
+        """Return the feature level that ``JWT`` requires. Every release accepts the key with null."""
+        return NOTHING if self.jwt is None else Needed(1, "JWT")
 
     def unserved(self) -> Problems:
         if not self.sources:

@@ -1,0 +1,82 @@
+"""A key that the last release does not know requires the new feature level, whatever its value."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftstate.chain import KINDS
+from raftstate.chain.form import shape_of
+from raftstate.model.levels import LEVEL, NOTHING, Needed, newest_key
+from raftstate.state.commands import Batch, BatchChange, SetConfigEntry
+from raftstate.state.levels import needed_by
+from tests.support.released import RELEASES, command, released
+
+SMALLEST_ENTRIES = """
+import json
+import msgspec.inspect as shape
+from raftstate.chain import KINDS
+
+def values(form):
+    if isinstance(form, shape.StructType):
+        for field in form.fields:
+            yield from ({field.encode_name: one} for one in (None, *values(field.type)))
+    elif isinstance(form, shape.UnionType):
+        for each in form.types:
+            yield from values(each)
+    elif isinstance(form, shape.VarTupleType):
+        yield from ([one] for one in values(form.item_type))
+    elif isinstance(form, shape.DictType):
+        yield from ({"key": one} for one in values(form.value_type))
+
+print(json.dumps([[name, one] for name, kind in KINDS.items() for one in values(shape.type_info(kind.form))]))
+"""
+"""Prints, for every key of every kind, an entry with only that key."""
+
+
+def smallest_entries(arguments: list[str]) -> list[Any]:
+    return list(json.loads(subprocess.run(arguments, capture_output=True, check=True).stdout))
+
+
+def test_exactly_the_keys_added_since_the_last_release_declare_the_new_level(tmp_path: Path) -> None:
+    known = smallest_entries(command(released(tmp_path), "-c", SMALLEST_ENTRIES))
+    current = smallest_entries([sys.executable, "-c", SMALLEST_ENTRIES])
+    assert [one for one in known if one not in current] == []
+    for kind, entry in current:
+        level = max(KINDS[kind].level, newest_key(entry, shape_of(KINDS[kind].form)).level)
+        if [kind, entry] in known:
+            assert level <= RELEASES[-1].level, (kind, entry)
+        else:
+            assert level == LEVEL > RELEASES[-1].level, f"declare the level of the new key in {kind}: {entry}"
+
+
+def route(**rule: Any) -> dict[str, Any]:
+    return {"Parents": [{"Name": "edge"}], "Rules": [rule]}
+
+
+@pytest.mark.parametrize(
+    ("kind", "entry", "key"),
+    [
+        ("http-route", {"Parents": [{"Name": "edge", "Port": 0}]}, "Port"),
+        ("http-route", {"Kind": "http-route", "Name": "site", "Parents": [{"Name": "edge", "Port": 80}]}, "Port"),
+        ("tcp-route", {"parents": {"name": "edge", "port": 0}}, "Port"),
+        ("http-route", route(Name=""), "Name"),
+        ("http-route", route(Filters={"CORS": None}), "CORS"),
+        ("http-route", route(Services=[{"Name": "web", "Filters": {"grpc_web": False}}]), "GRPCWeb"),
+        ("http-route", route(Filters={"RequestRedirect": {"Scheme": "https", "Path": None}}), "Path"),
+        ("api-gateway", {"Listeners": [{"Name": "http", "Port": 80, "ProxyProtocol": None}]}, "ProxyProtocol"),
+    ],
+)
+def test_a_new_key_with_its_default_value_needs_the_level(kind: str, entry: dict[str, Any], key: str) -> None:
+    write = SetConfigEntry(kind, "site", entry)
+    assert needed_by(write) == needed_by(Batch((BatchChange(write),))) == Needed(2, f"{key} of {kind}")
+
+
+def test_a_key_that_every_release_accepts_as_null_needs_no_level() -> None:
+    source = {"Name": "api", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}, "JWT": None}]}
+    assert needed_by(SetConfigEntry("service-intentions", "web", {"Sources": [source], "JWT": None})) == NOTHING
