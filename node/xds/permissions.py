@@ -9,7 +9,8 @@ The semantics are those of :mod:`proxy.authz.permission`. Where Envoy cannot be 
 - Envoy tests whether *any* value of a header matches, which suits a ``deny``. An ``allow`` requires every value to
   match, so it tests the comma-joined values, which an earlier filter stores in the request's metadata
   (:func:`joined_headers`).
-- A request and its method-override headers must be allowed by the same permission.
+- A request and its method-override headers must be allowed by the same permission. Where permissions match on
+  methods, an override header that is spelled with underscores is never allowed.
 - Envoy joins the values of some headers itself. A value with a comma therefore counts as several, except for an
   ``allow`` with a regex, which may match the comma: then the header must occur only once.
 """
@@ -18,8 +19,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from itertools import product, takewhile
 from typing import NamedTuple
 from urllib.parse import quote
+
+from msgspec.structs import replace
 
 from node.xds.jwt import has_token
 from node.xds.types import ANY, JOINED_HEADERS_TYPE, Rule, all_of, any_of, in_metadata, negated
@@ -61,11 +65,67 @@ def permission_rules(permissions: tuple[Permission, ...], of_all: JwtRequirement
 
     ``of_all`` is the JWT requirement for all requests.
     """
+    # An invalid permission denies everything that reaches it, so later ones cannot allow.
+    valid = tuple(takewhile(lambda one: not compile_permission(one, of_all).problem, permissions))
+    rules = _first_match(_steps(valid, of_all))
+    methods = {method for one in valid for method in _methods(one)}
+    if not rules or not methods:
+        return rules
+    return [all_of([any_of(rules), _unambiguous_method(methods), *_head_as_get(valid)])]
+
+
+def _methods(permission: Permission) -> set[str]:
+    return {method.upper() for method in permission.http.methods}
+
+
+def _unambiguous_method(methods: set[str]) -> Rule:
+    """Return the condition that a request names no method in a way that an app may accept and the rules do not see.
+
+    CGI-like apps read ``_`` in a header name as ``-``, and some frameworks ignore the case of the method.
+    """
+    spellings = [name for header in OVERRIDE_HEADERS for name in _with_underscores(header.decode())]
+    other_case = all_of([_value(":method", _one_of(methods | {"HEAD"})), _value(":method", ".*[a-z].*")])
+    return negated(any_of([other_case, *({"header": {"name": name, "present_match": True}} for name in spellings)]))
+
+
+def _with_underscores(name: str) -> list[str]:
+    """Return the spellings of a header name in which at least one hyphen is an underscore."""
+    spellings = map("".join, product(*("-_" if character == "-" else character for character in name)))
+    return [one for one in spellings if one != name]
+
+
+def _head_as_get(permissions: tuple[Permission, ...]) -> list[Rule]:
+    """Return the condition, if one is needed, that a HEAD request has the JWT that it would need as a GET request.
+
+    Most apps run their GET handler for HEAD. A request is exempt if the permission that allows it names HEAD.
+    """
+    allows = [one for one in permissions if one.action != DENY]
+    if all(map(_methods, allows)) or not any(one.jwt is not None and "GET" in _methods(one) for one in allows):
+        return []
+    named: list[_Step] = []
+    as_get: list[_Step] = []
+    for permission in permissions:
+        methods, http = _methods(permission), replace(permission.http, methods=())
+        certainly, possibly = _conditions(http, deny=False), _conditions(http, deny=True)
+        if not methods:
+            named.append(_Step(False, possibly))
+        elif "HEAD" in methods:
+            named.append(_Step(True, certainly))
+        if methods and "GET" not in methods:
+            continue
+        if permission.jwt is None or permission.action == DENY:
+            as_get.append(_Step(True, certainly))
+        else:
+            as_get += [_Step(True, [*certainly, has_token(permission.jwt)]), _Step(False, possibly)]
+    is_head = all_of(_conditions(HTTPMatch(methods=("HEAD",)), deny=True))
+    return [any_of([negated(is_head), *_first_match(named), *_first_match(as_get)])]
+
+
+def _steps(permissions: tuple[Permission, ...], of_all: JwtRequirement | None) -> list[_Step]:
+    """Return the steps of valid permissions, in order."""
     steps: list[_Step] = []
     escapes_refused = False
     for permission in permissions:
-        if compile_permission(permission, of_all).problem:
-            break  # an invalid permission denies everything that reaches it, so later ones cannot allow
         tokens = [has_token(one) for one in (of_all, permission.jwt) if one is not None]
         if permission.action != DENY:
             parts = [*_conditions(permission.http, deny=False), _path_regex(PLAIN_PATH)]
@@ -81,7 +141,7 @@ def permission_rules(permissions: tuple[Permission, ...], of_all: JwtRequirement
             escapes_refused = escapes_refused or bool(http.path_exact or prefix or http.path_regex)
             if not conditions:
                 break
-    return _first_match(steps)
+    return steps
 
 
 def _first_match(steps: list[_Step]) -> list[Rule]:
@@ -134,7 +194,7 @@ def _overrides(methods: tuple[str, ...], *, deny: bool) -> list[Rule]:
     names = [name.decode() for name in OVERRIDE_HEADERS]
     if deny:
         return [_value(name, _naming(listed)) for name in names]
-    only = "(?i:" + "|".join(map(re.escape, sorted(listed))) + ")"
+    only = _one_of(listed)
     others = {"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "CONNECT"} - listed
     return [
         any_of(
@@ -148,7 +208,11 @@ def _overrides(methods: tuple[str, ...], *, deny: bool) -> list[Rule]:
 
 
 def _naming(methods: set[str]) -> str:
-    return r"(?:.*,)?\s*(?i:" + "|".join(map(re.escape, sorted(methods))) + r")\s*(?:,.*)?"
+    return rf"(?:.*,)?\s*{_one_of(methods)}\s*(?:,.*)?"
+
+
+def _one_of(methods: set[str]) -> str:
+    return "(?i:" + "|".join(map(re.escape, sorted(methods))) + ")"
 
 
 def _path(http: HTTPMatch, *, deny: bool) -> Rule | None:

@@ -53,6 +53,14 @@ PROVIDER = {
         ]
     },
 }
+LOGIN = {"Providers": [{"Name": "login"}]}
+PERMISSIONS = [
+    {"Action": "allow", "HTTP": {"PathPrefix": "/app/admin/open", "Methods": ["GET"]}},
+    {"Action": "allow", "HTTP": {"PathPrefix": "/app/admin", "Methods": ["GET"]}, "JWT": LOGIN},
+    {"Action": "allow", "HTTP": {"PathPrefix": "/app/admin/health", "Methods": ["HEAD"]}},
+    {"Action": "allow", "HTTP": {"PathPrefix": "/app"}},
+    {"Action": "allow", "HTTP": {"PathPrefix": "/"}, "JWT": LOGIN},
+]
 Get = Callable[..., tuple[int, dict[str, str]]]
 
 
@@ -68,14 +76,14 @@ def get(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
 
-    def send(**headers: str) -> tuple[int, dict[str, str]]:
+    def send(method: str = "GET", path: str = "/", **headers: str) -> tuple[int, dict[str, str]]:
         with contextlib.closing(http.client.HTTPSConnection("127.0.0.1", port, context=tls)) as connection:
             try:
-                connection.request("GET", "/", headers=headers)
+                connection.request(method, path, headers=headers)
                 response = connection.getresponse()
             except OSError:
                 return 0, {}
-            if response.status == 200:
+            if response.status == 200 and method != "HEAD":
                 return 200, json.load(response)["headers"]
             return response.status, {name.lower(): value for name, value in response.getheaders()}
 
@@ -83,7 +91,7 @@ def get(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
         api = Api(agent)
         api.put("/v1/config", {"Kind": "service-defaults", "Name": "site", "Protocol": "http"})
         api.put("/v1/config", PROVIDER)
-        sources = [{"Name": "web", "Action": "allow", "JWT": {"Providers": [{"Name": "login"}]}}]
+        sources = [{"Name": "web", "Permissions": PERMISSIONS}]
         api.put("/v1/config", {"Kind": "service-intentions", "Name": "site", "Sources": sources})
         service = {"Name": "site", "Port": app, "Connect": {"SidecarService": {"Port": port}}}
         api.put("/v1/agent/service/register", service)
@@ -130,3 +138,12 @@ def test_a_rejection_has_a_challenge(get: Get) -> None:
     status, headers = get(authorization=f"Bearer {token(exp=1)}")
     assert status == 401
     assert headers["www-authenticate"].startswith('Bearer error="invalid_token"')
+
+
+def test_head_needs_the_jwt_of_get_unless_its_permission_names_head(get: Get) -> None:
+    served, _ = get("HEAD", "/app")
+    assert served not in (0, 401, 403)
+    assert get("HEAD", "/app/admin")[0] == get("HEAD", "/app/admin;v=1/users")[0] == 401
+    assert get("POST", "/app/admin", **{"X-HTTP-Method": "head"})[0] == 401
+    assert get("HEAD", "/app/admin", authorization=f"Bearer {token()}")[0] == served
+    assert get("HEAD", "/app/admin/health")[0] == get("HEAD", "/app/admin/open")[0] == served

@@ -317,3 +317,26 @@ def test_parameters_of_segments_are_read_both_ways(target: str, rule: str, kind:
         source = Identity("web", "web-1")
         decided = compile_policy([intention], False).decide_request(source, "backend", "backend-1", request).allowed
         assert admits(rbac.access(make_snapshot(intention)).policies, source, request) is decided
+
+
+def test_a_denied_method_is_not_admitted_in_another_case() -> None:
+    permissions = (Permission("deny", HTTPMatch(methods=("DELETE",))), Permission("allow"))
+    policies = rbac.access(make_snapshot(Intention("web", "backend", permissions=permissions))).policies
+    admitted = [one for one in ("GET", "DELETE", "Delete") if admits(policies, Identity("web"), Request(one, "/"))]
+    assert admitted == ["GET"]
+
+
+@pytest.mark.parametrize(
+    "name", [b"x-http-method", b"x_http_method", b"x-http_method-override", b"x_method_override"]
+)
+@pytest.mark.parametrize(
+    "permissions",
+    [
+        (Permission("deny", HTTPMatch(methods=("DELETE",))), Permission("allow")),
+        (Permission("allow", HTTPMatch(methods=("POST",))),),
+    ],
+)
+def test_no_spelling_of_an_override_header_admits_a_denied_method(name: bytes, permissions: Any) -> None:
+    policies = rbac.access(make_snapshot(Intention("web", "backend", permissions=permissions))).policies
+    assert admits(policies, Identity("web"), Request("POST", "/", headers_of([(b"x_other", b"DELETE")])))
+    assert not admits(policies, Identity("web"), Request("POST", "/", headers_of([(name, b"DELETE")])))
