@@ -153,9 +153,9 @@ class Api:
 
     def rows(self, path: str, params: Params = (), *, allow_404: bool = False) -> Any:
         """Read and decode a list; see :meth:`report_filtered`. With ``allow_404``, a 404 is an empty list."""
-        answer = self.get(path, params, allow_404=allow_404)
-        rows = answer.json() if answer.status == 200 else []
-        self.report_filtered(answer, nothing_left=not rows)
+        response = self.get(path, params, allow_404=allow_404)
+        rows = response.json() if response.status == 200 else []
+        self.report_filtered(response, nothing_left=not rows)
         return rows
 
     def report_filtered(self, answer: Response, *, nothing_left: bool) -> None:
@@ -189,7 +189,7 @@ class Api:
         ``held_s`` is the wait time of a blocking query, which is added to the timeout.
         """
         statuses = (200, *accepted, *([404] if allow_404 else ()))
-        return self._ask(Request("GET", path, params), statuses, held_s=held_s)
+        return self._request_with_retries(Request("GET", path, params), statuses, held_s=held_s)
 
     def put(self, path: str, body: Any = None, params: Params = ()) -> Response:
         """Write with PUT; ``body`` is sent as JSON unless it is bytes."""
@@ -211,7 +211,9 @@ class Api:
         applied.
         """
         payload = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
-        return self._ask(Request(method, path, params, payload), (200, 404) if allow_404 else (200,), once=once)
+        return self._request_with_retries(
+            Request(method, path, params, payload), (200, 404) if allow_404 else (200,), once=once
+        )
 
     def read_stream(self, path: str, params: Params = (), *, silence_s: float | None = 60.0) -> Iterator[bytes]:
         """Stream the body of a GET, such as a snapshot. ``silence_s`` is the idle timeout."""
@@ -237,7 +239,7 @@ class Api:
             raise _error_for(response.status, body)
         return Response(200, response.headers, body)
 
-    def _ask(
+    def _request_with_retries(
         self, request: Request, accepted: tuple[int, ...], *, once: bool = False, held_s: float = 0.0
     ) -> Response:
         writes = request.method != "GET"
@@ -276,14 +278,14 @@ class Api:
             pause_s = min(pause_s * 1.6, 0.5)
 
     def _lost(self, method: str, reason: str) -> CliError:
-        if method == "GET" and self.lives():
+        if method == "GET" and self.is_reachable():
             return NoLeader(
                 f"the agent at {self.address} is running, but got no response from the cluster in time ({reason}). "
                 "See: lictor members -stale; lictor cluster status"
             )
         if method == "GET":
             return NoAgent(f"lost the connection to the agent at {self.address}: {reason}")
-        if reason == TIMED_OUT and self.lives():
+        if reason == TIMED_OUT and self.is_reachable():
             return OutcomeUnknown(
                 f"the agent at {self.address} is running, but a quorum of servers did not confirm the write in "
                 "time; it may or may not have been applied. Check for a leader with lictor status, check the "
@@ -294,7 +296,7 @@ class Api:
             "have been applied. Check the result, then run the command again"
         )
 
-    def lives(self) -> bool:
+    def is_reachable(self) -> bool:
         """Return whether the agent responds to a request that does not involve the servers."""
         try:
             with self._exchange(Request("GET", "/v1/agent/version"), timeout_s=PROBE_TIMEOUT_S):

@@ -34,9 +34,9 @@ def choices(families: Mapping[str, Mapping[str, Command]]) -> dict[str, tuple[li
 
 def bash(found: Mapping[str, tuple[list[Choice], list[Flag]]]) -> str:
     """Return the completion for bash."""
-    words = "\n".join(f'    ["{key}/"]="{" ".join(word for word, _ in one[0])}"' for key, one in found.items())
+    words = "\n".join(f'    ["{key}/"]="{" ".join(word for word, _ in item[0])}"' for key, item in found.items())
     flags = "\n".join(
-        f'    ["{key}/"]="{" ".join(f"-{flag.name}" for flag in one[1])}"' for key, one in found.items()
+        f'    ["{key}/"]="{" ".join(f"-{flag.name}" for flag in item[1])}"' for key, item in found.items()
     )
     return f"""# bash completion for lictor
 declare -gA _lictor_words=(

@@ -16,7 +16,7 @@ import urllib.parse
 from dataclasses import dataclass
 
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Flag, truth
+from cli.flags import Args, Flag, go_bool
 from node.errors import PkiError
 from node.host.text_files import NotText, read_text
 from node.tls.pem_files import read_key_pair, trust_file
@@ -70,7 +70,7 @@ def _switch(suffix: str, *, default: bool) -> bool:
     if not text:
         return default
     try:
-        return truth(text)
+        return go_bool(text)
     except ValueError:
         raise UsageError(f"{name} must be true or false, not {text!r}") from None
 

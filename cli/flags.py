@@ -57,7 +57,7 @@ def ratio(text: str) -> float:
     return float(text)
 
 
-def truth(text: str) -> bool:
+def go_bool(text: str) -> bool:
     """Parse a boolean as Go's flag package does. Raises :class:`ValueError`."""
     if text in ("1", "t", "T", "true", "True", "TRUE"):
         return True
@@ -205,8 +205,10 @@ class Commands(dict[str, Command]):
 
         def register(run: Run) -> Run:
             summary, _, more = inspect.cleandoc(run.__doc__ or "").partition("\n\n")
-            shown = " ".join(summary.split()).removesuffix(".")
-            self[name] = Command(shown, run, flags, words, rest, program_after, more + details, example, data_after)
+            rendered = " ".join(summary.split()).removesuffix(".")
+            self[name] = Command(
+                rendered, run, flags, words, rest, program_after, more + details, example, data_after
+            )
             return run
 
         return register
@@ -225,7 +227,7 @@ def words_of(synopsis: str) -> tuple[int, int | None]:
 HELP = ("-h", "-help", "--help", "--h")
 
 
-class HelpWanted(Exception):
+class HelpRequested(Exception):
     """The arguments include ``-h``, ``-help`` or ``--help``."""
 
 
@@ -236,7 +238,7 @@ def suggest(word: str, known: Sequence[str]) -> str:
 
 
 def parse(command: Command, name: str, argv: Sequence[str]) -> Args:
-    """Parse ``argv`` for ``command``. Raises :class:`UsageError` with one clear sentence, or :class:`HelpWanted`."""
+    """Parse ``argv`` for ``command``. Raises :class:`UsageError` or :class:`HelpRequested`."""
     known = {spelling: flag for flag in command.flags for spelling in (flag.name, *flag.aliases)}
     values: dict[str, Any] = {}
     words: list[str] = []
@@ -257,7 +259,7 @@ def parse(command: Command, name: str, argv: Sequence[str]) -> Args:
             words.append(argument)
             continue
         if argument in HELP:
-            raise HelpWanted
+            raise HelpRequested
         if not _FLAG.match(argument):
             if len(words) == command.program_after:
                 rest = [argument, *arguments]  # later flags belong to the program
@@ -279,7 +281,7 @@ def parse(command: Command, name: str, argv: Sequence[str]) -> Args:
                 )
             text = "true" if flag.switch else arguments.pop(0)
         try:
-            value = truth(text) if flag.switch else flag.parse(text if flag.parse is str else text.strip())
+            value = go_bool(text) if flag.switch else flag.parse(text if flag.parse is str else text.strip())
         except ValueError as error:
             raise UsageError(f"{where}: flag -{spelled} must be {error}, not {text!r}") from None
         if flag.many:
@@ -318,7 +320,7 @@ def _is_flag(argument: str, known: Mapping[str, Flag]) -> bool:
     return argument.startswith("-") and _flag_name(argument) in known
 
 
-def _is_data(argument: str, following: Sequence[str], known: Mapping[str, Flag], given: Mapping[str, Any]) -> bool:
+def _is_data(argument: str, following: Sequence[str], known: Mapping[str, Flag], provided: Mapping[str, Any]) -> bool:
     """Whether the argument in the position of a command's data is the data, even if it begins with a dash.
 
     The last argument always is, as in Consul, unless it completes an earlier flag. Others are unless they are flags.
@@ -326,7 +328,7 @@ def _is_data(argument: str, following: Sequence[str], known: Mapping[str, Flag],
     if argument == "--":
         return False
     if _is_flag(argument, known):
-        return not following and given.keys().isdisjoint(known[_flag_name(argument)].goes_with)
+        return not following and provided.keys().isdisjoint(known[_flag_name(argument)].goes_with)
     return not following or (argument not in HELP and _is_flag(following[0], known))
 
 
@@ -334,11 +336,11 @@ def _check(command: Command, where: str, values: Mapping[str, Any], words: list[
     missing = [f"-{flag.name}" for flag in command.flags if flag.required and flag.name not in values]
     if missing:
         raise UsageError(f"{where}: missing {' and '.join(missing)}. See: {where} -help")
-    least, most = words_of(command.words)
+    least, limit = words_of(command.words)
     if len(words) < least:
         raise UsageError(f"{where}: expects {command.words}. See: {where} -help")
-    if most is not None and len(words) > most:
-        raise UsageError(f"{where}: unexpected argument {words[most]!r}. See: {where} -help")
+    if limit is not None and len(words) > limit:
+        raise UsageError(f"{where}: unexpected argument {words[limit]!r}. See: {where} -help")
 
 
 def synopsis(command: Command, name: str) -> str:
@@ -367,9 +369,9 @@ def usage(command: Command, name: str) -> str:
 
 
 def _flag_lines(flags: Sequence[Flag]) -> list[str]:
-    shown = [f"  -{flag.name}" + ("" if flag.switch else f" {flag.value}") for flag in flags]
-    width = min(max(len(text) for text in shown), 34)
-    return [f"{text:<{width}}  {_described(flag)}" for text, flag in zip(shown, flags, strict=True)]
+    rendered = [f"  -{flag.name}" + ("" if flag.switch else f" {flag.value}") for flag in flags]
+    width = min(max(len(text) for text in rendered), 34)
+    return [f"{text:<{width}}  {_described(flag)}" for text, flag in zip(rendered, flags, strict=True)]
 
 
 def _described(flag: Flag) -> str:

@@ -18,7 +18,7 @@ from cli.flags import (
     HELP,
     Command,
     Commands,
-    HelpWanted,
+    HelpRequested,
     command_lines,
     family_usage,
     parse,
@@ -123,7 +123,7 @@ CONSULS_ERROR, CONSULS_UNKNOWN = 1, 127
 """Exit codes of the Consul CLI: for any error, and for an unknown command."""
 
 
-def _consuls_code(argv: Sequence[str]) -> int:
+def _consul_exit_code(argv: Sequence[str]) -> int:
     """Return the exit code that the Consul CLI would use for an error."""
     word = ALIASES.get(argv[0], argv[0])
     if word not in FAMILIES and reason_of(argv) is None:
@@ -149,14 +149,16 @@ def overview() -> str:
     return "\n".join(lines)
 
 
-CONSULS = {"tls": "cli.commands.tls_consul"}
+CONSUL_FAMILIES = {"tls": "cli.commands.tls_consul"}
 """Families that behave differently when run as ``consul``, because Consul's files and flags differ."""
 
 
 def load(word: str) -> dict[str, Command]:
     """Import a family's module and return its commands by full name."""
     own = FAMILIES[word][0]
-    commands: Commands = importlib.import_module(CONSULS.get(word, own) if called_as_consul() else own).commands
+    commands: Commands = importlib.import_module(
+        CONSUL_FAMILIES.get(word, own) if called_as_consul() else own
+    ).commands
     return {name: command for name, command in commands.items() if name.partition(" ")[0] == word}
 
 
@@ -167,11 +169,11 @@ def find(commands: Mapping[str, Command], word: str, argv: Sequence[str]) -> tup
         if len(argv) >= count and name in commands:
             return name, list(argv[count:])
     if not argv or argv[0] in HELP_WORDS:
-        raise HelpWanted
+        raise HelpRequested
     typed = " ".join(part for part in argv[:2] if not part.startswith("-"))
     names = [name.partition(" ")[2] for name in commands]
     if (len(argv) == 1 or argv[1] in HELP) and any(name.startswith(f"{argv[0]} ") for name in names):
-        raise HelpWanted
+        raise HelpRequested
     hint = suggest(typed, names) or f" Available commands: {', '.join(names)}."
     raise UsageError(f"lictor {word}: unknown command {typed or argv[0]!r}.{hint}")
 
@@ -193,13 +195,13 @@ def run(argv: Sequence[str]) -> int:
     commands = load(word)
     try:
         name, left = find(commands, word, argv[1:])
-    except HelpWanted:
+    except HelpRequested:
         say(family_usage(word, FAMILIES[word][1], commands))
         return 0 if argv[-1] in HELP_WORDS else CONSULS_ERROR if called_as_consul() else EXIT_USAGE
     command = commands[name]
     try:
         args = parse(command, name, left)
-    except HelpWanted:
+    except HelpRequested:
         say(usage(command, name))
         if name == word and len(commands) > 1:
             say("\nCommands:")
@@ -233,7 +235,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
             if text := advice(str(error)):
                 note(text)
-        return _consuls_code(argv) if called_as_consul() else error.exit_code
+        return _consul_exit_code(argv) if called_as_consul() else error.exit_code
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:  # the reader of the output has exited, as with ``| head``

@@ -32,9 +32,9 @@ class Styled(str):
 
     def __new__(cls, text: object, style: str) -> Styled:
         """Create styled text; ``style`` is a colour, ``bold`` or ``dim``."""
-        made = super().__new__(cls, text)
-        made.style = style
-        return made
+        built = super().__new__(cls, text)
+        built.style = style
+        return built
 
 
 def one_line(value: object) -> str:
@@ -57,14 +57,14 @@ def has_colours(stream: TextIO | None = None) -> bool:
     return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 
-def _shown(part: object, stream: TextIO) -> str:
+def _render(part: object, stream: TextIO) -> str:
     text = several_lines(part)
     return f"\x1b[{_CODES[part.style]}m{text}\x1b[0m" if isinstance(part, Styled) and has_colours(stream) else text
 
 
 def say(*parts: object, end: str = "\n") -> None:
     """Print parts separated by spaces, and flush so that a pipe's reader sees progress."""
-    print(*(_shown(part, sys.stdout) for part in parts), end=end, flush=True)
+    print(*(_render(part, sys.stdout) for part in parts), end=end, flush=True)
 
 
 def note(text: object) -> None:
@@ -90,8 +90,8 @@ def as_text(value: object) -> str:
 
 def named(names: Sequence[str]) -> str:
     """Return the first few names, comma-separated, and a count of the rest."""
-    shown = ", ".join(names[:NAMED_MAX])
-    return shown + (f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else "")
+    rendered = ", ".join(names[:NAMED_MAX])
+    return rendered + (f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else "")
 
 
 def print_table(head: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str = "") -> None:
@@ -105,7 +105,7 @@ def print_table(head: Sequence[str], rows: Iterable[Sequence[object]], *, empty:
     widths = [max(len(row[column]) for row in cells) for column in range(len(head))]
     for row in cells:
         padded = (_styled_as(cell, cell.ljust(width)) for cell, width in zip(row, widths, strict=True))
-        print("  ".join(_shown(cell, sys.stdout) for cell in padded).rstrip())
+        print("  ".join(_render(cell, sys.stdout) for cell in padded).rstrip())
 
 
 def _cell(value: object) -> str:

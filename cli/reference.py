@@ -25,7 +25,7 @@ Boolean flags are `-name` or `-name=false`. Durations look like `500ms`, `10s` o
 [Troubleshooting](../tasks/troubleshooting.md#a-command-fails) lists the exit codes.
 """
 
-_ASKING = """
+_CONNECTION_FLAGS_INTRO = """
 ## Agent connection flags
 
 If you omit a flag, its environment variable applies: first `LICTOR_…`, then `CONSUL_…`. The default port is 8500,
@@ -36,7 +36,7 @@ or 8501 for HTTPS. In a URL, it is 80 or 443. The last two flags apply only to c
 def commands_page() -> str:
     """Return the text of the page."""
     variables = "\n" + "\n".join(f"- `LICTOR_{n}`: {t}." for n, t in VARIABLES.items())
-    parts = [_HEAD + _ASKING, _agent_table(), variables]
+    parts = [_HEAD + _CONNECTION_FLAGS_INTRO, _agent_table(), variables]
     for word, (_, summary) in FAMILIES.items():
         commands = load(word)
         below = any(name != word for name in commands)
@@ -54,7 +54,12 @@ def _section(name: str, command: Command, heading: str) -> str:
         lines += ["", *(_escaped(line.strip()) for line in command.details.strip("\n").split("\n"))]
     own = [flag for flag in command.flags if not flag.group]
     if own:
-        lines += ["", "| flag | meaning |", "|---|---|", *(f"| {_typed(flag)} | {_meaning(flag)} |" for flag in own)]
+        lines += [
+            "",
+            "| flag | meaning |",
+            "|---|---|",
+            *(f"| {_typed(flag)} | {_flag_description(flag)} |" for flag in own),
+        ]
     if len(own) < len(command.flags):
         lines += ["", "It also accepts the [agent connection flags](#agent-connection-flags)."]
     return "\n".join(lines)
@@ -62,7 +67,7 @@ def _section(name: str, command: Command, heading: str) -> str:
 
 def _agent_table() -> str:
     rows = [
-        f"| {_typed(flag)} | {f'`LICTOR_{flag.variable}`' if flag.variable else ''} | {_meaning(flag)} |"
+        f"| {_typed(flag)} | {f'`LICTOR_{flag.variable}`' if flag.variable else ''} | {_flag_description(flag)} |"
         for flag in QUERY_FLAGS
     ]
     return "\n".join(["| flag | variable | meaning |", "|---|---|---|", *rows])
@@ -73,7 +78,7 @@ def _typed(flag: Flag) -> str:
     return f"`-{flag.name}{value}`".replace("|", "\\|")
 
 
-def _meaning(flag: Flag) -> str:
+def _flag_description(flag: Flag) -> str:
     return _escaped(flag.help) + (" (required)" if flag.required else "")
 
 
@@ -124,7 +129,7 @@ def metrics_page() -> str:
     for kind, metrics in declared:
         for name, metric in metrics.items():
             names = {metric.consul} if isinstance(metric.consul, str) else set(metric.consul.values())
-            consul = ", ".join(f"`{flat(one)}`" for one in sorted(names) if one)
+            consul = ", ".join(f"`{flat(item)}`" for item in sorted(names) if item)
             rows[name] = (kind, ", ".join(metric.label_names), metric.help, consul)
     table = ["| metric | type | labels | meaning | in Consul |", "|---|---|---|---|---|"]
     table += [f"| `{name}` | {' | '.join(map(_escaped, row))} |" for name, row in sorted(rows.items())]

@@ -103,7 +103,7 @@ def key_of(secret: str) -> str:
 
 
 @contextmanager
-def calling_with(secret: str) -> Iterator[None]:
+def using_token(secret: str) -> Iterator[None]:
     """Send this secret with the calls that are made within the context."""
     reset = caller_token.set(secret)
     try:
@@ -289,8 +289,8 @@ def first_token_of(config: ClusterConfig, seal: Callable[[str, str], bytes]) -> 
 def bearer_of(grants: Grants, default: int) -> Bearer:
     """Return the bearer with a token's compiled permissions; none if this version cannot parse its rules."""
     texts = [*grants.rules]
-    texts += [service_rules(one.service_name) for one in grants.service_identities]
-    texts += [node_rules(one.node_name) for one in grants.node_identities]
+    texts += [service_rules(identity.service_name) for identity in grants.service_identities]
+    texts += [node_rules(identity.node_name) for identity in grants.node_identities]
     try:
         authorizer = compile_rules((rule for text in texts for rule in parse_rules(text)), default)
     except BadRules as error:
@@ -350,7 +350,7 @@ class AgentTokens:
 
     def without_secret(self) -> list[str]:
         """Return the token kinds for which an older release stored only the hash."""
-        return [kind for kind, held in self._held.items() if not held.startswith(self._PREFIX)]
+        return [kind for kind, stored in self._held.items() if not stored.startswith(self._PREFIX)]
 
     def in_use(self) -> dict[str, str]:
         """Return the hashes of the tokens that are set and that the agent uses, by kind."""
@@ -359,8 +359,8 @@ class AgentTokens:
 
     def secret_for(self, kind: str) -> str:
         """Return the secret to use, empty for none."""
-        held = self._held.get(kind) or self._held.get("default", "")
-        return held.removeprefix(self._PREFIX) if held.startswith(self._PREFIX) else ""
+        existing = self._held.get(kind) or self._held.get("default", "")
+        return existing.removeprefix(self._PREFIX) if existing.startswith(self._PREFIX) else ""
 
     def hash_for(self, kind: str) -> str:
         """Return the hash of the secret to use, empty for none."""
@@ -373,12 +373,12 @@ class AgentTokens:
         kind = self.OLD_NAMES.get(kind, kind)
         if kind not in self.KINDS:
             raise KeyError(kind)
-        held = {name: one for name, one in self._held.items() if name != kind}
+        existing = {name: item for name, item in self._held.items() if name != kind}
         if secret:
-            held[kind] = self._PREFIX + secret
+            existing[kind] = self._PREFIX + secret
         if self._path is not None:
-            update_private(self._path, msgspec.json.encode(held))
-        self._held = held
+            update_private(self._path, msgspec.json.encode(existing))
+        self._held = existing
 
 
 @dataclass(frozen=True, slots=True)
@@ -399,7 +399,7 @@ class AccessControl:
         """Return the secret that a request's calls to the servers carry: its own, or the agent's default one."""
         return secret or self.agent_tokens.secret_for("default")
 
-    def is_still(self, bearer: Bearer, secret: str, hashed: str) -> bool:
+    def has_same_bearer(self, bearer: Bearer, secret: str, hashed: str) -> bool:
         """Whether a request with this secret still has the same bearer. ``hashed``: the hash that was used before."""
         if not secret and self.agent_tokens.hash_for("default") != hashed:
             return False

@@ -23,8 +23,8 @@ async def with_sealed_keys(backend: Reads, command: Any) -> Any:
     """Return the command with each certificate's key encrypted. An omitted key keeps its stored value."""
     if isinstance(command, Batch):
         changes = [
-            msgspec.structs.replace(one, command=await with_sealed_keys(backend, one.command))
-            for one in command.changes
+            msgspec.structs.replace(change, command=await with_sealed_keys(backend, change.command))
+            for change in command.changes
         ]
         return msgspec.structs.replace(command, changes=tuple(changes))
     if isinstance(command, SetConfigEntry) and command.kind == ACME_CERTIFICATE.name:

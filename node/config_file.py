@@ -75,7 +75,7 @@ def read_tables(document: Mapping[str, Any], path: Path, renamed: Mapping[str, s
         nodes[name] = _node(name, table, config)
     config = replace(config, workloads=read_workloads(top, sections))
     top.finish()
-    _check_whole(config, top.problems)
+    _check_cluster(config, top.problems)
     if top.problems:
         raise ConfigErrors(str(path), top.problems)
     return config
@@ -100,9 +100,11 @@ def _liveness(top: TableReader) -> Liveness:
 
 def _dns(top: TableReader) -> DnsSettings:
     settings = (table := top.table("dns")).read(DnsSettings)
-    for one in settings.recursors:
-        if not _IP_AND_PORT.fullmatch(one):
-            table.fault("recursors", f"{one!r} is not an IP address, with or without a port: 10.0.0.2, [fd00::2]:53")
+    for recursor in settings.recursors:
+        if not _IP_AND_PORT.fullmatch(recursor):
+            table.fault(
+                "recursors", f"{recursor!r} is not an IP address, with or without a port: 10.0.0.2, [fd00::2]:53"
+            )
     return settings
 
 
@@ -119,8 +121,8 @@ def _by_full_name(tables: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
     """Yield each node's table by its full name. TOML parses an unquoted name with dots as nested tables."""
     for name, table in tables.items():
         inner = table.values() if isinstance(table, Mapping) and "meta" not in table else ()
-        if inner and all(isinstance(one, Mapping) for one in inner):
-            yield from ((f"{name}.{rest}", one) for rest, one in _by_full_name(table))
+        if inner and all(isinstance(item, Mapping) for item in inner):
+            yield from ((f"{name}.{rest}", item) for rest, item in _by_full_name(table))
         else:
             yield name, table
 
@@ -209,7 +211,7 @@ def _check_container_address(node: NodeConfig, table: TableReader) -> None:
         table.fault("container_address", "needs an http_port, because containers use that port")
 
 
-def _check_whole(config: ClusterConfig, problems: list[str]) -> None:
+def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
     if config.acl_token_file and not config.acl_enabled:
         problems.append(
             "cluster.acl_token_file: has no effect without acl_enabled = true: set it, or remove the file"

@@ -114,16 +114,16 @@ def integer(table: TableReader, key: str, default: int, low: int = 0, high: int 
 
 def duration_s(table: TableReader, key: str, default: float, low_s: float, high_s: float) -> float:
     """A duration, in seconds."""
-    given = table.get(key, None, str, 'a duration in quotes, like "500ms" or "10s"')
-    if given is None:
+    provided = table.get(key, None, str, 'a duration in quotes, like "500ms" or "10s"')
+    if provided is None:
         return default
     try:
-        value = round(parse_duration_s(given), 9)
+        value = round(parse_duration_s(provided), 9)
     except ValueError as error:
         table.fault(key, str(error))
         return default
     if not low_s <= value <= high_s:
-        table.fault(key, f"must be between {low_s:g}s and {high_s:g}s, not {given}")
+        table.fault(key, f"must be between {low_s:g}s and {high_s:g}s, not {provided}")
         return default
     return value
 

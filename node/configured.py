@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from node.acl_tokens import AgentTokens, calling_with
+from node.acl_tokens import AgentTokens, using_token
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition
 from node.agent.local import Item
@@ -20,7 +20,7 @@ from node.certificate_keys import with_sealed_keys
 from node.consul_config.agent import ConsulAgent
 from node.consul_config.definitions import ConfiguredCheck
 from node.errors import NodeError
-from node.host.files import read_kept, update_private
+from node.host.files import read_json_file, update_private
 from node.http.endpoints.config import checked_entry
 from node.http.errors import HttpError
 from node.tasks import Tasks
@@ -82,8 +82,8 @@ class ConfiguredAgent:
         for script in scripts_of(wanted) - self._agent.options.configured_scripts:
             self._agent.options.configured_scripts |= {script}
         before = self._registered
-        services = {one.definition.service_id(): one for one in wanted.services}
-        checks = {one.check_id(): one for one in wanted.checks}
+        services = {item.definition.service_id(): item for item in wanted.services}
+        checks = {item.check_id(): item for item in wanted.checks}
         for check_id in set(before.checks) - checks.keys():
             await self._try(f"check {check_id}", self._agent.registrations.deregister_check(check_id))
         for service_id in set(before.services) - services.keys():
@@ -91,7 +91,7 @@ class ConfiguredAgent:
         self._registered = Registered(tuple(services), tuple(checks))
         await asyncio.to_thread(update_private, self._file, msgspec.json.encode(self._registered))
         for service_id, service in services.items():
-            with calling_with(service.token):
+            with using_token(service.token):
                 work = self._agent.registrations.register_service(service.definition, replace_checks=True)
                 await self._try(f"service {service_id}", work)
         own = [check for check in checks.values() if not check.definition.service_id]
@@ -120,14 +120,14 @@ class ConfiguredAgent:
 
     async def _register_checks(self, checks: Iterable[ConfiguredCheck]) -> None:
         for check in checks:
-            with calling_with(check.token):
+            with using_token(check.token):
                 await self._try(
                     f"check {check.check_id()}", self._agent.registrations.register_check(check.definition)
                 )
 
     async def begin_cluster(self, wanted: ConsulAgent) -> None:
         """Write the initial entries and settings of a new cluster, without overwriting existing ones."""
-        with calling_with(wanted.initial_token or wanted.tokens.get("default", "")):
+        with using_token(wanted.initial_token or wanted.tokens.get("default", "")):
             for entry in wanted.entries:
                 await self._try("config_entries.bootstrap", self._write_entry(dict(entry)))
             if wanted.autopilot:
@@ -152,7 +152,7 @@ class ConfiguredAgent:
 
 def read_registered(data_dir: Path) -> Registered | None:
     """Return what a previous agent process registered from its configuration. Raises Unreadable."""
-    return read_kept(_file(data_dir), Registered)
+    return read_json_file(_file(data_dir), Registered)
 
 
 def _file(data_dir: Path) -> Path:
@@ -163,6 +163,6 @@ def scripts_of(wanted: ConsulAgent) -> frozenset[tuple[str, ...]]:
     """Return the commands that configured checks may run."""
     if not wanted.local_scripts:
         return frozenset()
-    checks = [one.definition for one in wanted.checks]
-    checks += [check for one in wanted.services for check in one.definition.all_checks()]
+    checks = [item.definition for item in wanted.checks]
+    checks += [check for service in wanted.services for check in service.definition.all_checks()]
     return frozenset(check.args for check in checks if check.args)

@@ -71,7 +71,7 @@ class ConsulStart:
         else:
             asyncio.run(self._join_or_bootstrap(config))
             config = self.write(self._agent)
-        self._know_servers(config)
+        self._update_known_servers(config)
         return self._with_https(config)
 
     def _others(self) -> set[str]:
@@ -108,10 +108,10 @@ class ConsulStart:
             return read_tables(tables, self.file)
         except ConfigErrors as error:
             raise ConfigErrors(
-                "the configuration", [_with_consul_keys(agent, one) for one in error.problems]
+                "the configuration", [_with_consul_keys(agent, problem) for problem in error.problems]
             ) from None
 
-    def _know_servers(self, config: ClusterConfig) -> None:
+    def _update_known_servers(self, config: ClusterConfig) -> None:
         if self.join_port is not None:
             self.join_port.servers = tuple(
                 Card(server.name, server.advertise_address, True, server.rpc_port, datacenter=config.datacenter)

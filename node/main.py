@@ -243,9 +243,9 @@ async def _run(config: ClusterConfig, node: NodeConfig, silent_since: float, con
     loop = asyncio.get_running_loop()
     ending: asyncio.Future[str] = loop.create_future()
 
-    def end(why: str) -> None:
+    def end(reason: str) -> None:
         if not ending.done():
-            ending.set_result(why)
+            ending.set_result(reason)
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, end, f"{number.name} received")
@@ -270,11 +270,11 @@ async def _run(config: ClusterConfig, node: NodeConfig, silent_since: float, con
         log.info("%s", consul.ready_line)
     LISTENERS.begin()
     notify_ready()
-    why = await ending
+    reason = await ending
     failed = process.failed
-    log.info("stopping: %s", why)
+    log.info("stopping: %s", reason)
     await tasks.close()
-    if process.node.leave_on_terminate and why.startswith("SIGTERM"):
+    if process.node.leave_on_terminate and reason.startswith("SIGTERM"):
         try:
             await process.leave()
         except NodeError as error:

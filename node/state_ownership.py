@@ -23,9 +23,9 @@ log = logging.getLogger("lictor.node")
 
 _CERTIFIED, _SECTION = "certified-name", "section"
 """Files next to the node ID: the name in the certificate, and the node's section name if it differs."""
-_OF_THE_LOCK = ("lock", "agent.pid")
+_LOCK_FILES = ("lock", "agent.pid")
 """The files left by a node that has never started."""
-_CONSULS = ("serf", "raft/raft.db", "raft/wal", "raft/peers.info")
+_CONSUL_FILES = ("serf", "raft/raft.db", "raft/wal", "raft/peers.info")
 """Files that identify a Consul data directory."""
 _HARMLESS = frozenset({"lost+found", "cluster.toml", "servers.toml", "token", "tls", "data", "join.token"})
 
@@ -91,7 +91,7 @@ def open_data_dir(config: ClusterConfig, node: NodeConfig) -> DataDir:
                 _keep(folder, _SECTION, section)  # before the move: the file may keep using the old name
         take_over(config.data_dir, node.name, server=node.is_server, others=others)
     if node.is_server and not _holds_state(node.data_dir):
-        _refuse_consuls(config.data_dir, node.name)
+        _reject_consul_directory(config.data_dir, node.name)
     data_dir = DataDir(node.data_dir)
     data_dir.open()
     return data_dir
@@ -106,7 +106,7 @@ def load_config_of(path: str | Path, name: str) -> ClusterConfig:
     if name in config.nodes:
         return config
     states = states_in(config.data_dir)
-    for state in [one for one in states if one.name == name] or (states if len(states) == 1 else []):
+    for state in [item for item in states if item.name == name] or (states if len(states) == 1 else []):
         section = _read(state, _SECTION) or state.name
         if section in config.nodes:
             return load_config(path, {section: name})
@@ -139,7 +139,7 @@ def _move(old: Path, own: Path) -> None:
     try:
         if not certified_name(old):
             keep_certified_name(old, old.name)  # written first, so that a crash cannot lose the name
-        for name in _OF_THE_LOCK:
+        for name in _LOCK_FILES:
             (own / name).unlink(missing_ok=True)
         if own.exists():
             own.rmdir()
@@ -154,8 +154,8 @@ def _move(old: Path, own: Path) -> None:
     log.warning("node %s: this host was previously named %s; keeping its state", own.name, old.name)
 
 
-def _refuse_consuls(directory: Path, name: str) -> None:
-    if consuls := [part for part in _CONSULS if (directory / part).exists()]:
+def _reject_consul_directory(directory: Path, name: str) -> None:
+    if consuls := [part for part in _CONSUL_FILES if (directory / part).exists()]:
         raise WrongState(
             f"{directory} holds Consul data ({', '.join(consuls)}), which {name} cannot read: choose another "
             "data_dir, and migrate the data with `lictor import`"
@@ -173,7 +173,7 @@ def reject_foreign_data(directory: Path, name: str) -> None:
             f"{directory} holds the state of {', '.join(folder.name for folder in states)}, which was configured by "
             "a cluster.toml: start the node with that file (-config), or choose another data_dir"
         )
-    _refuse_consuls(directory, name)
-    if strange := [one for one in _names(directory) if one not in _HARMLESS]:
+    _reject_consul_directory(directory, name)
+    if strange := [item for item in _names(directory) if item not in _HARMLESS]:
         found = ", ".join(strange[:8])
         log.warning("node %s: starting with empty state in %s, which also contains: %s", name, directory, found)

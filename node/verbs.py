@@ -31,17 +31,17 @@ V = TypeVar("V", bound=Verb[Any])
 
 async def ask(backend: Reads, asked: Verb[A]) -> A:
     """Run a verb, on the leader if it requires that. Raises NodeError."""
-    answer: A = await backend.operator(asked.verb, msgspec.to_builtins(asked, builtin_types=(bytes,)))
-    return answer
+    response: A = await backend.operator(asked.verb, msgspec.to_builtins(asked, builtin_types=(bytes,)))
+    return response
 
 
 def decode_verb(kind: type[V], params: Mapping[str, Any]) -> V:
     """Decode a received verb. Raises BadRequest, which names the invalid field."""
     try:
-        asked: V = msgspec.convert(dict(params), kind)
+        requested: V = msgspec.convert(dict(params), kind)
     except msgspec.ValidationError as error:
         raise BadRequest(f"{kind.verb}: {error}") from None
-    return asked
+    return requested
 
 
 # -- the servers ---------------------------------------------------------------------------------------------------

@@ -16,5 +16,5 @@ def unsupported_envoy(version: tuple[int, ...]) -> str:
     """Return a warning for an unsupported Envoy version; empty if the version is supported or unknown."""
     if not any(version) or version >= ENVOY_LOWEST:
         return ""
-    found, lowest = (".".join(map(str, one)) for one in (version, ENVOY_LOWEST))
+    found, lowest = (".".join(map(str, item)) for item in (version, ENVOY_LOWEST))
     return f"Envoy {found} is not supported and may let through what intentions deny: run {lowest} or later"

@@ -15,7 +15,7 @@ class PortUnavailable(ProxyError):
     """A listening socket could not be bound."""
 
 
-_OURS = frozenset(("app-down", "closed", "no-descriptors", "not-ready", "too-many-pending"))
+_LOCAL_CAUSES = frozenset(("app-down", "closed", "no-descriptors", "not-ready", "too-many-pending"))
 
 
 class BadCertificate(ProxyError):
@@ -36,7 +36,7 @@ class ConnectFailed(ProxyError):
     @property
     def ours(self) -> bool:
         """Whether the cause is local, so that trying another peer would not help."""
-        return self.cause in _OURS
+        return self.cause in _LOCAL_CAUSES
 
 
 class MuxError(ProxyError):

@@ -115,7 +115,7 @@ def _run_on_new_cluster(args: Args, directory: Path, options: Options, out: Path
         supervisor.stop(supervisor.names)
         if code and not args.on("discard"):
             _keep(directory, out / "cluster")
-        disks.unmake()
+        disks.unmount()
         remove(layout)
     return code
 

@@ -64,7 +64,7 @@ def check_key(key: str, operations: Iterable[Operation]) -> Verdict:
     ops = sorted((op for op in operations if op.kind != READ or op.known), key=lambda op: op.invoked_s)
     waiting: list[tuple[int, str | None]] = [(0, None)]
     met = set(waiting)
-    most = -1
+    limit = -1
     stuck: tuple[Operation, ...] = ()
     for _ in range(STEPS_MAX):
         if not waiting:
@@ -73,8 +73,8 @@ def check_key(key: str, operations: Iterable[Operation]) -> Verdict:
         following = _next_ones(ops, done)
         if not any(ops[number].known for number in following):
             return Verdict(key, True, len(ops))
-        if done.bit_count() > most:
-            most, stuck = done.bit_count(), tuple(ops[number] for number in following)
+        if done.bit_count() > limit:
+            limit, stuck = done.bit_count(), tuple(ops[number] for number in following)
         for number in reversed(following):
             possible, after = _step(ops[number], value)
             state = (done | 1 << number, after)

@@ -28,10 +28,10 @@ class WriteGap:
         return self.end_s - self.begin_s
 
     @property
-    def unharmed_s(self) -> float:
+    def fault_free_s(self) -> float:
         """Return the longest part of the gap in which no fault was active."""
         free, at = 0.0, self.begin_s
-        for fault in sorted(self.faults, key=lambda one: one.begin_s):
+        for fault in sorted(self.faults, key=lambda item: item.begin_s):
             free = max(free, fault.begin_s - at)
             at = max(at, fault.end_s)
         return max(free, self.end_s - at)
@@ -58,7 +58,7 @@ def describe(gap: WriteGap) -> str:
         f"{fault.kind} {', '.join(fault.nodes)} {fault.begin_s:.1f}-{fault.end_s:.1f} s" for fault in gap.faults
     )
     return (
-        f"{gap.length_s:.2f} s from {gap.begin_s:.1f} to {gap.end_s:.1f} s, {gap.unharmed_s:.2f} s of it in a row "
+        f"{gap.length_s:.2f} s from {gap.begin_s:.1f} to {gap.end_s:.1f} s, {gap.fault_free_s:.2f} s of it in a row "
         f"with no active fault ({faults or 'no fault'})"
     )
 

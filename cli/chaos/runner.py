@@ -134,7 +134,7 @@ async def _on_each(nodes: list[str], do: OnNode) -> None:
 
 def _leader(cluster: Supervisor) -> tuple[str, int]:
     """Return (node, term) of the leader by what the reachable nodes report, or ``("", 0)``."""
-    leading = [(one.term, one.name) for one in cluster.status() if one.raft == "leader"]
+    leading = [(item.term, item.name) for item in cluster.status() if item.raft == "leader"]
     term, name = max(leading, default=(0, ""))
     return name, term
 

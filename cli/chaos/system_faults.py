@@ -66,7 +66,7 @@ class SmallDisks:
             if os.geteuid() != 0 or subprocess.run(command, check=False, capture_output=True).returncode != 0:
                 return  # fill() then uses RLIMIT_FSIZE
 
-    def unmake(self) -> None:
+    def unmount(self) -> None:
         """Unmount what :meth:`make` mounted; the nodes must have ended."""
         for node in self._supervisor.names:
             if self._directory(node).is_mount():

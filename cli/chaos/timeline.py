@@ -120,13 +120,13 @@ def _draw_operations(canvas: _Canvas, history: History, top: float) -> float:
             slowest[bucket] = max(slowest.get(bucket, 0.0), op.returned_s - op.invoked_s)
         else:
             unknown[int(op.invoked_s / bucket_s)] += 1
-    most = max([*answered.values(), *unknown.values(), 1])
+    limit = max([*answered.values(), *unknown.values(), 1])
     base = top + CHART_H
-    canvas.text(LEFT - 8, top + 12, f"{most / bucket_s:.0f}/s", anchor="end", size=11)
+    canvas.text(LEFT - 8, top + 12, f"{limit / bucket_s:.0f}/s", anchor="end", size=11)
     canvas.text(LEFT - 8, base, "operations", anchor="end", size=11)
     for counts, colour, what in ((answered, "#5d9c59", "answered"), (unknown, "#c0392b", "outcome unknown")):
         for bucket, count in sorted(counts.items()):
-            height = count / most * CHART_H
+            height = count / limit * CHART_H
             begin = bucket * bucket_s
             canvas.box(begin, begin + bucket_s * 0.9, base - height, height, colour, f"{count} {what}, {begin:.1f} s")
     base2 = base + 20 + CHART_H / 2

@@ -109,7 +109,7 @@ class Client:
             return await self._write(http, node, f"{base}/v1/kv/{key}?cas={seen[1]}", op)
         return await self._register(http, base)
 
-    async def _ask(
+    async def _request(
         self, http: aiohttp.ClientSession, method: str, url: str, **sent: Any
     ) -> tuple[aiohttp.ClientResponse, str] | None:
         """Return a response and its body if the status is 200, or 404 for a read. Anything else is counted as an
@@ -130,7 +130,7 @@ class Client:
         began_s = self.recorder.now_s()
         # aiohttp resends a PUT if a keep-alive connection breaks, so without an id it could be applied twice.
         headers = {REQUEST_ID_HEADER: uuid.uuid4().hex}
-        response = await self._ask(http, "PUT", url, data=op.value, headers=headers)
+        response = await self._request(http, "PUT", url, data=op.value, headers=headers)
         # Even a refused connection proves nothing: it may have been the second attempt.
         known = response is not None
         self.recorder.operations.append(
@@ -149,7 +149,7 @@ class Client:
     ) -> tuple[str | None, int] | None:
         """Return (value, ModifyIndex) as read, or None without a response."""
         began_s = self.recorder.now_s()
-        found = await self._ask(http, "GET", f"{base}/v1/kv/{key}" + ("" if mode == "default" else f"?{mode}"))
+        found = await self._request(http, "GET", f"{base}/v1/kv/{key}" + ("" if mode == "default" else f"?{mode}"))
         if found is None:
             return None
         response, text = found
@@ -171,11 +171,11 @@ class Client:
             "Address": "127.0.0.1",
             "Service": {"ID": name, "Service": name, "Port": 9},
         }
-        if await self._ask(http, "PUT", f"{base}/v1/catalog/register", json=service) is None:
+        if await self._request(http, "PUT", f"{base}/v1/catalog/register", json=service) is None:
             return False
         self.recorder.services.add(name)
         url = f"{base}/v1/connect/intentions/exact?source={name}&destination={name}-db"
-        if await self._ask(http, "PUT", url, json={"Action": "allow"}) is None:
+        if await self._request(http, "PUT", url, json={"Action": "allow"}) is None:
             return False
         self.recorder.intentions.add((name, f"{name}-db"))
         return True

@@ -75,12 +75,15 @@ _HINTS = {
 def raft(health: Mapping[str, Any]) -> Iterator[Finding]:
     """Evaluate ``/v1/operator/autopilot/health``."""
     servers = health["Servers"] or []
-    leader = next((one["Name"] for one in servers if one["Leader"]), "")
-    for one in servers:
-        if not one["Healthy"]:
-            text = f"server {one['Name']} is down or far behind; its last contact was {one['LastContact']} ago"
+    leader = next((server["Name"] for server in servers if server["Leader"]), "")
+    for server in servers:
+        if not server["Healthy"]:
+            text = f"server {server['Name']} is down or far behind; its last contact was {server['LastContact']} ago"
             yield Finding(
-                "raft", FAILED, text, f"check the log of {one['Name']}, its disk, and port 8300 between the servers"
+                "raft",
+                FAILED,
+                text,
+                f"check the log of {server['Name']}, its disk, and port 8300 between the servers",
             )
     if not leader:
         yield Finding(
@@ -97,7 +100,7 @@ def raft(health: Mapping[str, Any]) -> Iterator[Finding]:
 
 def roots(response: Mapping[str, Any], now: datetime.datetime) -> Finding:
     """Evaluate ``/v1/connect/ca/roots``."""
-    active = next((one for one in response["Roots"] or [] if one["Active"]), None)
+    active = next((root for root in response["Roots"] or [] if root["Active"]), None)
     if active is None:
         return Finding(
             "authority", FAILED, "there is no active root: no service can get a certificate", "lictor ca rotate"

@@ -47,19 +47,19 @@ def check(args: Args) -> int:
     api = Api.of(args)
     if node is not None and not setting(args, "http-addr") and node.http_port:
         api = replace(api, address=node.http_endpoint)
-    found, answers = [], True
+    found, responses = [], True
     say_now = (lambda _: None) if args.on("json") else _show
     for finding in _examine(api, config, node):
         found.append(finding)
         say_now(finding)
-        answers = answers and finding.name != NO_AGENT
-    failures = sum(one.status == FAILED for one in found)
-    code = EXIT_FAILED if failures else 0 if answers else EXIT_NO_AGENT
+        responses = responses and finding.name != NO_AGENT
+    failures = sum(item.status == FAILED for item in found)
+    code = EXIT_FAILED if failures else 0 if responses else EXIT_NO_AGENT
     if args.on("json"):
-        rows = [{"Name": one.name, "Status": one.status, "Text": one.text, "Hint": one.hint} for one in found]
+        rows = [{"Name": item.name, "Status": item.status, "Text": item.text, "Hint": item.hint} for item in found]
         print_json({"Status": code, "Findings": rows})
         return code
-    counts = [f"{sum(one.status == status for one in found)} {status}" for status in (OK, WARNING, FAILED)]
+    counts = [f"{sum(item.status == status for item in found)} {status}" for status in (OK, WARNING, FAILED)]
     say(Styled(", ".join(counts), "bold"))
     return code
 
@@ -131,7 +131,11 @@ def _node(config: ClusterConfig | None, node: NodeConfig | None, own: dict[str, 
         yield host.https_certificate(node, utc_now())
     if own is None:
         yield from host.ports(node)
-        others = [(one.name, one.advertise_address, one.rpc_port) for one in config.servers() if one is not node]
+        others = [
+            (server.name, server.advertise_address, server.rpc_port)
+            for server in config.servers()
+            if server is not node
+        ]
         yield from host.servers(others, may_be_down=True)
 
 
@@ -152,9 +156,11 @@ def _cluster(api: Api, own: dict[str, Any], *, here: bool) -> Iterator[Finding]:
         return
     name = own["DebugConfig"]["NodeName"]
     servers = [
-        (one["Name"], one["Addr"], one["Port"])
-        for one in members
-        if one["Name"] != name and (one.get("Tags") or {}).get("role") == "consul" and one["Status"] == cluster.ALIVE
+        (member["Name"], member["Addr"], member["Port"])
+        for member in members
+        if member["Name"] != name
+        and (member.get("Tags") or {}).get("role") == "consul"
+        and member["Status"] == cluster.ALIVE
     ]
     yield from host.servers(servers, may_be_down=False)
     yield from _query(api, "sidecar ports", "/v1/mesh/ports", cluster.incoming)

@@ -43,13 +43,13 @@ _TIME_ERROR = 5
 def open_files(agent_most: int | None) -> Finding:
     """Check the agent's open file limit; with None, the limit of a process started from here."""
     who = "a process started here" if agent_most is None else "the agent"
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1] if agent_most is None else agent_most
-    if most == resource.RLIM_INFINITY or most >= FILES_LEAST:
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1] if agent_most is None else agent_most
+    if limit == resource.RLIM_INFINITY or limit >= FILES_LEAST:
         return Finding("files", OK, f"{who} may open enough files and connections")
     return Finding(
         "files",
         WARNING,
-        f"{who} may open {most} files and connections; {FILES_LEAST} is recommended",
+        f"{who} may open {limit} files and connections; {FILES_LEAST} is recommended",
         f"raise the limit: LimitNOFILE={FILES_LEAST} in the systemd unit, or ulimit -Hn {FILES_LEAST} as root",
     )
 
@@ -79,8 +79,8 @@ def clock_finding(state: int) -> Finding:
 
 def disk(directory: Path, *, is_server: bool) -> Finding:
     """Check a node's data disk: free space and, on a server, fsync latency."""
-    there = next(one for one in (directory, *directory.absolute().parents) if one.exists())
-    free = shutil.disk_usage(there).free
+    existing = next(item for item in (directory, *directory.absolute().parents) if item.exists())
+    free = shutil.disk_usage(existing).free
     if free < FREE_BYTES_GOOD:
         status = FAILED if free < FREE_BYTES_LEAST else WARNING
         text = f"{free >> 20} MiB are free for {directory}; a server stops when its disk is full"
@@ -89,11 +89,11 @@ def disk(directory: Path, *, is_server: bool) -> Finding:
     if not is_server:
         return Finding("disk", OK, room)
     try:
-        took_ms = _sync_ms(there)
+        took_ms = _sync_ms(existing)
     except OSError as error:
         return Finding("disk", OK, f"{room}; this user cannot write to it: {error.strerror}")
     if took_ms > SYNC_MS_GOOD:
-        text = f"an fsync in {there} takes {took_ms:.0f} ms, and every Raft write waits for one"
+        text = f"an fsync in {existing} takes {took_ms:.0f} ms, and every Raft write waits for one"
         return Finding("disk", WARNING, text, "put data_dir on a local SSD")
     return Finding("disk", OK, f"{room}, and an fsync takes {took_ms:.1f} ms")
 
@@ -120,14 +120,14 @@ def ports(node: NodeConfig) -> Iterator[Finding]:
                 continue
             problems += 1
             where = host_port(address, port) + ("/udp" if kind == socket.SOCK_DGRAM else "")
-            yield _taken(where, port, node.name, code)
+            yield _ports_in_use(where, port, node.name, code)
     if not problems:
         yield Finding(
             "ports", OK, f"the ports of {node.name} are free: {', '.join(str(port) for _, port, _ in wanted)}"
         )
 
 
-def _taken(where: str, port: int, node: str, code: int) -> Finding:
+def _ports_in_use(where: str, port: int, node: str, code: int) -> Finding:
     text, hint = f"cannot listen on {where} of {node}: {os.strerror(code)}", "choose another port"
     if code == errno.EADDRNOTAVAIL:
         text = f"{where} of {node} is not an address of this host"
@@ -146,7 +146,7 @@ def servers(
     With ``may_be_down`` (before installation), a refused connection counts as reachable.
     """
     with ThreadPoolExecutor(max(1, min(16, len(endpoints)))) as pool:
-        outcomes = list(pool.map(lambda one: _dial(one[1], one[2], timeout_s), endpoints))
+        outcomes = list(pool.map(lambda item: _dial(item[1], item[2], timeout_s), endpoints))
     reached = []
     for (name, address, port), problem in zip(endpoints, outcomes, strict=True):
         where = f"{name} at {host_port(address, port)}"

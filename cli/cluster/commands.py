@@ -10,7 +10,7 @@ from pathlib import Path
 
 from cli.cluster.layout import DEFAULT_DIR, Layout, Plan, write_plan
 from cli.cluster.mesh import Mesh, WorkloadStatus
-from cli.cluster.ports import PortsTaken, free_offset, port_offset, require_free_ports
+from cli.cluster.ports import PortsInUse, free_offset, port_offset, require_free_ports
 from cli.cluster.processes import DEAD, PAUSED, forget_children, stop_all
 from cli.cluster.supervisor import STOP_TIMEOUT_S, Supervisor, remove
 from cli.connection import CONNECTION_FLAGS, token_of
@@ -108,10 +108,10 @@ def _from_flags(args: Args) -> Supervisor:
     try:
         supervisor = _supervisor(args)
         require_free_ports(supervisor.config.nodes.values())
-    except PortsTaken as error:
+    except PortsInUse as error:
         remove(layout)  # the next attempt may choose other ports
         free = free_offset(plan.servers, plan.clients)
-        raise PortsTaken(f"{error}. These ports are free: -port-offset {free}") from None
+        raise PortsInUse(f"{error}. These ports are free: -port-offset {free}") from None
     except CliError:
         remove(layout)
         raise
@@ -179,9 +179,9 @@ def _conflicts(args: Args, supervisor: Supervisor) -> Iterator[str]:
     """Yield the conflicts between an existing cluster and the flags."""
     servers = len(supervisor.config.servers())
     clients = len(supervisor.names) - servers
-    for flag, there in (("servers", servers), ("clients", clients)):
-        if args.given(flag) and args.number(flag) != there:
-            yield f"describes {there} {flag}, not {args.number(flag)}"
+    for flag, existing in (("servers", servers), ("clients", clients)):
+        if args.given(flag) and args.number(flag) != existing:
+            yield f"describes {existing} {flag}, not {args.number(flag)}"
     if args.on("ipv6") and not any(":" in node.http_address for node in supervisor.config.nodes.values()):
         yield "describes a cluster on IPv4"
     offset = args.value("port-offset") if args.given("port-offset") else None

@@ -15,7 +15,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from cli.client import Api, quote
-from cli.cluster.ports import PortsTaken, owner_of
+from cli.cluster.ports import PortsInUse, owner_of
 from cli.cluster.processes import DEAD, RUNNING, descendants, kill_all, spawn
 from cli.cluster.record import write_record
 from cli.cluster.supervisor import READY_TIMEOUT_S, Supervisor
@@ -181,7 +181,7 @@ class Mesh:
         log, pid_file = self._layout.log(workload.name), self._layout.pid(workload.name)
         kill_all(descendants(pid_file))  # an app that has outlived its sidecar
         if workload.command and workload.port and not is_free(LOOPBACK, workload.port):
-            raise PortsTaken(
+            raise PortsInUse(
                 f"port {workload.port} of {workload.name} is in use{owner_of(workload.port)}. "
                 "Stop that process, or choose another port"
             )

@@ -20,7 +20,7 @@ _OFFSETS = (0, 10000, 12000, 14000, 16000, 3000, 5000, 7000, 4000, 6000, 8000, 1
 """Port offsets to try in turn; 0 gives the standard ports."""
 
 
-class PortsTaken(CliError):
+class PortsInUse(CliError):
     """Another program is using ports that a node needs."""
 
 
@@ -57,7 +57,7 @@ def require_free_ports(nodes: Iterable[NodeConfig]) -> None:
             f"{', '.join(ports)} of {name} {'is' if len(ports) == 1 else 'are'} in use{owner}"
             for (name, owner), ports in taken.items()
         ]
-        raise PortsTaken("\n".join([*lines, "Stop the processes that use them, or choose other ports"]))
+        raise PortsInUse("\n".join([*lines, "Stop the processes that use them, or choose other ports"]))
 
 
 _reserved: list[socket.socket] = []
@@ -91,7 +91,7 @@ def free_offset(servers: int, clients: int, *, standard: bool = True) -> int:
 def _reserve(what: str) -> bool:
     """Reserve ports under a name in Linux' abstract socket namespace; the reservation ends with this process."""
     name = f"\0lictor-{what}"
-    if any(held.getsockname() == name.encode() for held in _reserved):
+    if any(stored.getsockname() == name.encode() for stored in _reserved):
         return True  # this process had them before, and they are free again
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:

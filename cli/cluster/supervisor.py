@@ -29,7 +29,7 @@ START_LISTENING_S = 15.0
 _POLL_S = 0.1
 _LOG_LINES_SHOWN = 12
 
-Say = Callable[[str], None]
+Printer = Callable[[str], None]
 
 
 @dataclass(frozen=True)
@@ -140,7 +140,7 @@ class Supervisor:
         return missing if len(missing) * 2 >= len(self.servers) else []
 
     def wait_ready(
-        self, names: Sequence[str], say: Say, timeout_s: float = READY_TIMEOUT_S, *, leader: bool = True
+        self, names: Sequence[str], say: Printer, timeout_s: float = READY_TIMEOUT_S, *, leader: bool = True
     ) -> None:
         """Wait until each node serves its API and, with ``leader``, knows the leader.
 
@@ -152,7 +152,7 @@ class Supervisor:
             for name in list(waiting):
                 if self.state(name) == DEAD:
                     raise CliError(f"{name} exited during startup. The end of its log:\n{self.log_end(name)}")
-                if self._knows_leader(name) if leader else self._api(name, 0.0).lives():
+                if self._has_leader(name) if leader else self._api(name, 0.0).is_reachable():
                     waiting.remove(name)
                     say(f"{name} is ready ({time.monotonic() - began:.1f} s)")
             if not waiting:
@@ -203,12 +203,12 @@ class Supervisor:
 
         With ``one_way`` these nodes drop what the others send, and the others still get what these send.
         """
-        inside, outside = set(names), [name for name in self.names if name not in names]
-        if not outside:
+        inside, external = set(names), [name for name in self.names if name not in names]
+        if not external:
             raise UsageError("lictor cluster partition: at least one node must stay on the other side")
         for name in self.names:
             if self.state(name) == RUNNING and (name in inside or not one_way):
-                self._block(name, outside if name in inside else sorted(inside), one_way=one_way)
+                self._block(name, external if name in inside else sorted(inside), one_way=one_way)
         self.layout.partition.write_text("\n".join(sorted(inside)))
 
     def cut_off(self) -> list[str]:
@@ -243,9 +243,9 @@ class Supervisor:
     def leader(self) -> str:
         """Return the leader's name, or "". If several nodes claim to lead, the latest term wins."""
         found = self.status()
-        known = Counter(one.leader for one in found if one.leader)
-        leading = [one for one in found if one.raft == "leader"]
-        return max(leading, key=lambda one: (one.term, known[one.leader])).name if leading else ""
+        known = Counter(item.leader for item in found if item.leader)
+        leading = [item for item in found if item.raft == "leader"]
+        return max(leading, key=lambda item: (item.term, known[item.leader])).name if leading else ""
 
     def status(self) -> list[NodeStatus]:
         """Return the status of every node, querying them concurrently."""
@@ -282,7 +282,7 @@ class Supervisor:
             denied=denied,
         )
 
-    def _knows_leader(self, name: str) -> bool:
+    def _has_leader(self, name: str) -> bool:
         api = self._api(name, 0.0)
         try:
             return bool(api.get("/v1/status/leader").json()) and bool(api.get("/v1/agent/self").json())

@@ -78,10 +78,10 @@ def read(args: Args) -> None:
     row = rows.get(args.text("name"))
     if row is None:
         raise CliError(f"no templated policy {args.text('name')!r}; see: lictor acl templated-policy list")
-    shown = row if args.on("json") else {"Name": row["TemplateName"], **row, "Rules": row["Template"]}
+    rendered = row if args.on("json") else {"Name": row["TemplateName"], **row, "Rules": row["Template"]}
     for name in () if args.on("json") else ("TemplateName", "Template", "Schema"):
-        del shown[name]
-    print_row(shown, args)
+        del rendered[name]
+    print_row(rendered, args)
 
 
 @commands.add(
@@ -96,13 +96,13 @@ def preview(args: Args) -> None:
     """Show the rules that a policy template generates."""
     if args.given("name") == args.given("file"):
         raise UsageError("give either -name or -file")
-    name, given = args.text("name"), variables(args)
+    name, provided = args.text("name"), variables(args)
     if args.given("file"):
         rows = templated_policies(args.text("file"))
-        if len(rows) > 1 or given:
+        if len(rows) > 1 or provided:
             raise UsageError(
                 "-file must contain exactly one template with its variables, and cannot be combined with -var"
             )
-        name, given = rows[0]["TemplateName"], rows[0].get("TemplateVariables", {})
+        name, provided = rows[0]["TemplateName"], rows[0].get("TemplateVariables", {})
     path = f"/v1/acl/templated-policy/preview/{quote(name).replace('%2F', '/')}"
-    print_row(Api.of(args).write("POST", path, given).json(), args)
+    print_row(Api.of(args).write("POST", path, provided).json(), args)

@@ -92,11 +92,11 @@ def _fields(row: dict[str, Any], form: _Form, width: int, without: tuple[str, ..
     for label, name in form.fields.items():
         value = row.get(name)
         if label not in without and (value or label not in form.optional):
-            found.append(f"{label + ':':<{width}}{_shown(name, value)}")
+            found.append(f"{label + ':':<{width}}{_format_value(name, value)}")
     return found
 
 
-def _shown(name: str, value: Any) -> str:
+def _format_value(name: str, value: Any) -> str:
     if value is None:
         return ""
     if isinstance(value, bool):
@@ -115,10 +115,10 @@ def _links(row: dict[str, Any]) -> list[str]:
             lines += [f"{name}:", *(f"   {link['ID']} - {one_line(link['Name'])}" for link in found)]
     if found := row.get("ServiceIdentities"):
         lines.append("Service Identities:")
-        lines += [f"   {one['ServiceName']} (Datacenters: {_datacenters(one)})" for one in found]
+        lines += [f"   {item['ServiceName']} (Datacenters: {_datacenters(item)})" for item in found]
     if found := row.get("NodeIdentities"):
         lines.append("Node Identities:")
-        lines += [f"   {one['NodeName']} (Datacenter: {one['Datacenter']})" for one in found]
+        lines += [f"   {item['NodeName']} (Datacenter: {item['Datacenter']})" for item in found]
     return lines
 
 

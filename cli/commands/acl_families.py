@@ -17,9 +17,9 @@ from cli.commands.acl_rows import (
     identities,
     names,
     only_match,
+    print_deleted,
     print_row,
     print_rows,
-    say_deleted,
 )
 from cli.commands.acl_tokens import ID_CHARS
 from cli.commands.files import JSON, parsed, text_of
@@ -114,9 +114,11 @@ class Family:
         row = self._named(api, args)
         api.write("DELETE", self._path(row))
         id, name = row.get("ID"), row.get("Name")
-        shown = f"{name} ({id})" if id and name else id or name
+        rendered = f"{name} ({id})" if id and name else id or name
         with_it = f", with its {self.lost}" if self.lost else ""
-        say_deleted(self.what.capitalize(), str(id or name), f"{self.what.capitalize()} deleted{with_it}: {shown}")
+        print_deleted(
+            self.what.capitalize(), str(id or name), f"{self.what.capitalize()} deleted{with_it}: {rendered}"
+        )
 
     def commands(self, create: Form, update: Form, *narrowing: Flag) -> dict[str, Command]:
         """Return the commands by name. ``narrowing`` holds the filter flags of the list command."""
@@ -162,7 +164,7 @@ def _role(args: Args, old: dict[str, Any]) -> dict[str, Any]:
     return linked | texts
 
 
-def _given(args: Args, fields: dict[str, str]) -> dict[str, Any]:
+def _fields_from_flags(args: Args, fields: dict[str, str]) -> dict[str, Any]:
     """Return the fields whose flags were given. ``fields`` maps flag names to field names."""
     return {name: args.text(flag) for flag, name in fields.items() if args.given(flag)}
 
@@ -179,7 +181,7 @@ def _method(args: Args, old: dict[str, Any]) -> dict[str, Any]:
     body = {"Type": old["Type"]} if args.on("no-merge") else dict(old)
     if args.given("config"):
         body["Config"] = parsed(text_of(args.text("config")), JSON, "-config")
-    return body | _given(args, fields)
+    return body | _fields_from_flags(args, fields)
 
 
 def _rule(args: Args, old: dict[str, Any]) -> dict[str, Any]:
@@ -190,7 +192,7 @@ def _rule(args: Args, old: dict[str, Any]) -> dict[str, Any]:
         "selector": "Selector",
         "description": "Description",
     }
-    body = {"BindType": "service"} | ({} if args.on("no-merge") else old) | _given(args, fields)
+    body = {"BindType": "service"} | ({} if args.on("no-merge") else old) | _fields_from_flags(args, fields)
     if args.given("bind-vars"):
         body["BindVars"] = args.pairs("bind-vars")
     elif body["BindType"] != "templated-policy":
@@ -234,19 +236,19 @@ RULES = Family(
     purpose=", which grants permissions to clients that log in with an auth method",
 )
 
-_OF_POLICY = (
+_POLICY_FLAGS = (
     DESCRIPTION,
     Flag("rules", "rules in HCL or JSON: inline, @FILE, or - for stdin", "RULES"),
     Flag("valid-datacenter", "datacenter in which the policy applies (default: all)", "DC", many=True),
 )
-_OF_METHOD = (
+_METHOD_FLAGS = (
     Flag("display-name", "display name", "NAME"),
     DESCRIPTION,
     Flag("max-token-ttl", "lifetime of the tokens it issues, 1m to 24h (default: no expiry)", "TIME"),
     Flag("token-locality", "mark its tokens as local or global (default local)", "KIND"),
     Flag("config", "JWT or OIDC configuration in JSON: inline, @FILE, or - for stdin", "JSON"),
 )
-_OF_RULE = (
+_RULE_FLAGS = (
     Flag("bind-type", "what to bind: service, node, role, policy or templated-policy (default service)", "TYPE"),
     Flag("bind-name", "name to bind; ${value.CLAIM} inserts a claim", "NAME"),
     Flag("bind-vars", "a variable of a templated policy, such as name=${value.team}", "KEY=VALUE", many=True),
@@ -259,8 +261,8 @@ _OF_RULE = (
 )
 COMMANDS = {
     **POLICIES.commands(
-        ((_NAME, *_OF_POLICY), """-name web -rules 'service "web" { policy = "write" }'"""),
-        (_OF_POLICY, "-name web -rules @web.hcl"),
+        ((_NAME, *_POLICY_FLAGS), """-name web -rules 'service "web" { policy = "write" }'"""),
+        (_POLICY_FLAGS, "-name web -rules @web.hcl"),
     ),
     **ROLES.commands(
         ((_NAME, DESCRIPTION, *LINKS), "-name ops -policy-name web"),
@@ -271,17 +273,17 @@ COMMANDS = {
     ),
     **METHODS.commands(
         (
-            (_NAME, Flag("type", "jwt or oidc", "TYPE", required=True), *_OF_METHOD),
+            (_NAME, Flag("type", "jwt or oidc", "TYPE", required=True), *_METHOD_FLAGS),
             "-name ci -type jwt -max-token-ttl 1h -config @ci.json",
         ),
-        ((*_OF_METHOD, _OVERWRITE), "-name ci -max-token-ttl 30m"),
+        ((*_METHOD_FLAGS, _OVERWRITE), "-name ci -max-token-ttl 30m"),
     ),
     **RULES.commands(
         (
-            (Flag("method", "the auth method's name", "NAME", required=True), *_OF_RULE),
+            (Flag("method", "the auth method's name", "NAME", required=True), *_RULE_FLAGS),
             """-method ci -bind-name '${value.service}' -selector 'value.branch == "main"'""",
         ),
-        ((*_OF_RULE, _OVERWRITE), "-id 7c1f -bind-type role -bind-name ops"),
+        ((*_RULE_FLAGS, _OVERWRITE), "-id 7c1f -bind-type role -bind-name ops"),
         Flag("method", "only list the rules of this auth method", "NAME"),
     ),
 }

@@ -27,7 +27,7 @@ def print_row(row: dict[str, Any], args: Args) -> None:
         if name in ("Rules", "Hash") or name.startswith("Expanded"):
             continue
         if isinstance(value, list):
-            value = ", ".join(link_text(one) for one in value) or "-"
+            value = ", ".join(link_text(item) for item in value) or "-"
         say(f"{name + ':':<19} {one_line(as_text(value)) if value not in ('', None) else '-'}")
     if "Rules" in row:
         say("Rules:")
@@ -43,7 +43,7 @@ def print_rows(args: Args, found: list[dict[str, Any]], columns: rows.Columns, *
         say(text, end="\n" if text else "")
 
 
-def say_deleted(what: str, id: str, own_words: str) -> None:
+def print_deleted(what: str, id: str, own_words: str) -> None:
     """Report a deletion. When run as ``consul``, use Consul's wording, which scripts match."""
     say(f'{what} "{id}" deleted successfully' if called_as_consul() else own_words)
 
@@ -69,7 +69,7 @@ def names(of: str) -> Callable[[dict[str, Any]], str]:
 def identities(row: dict[str, Any]) -> str:
     """Return the identities and templated policies of a row."""
     kinds = ("ServiceIdentities", "NodeIdentities", "TemplatedPolicies")
-    return ", ".join(link_text(one) for kind in kinds for one in row.get(kind, [])) or "-"
+    return ", ".join(link_text(item) for kind in kinds for item in row.get(kind, [])) or "-"
 
 
 def only_match(ids: list[str], what: str, beginning: str) -> str:
@@ -106,16 +106,16 @@ def changed_links(args: Args, old: dict[str, Any]) -> dict[str, list[Any]]:
 
     Consul's ``-merge-policies`` and similar flags also make the plain flags add.
     """
-    given, added = links(args), links(args, "append-")
+    provided, added = links(args), links(args, "append-")
     for name, flag in MERGES.items():
         if args.on(flag):
-            added[name], given[name] = given[name] + added[name], []
-    return {name: _joined(given[name] or old.get(name, []), added[name]) for name in given}
+            added[name], provided[name] = provided[name] + added[name], []
+    return {name: _joined(provided[name] or old.get(name, []), added[name]) for name in provided}
 
 
 def _joined(present: list[Any], added: list[Any]) -> list[Any]:
     """Append the added links that are not already present."""
-    return present + [link for link in added if not any(link.items() <= one.items() for one in present)]
+    return present + [link for link in added if not any(link.items() <= item.items() for item in present)]
 
 
 def _service_identity(text: str) -> dict[str, Any]:
@@ -129,7 +129,7 @@ def _templated_policies(args: Args, before: str) -> list[dict[str, Any]]:
         raise UsageError(f"give either -{before}templated-policy or -{file}")
     if args.given(file):
         return templated_policies(args.text(file))
-    if args.many("var") and not any(args.many(f"{one}templated-policy") for one in ("", "append-")):
+    if args.many("var") and not any(args.many(f"{item}templated-policy") for item in ("", "append-")):
         raise UsageError("-var requires -templated-policy")
     return [_templated_policy(text, variables(args)) for text in typed]
 
@@ -147,9 +147,9 @@ def variables(args: Args) -> dict[str, str]:
     return found
 
 
-def _templated_policy(text: str, given: dict[str, str]) -> dict[str, Any]:
+def _templated_policy(text: str, provided: dict[str, str]) -> dict[str, Any]:
     template, _, name = text.partition(":")
-    filled = {"name": name} if name else given
+    filled = {"name": name} if name else provided
     return {"TemplateName": template} | ({"TemplateVariables": filled} if filled else {})
 
 

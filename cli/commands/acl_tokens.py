@@ -17,9 +17,9 @@ from cli.commands.acl_rows import (
     links,
     names,
     only_match,
+    print_deleted,
     print_row,
     print_rows,
-    say_deleted,
 )
 from cli.commands.rows import Columns
 from cli.errors import UsageError
@@ -44,12 +44,12 @@ commands = Commands()
 
 def _accessor(args: Args, api: Api) -> str:
     """Resolve the accessor id, which is given in full, as a prefix, or as ``anonymous``."""
-    given = args.text("accessor-id")
-    if given == "anonymous":
+    provided = args.text("accessor-id")
+    if provided == "anonymous":
         return ANONYMOUS_ID
-    if len(given) == ID_CHARS:
-        return given
-    return only_match([row["AccessorID"] for row in api.get("/v1/acl/tokens").json()], "token", given)
+    if len(provided) == ID_CHARS:
+        return provided
+    return only_match([row["AccessorID"] for row in api.get("/v1/acl/tokens").json()], "token", provided)
 
 
 @commands.add(
@@ -135,4 +135,4 @@ def delete(args: Args) -> None:
     api = Api.of(args)
     accessor = _accessor(args, api)
     api.write("DELETE", f"/v1/acl/token/{quote(accessor)}")
-    say_deleted("Token", accessor, f"Token deleted: {accessor}")
+    print_deleted("Token", accessor, f"Token deleted: {accessor}")

@@ -44,7 +44,7 @@ def run(args: Args) -> int:
     A cluster.toml holds every setting except the node name. Otherwise the flags and files are those of a Consul
     agent: each key is applied, logged with the reason why it is not needed, or rejected.
     """
-    cluster_files = [] if args.given("config-format") else [one for one in args.many("config") if _is_cluster(one)]
+    cluster_files = [] if args.given("config-format") else [item for item in args.many("config") if _is_cluster(item)]
     if not cluster_files and not _joins_by_token(args):
         return run_consul(args)
     from node.main import run_agent
@@ -58,8 +58,8 @@ def run(args: Args) -> int:
         if not args.given("node"):
             raise UsageError("lictor agent: -node is missing: specify which node in the file to run")
     else:
-        why = "the other settings come from the cluster, and after joining from cluster.toml in the data directory"
-        _require_only(args, ("join", "token-file", "node", "data-dir", *_PORTS), why)
+        reason = "the other settings come from the cluster, and after joining from cluster.toml in the data directory"
+        _require_only(args, ("join", "token-file", "node", "data-dir", *_PORTS), reason)
     node = args.text("node") or socket.gethostname().partition(".")[0]
     config = load_config_of(cluster_files[0] if cluster_files else _join(args, node), node)
     own = config.node(node)
@@ -120,11 +120,11 @@ def _join(args: Args, node: str) -> Path:
     try:
         token = parse_token(read_text(args.text("token-file")))
         ports = {name.replace("-", "_"): args.number(name) for name in _PORTS if args.given(name)}
-        made = asyncio.run(join_cluster((host.strip("[]"), int(port)), token, node, directory, ports, note))
+        built = asyncio.run(join_cluster((host.strip("[]"), int(port)), token, node, directory, ports, note))
     except OSError as error:
         raise CliError(f"cannot join: {error}") from None
-    note(f"Joined as {node}, a {token.role}. Its settings are in {made}")
-    return made
+    note(f"Joined as {node}, a {token.role}. Its settings are in {built}")
+    return built
 
 
 _PORTS = ("rpc-port", "http-port", "dns-port")

@@ -21,10 +21,10 @@ def state_of(files: Iterable[Path]) -> State:
         stats = [(str(file), file.stat()) for file in files]
     except (OSError, UsageError):
         return frozenset()
-    return frozenset((name, one.st_ino, one.st_size, one.st_mtime_ns) for name, one in stats)
+    return frozenset((name, item.st_ino, item.st_size, item.st_mtime_ns) for name, item in stats)
 
 
-def ask_to_reload() -> bool:
+def signal_reload() -> bool:
     """Send SIGHUP to this process, but only once it has a handler: the default action would kill it."""
     if signal.getsignal(signal.SIGHUP) in (signal.SIG_DFL, None):
         return False
@@ -57,7 +57,7 @@ def reloading(files: Callable[[], Iterable[Path]], *, wanted: bool) -> Iterator[
 
     def watch() -> None:
         while not over.wait(PERIOD_S):
-            if changes.due(state_of(files())) and ask_to_reload():
+            if changes.due(state_of(files())) and signal_reload():
                 changes.done()
 
     thread = threading.Thread(target=watch, name="auto_reload_config", daemon=True)

@@ -44,12 +44,12 @@ def watches_of(agent: ConsulAgent) -> list[Watch]:
     from node.errors import ConfigErrors
 
     found, problems = [], []
-    for place, row in enumerate(agent.watches):
+    for position, row in enumerate(agent.watches):
         try:
             found.append(_watch(row, agent.tokens.get("default", "")))
         except UsageError as error:
             text = str(error).removeprefix("lictor watch: ").removeprefix("-").replace(" -", " ")  # keys, not flags
-            problems.append(f"watches[{place}]: {text}")
+            problems.append(f"watches[{position}]: {text}")
     if found and not agent.tables["node"].get("http_port") and not agent.tables["node"].get("http_socket"):
         problems.append("watches: the HTTP API is required: set ports.http")
     if problems:
@@ -86,7 +86,7 @@ def _watch(row: Any, token: str) -> Watch:
 
 def _command(fields: Mapping[str, Any]) -> tuple[str, ...]:
     args, handler = fields.get("args"), fields.get("handler")
-    if isinstance(args, list) and args and all(isinstance(one, str) for one in args) and handler is None:
+    if isinstance(args, list) and args and all(isinstance(arg, str) for arg in args) and handler is None:
         return tuple(args)
     if isinstance(handler, str) and handler and args is None:
         return "/bin/sh", "-c", handler
@@ -119,7 +119,7 @@ class Watchers:
     def _follow(self, watch: Watch, over: threading.Event) -> None:
         query = {"stale": ""} if watch.stale else {}
         api = Api(self._address, token=watch.token, query=query, datacenter=watch.datacenter)
-        said = ""
+        stated = ""
         while not over.is_set():
             try:
                 for index, state in changes(api, watch.query, one=watch.one, is_over=over.is_set):
@@ -127,9 +127,9 @@ class Watchers:
                         return
                     _run(watch, index, state)
             except CliError as error:  # at startup the agent is not listening yet
-                if str(error) != said and not isinstance(error, AgentDown):
+                if str(error) != stated and not isinstance(error, AgentDown):
                     log.warning("watch of %s: %s", watch.query[0], error)
-                said = str(error)
+                stated = str(error)
                 over.wait(RETRY_S)
 
 

@@ -42,10 +42,10 @@ def apply(args: Args) -> int:
     if args.on("detailed-exitcode") and not args.on("dry-run"):
         raise UsageError("lictor apply: -detailed-exitcode requires -dry-run")
     api = Api.of(args)
-    wanted = read_wanted(sources, api, prune=args.on("prune"))
-    held = current_rows(api, wanted, prune=args.on("prune"))
-    changes = plan_with_entry_jwts(api, wanted, held, prune=args.on("prune"))
-    _require_together(changes, held)
+    wanted = read_desired_state(sources, api, prune=args.on("prune"))
+    existing = current_rows(api, wanted, prune=args.on("prune"))
+    changes = plan_with_entry_jwts(api, wanted, existing, prune=args.on("prune"))
+    _require_together(changes, existing)
     if not args.on("json"):
         show(changes)
     if changes and args.on("dry-run"):
@@ -59,7 +59,7 @@ def apply(args: Args) -> int:
     return EXIT_DIFFERENT if changes and args.on("detailed-exitcode") else 0
 
 
-def read_wanted(paths: Iterable[str], api: Api, *, prune: bool) -> DesiredState:
+def read_desired_state(paths: Iterable[str], api: Api, *, prune: bool) -> DesiredState:
     """Return the rows of files and directories, and print warnings about them. Raises :class:`UsageError`."""
     files = list(files_of(paths, SUFFIXES))
     wanted = joined(_read_files(files, StoredRows(api).has))
@@ -149,9 +149,9 @@ def _require_together(changes: list[Change], held: list[Row]) -> None:
     from raftstate.chain.plan_limits import size_problem
 
     after: dict[tuple[str, str], Mapping[str, Any] | None] = {
-        (one.row.kind, one.row.name): None if one.after is None else one.after.fields
-        for one in changes
-        if one.row.kind in stored_kinds()
+        (change.row.kind, change.row.name): None if change.after is None else change.after.fields
+        for change in changes
+        if change.row.kind in stored_kinds()
     }
     if after:
         before = {(row.kind, row.name): row.fields for row in held if row.kind in stored_kinds()}

@@ -23,7 +23,7 @@ Jwts = Mapping[str, Any]
 
 def entry_jwts(api: Api) -> Iterator[Row]:
     """Yield a row for each entry of the cluster that has a top-level JWT."""
-    return (entry_jwt_of(one["Name"], one["JWT"]) for one in api.rows(f"/v1/config/{INTENTIONS}") if one.get("JWT"))
+    return (entry_jwt_of(row["Name"], row["JWT"]) for row in api.rows(f"/v1/config/{INTENTIONS}") if row.get("JWT"))
 
 
 def plan_with_entry_jwts(api: Api, wanted: DesiredState, held: list[Row], *, prune: bool) -> list[Change]:
@@ -34,7 +34,7 @@ def plan_with_entry_jwts(api: Api, wanted: DesiredState, held: list[Row], *, pru
         return plan(_inheriting(wanted, [], {}, wanted.entry_jwts), held, prune=prune)
     after = _final(wanted, before, prune=prune and not wanted.empty_files)
     changes = plan(_inheriting(wanted, [] if prune else held, before, after), held, prune=prune)
-    deleted = {one.row.name for one in changes if one.after is None and one.row.kind == INTENTION}
+    deleted = {change.row.name for change in changes if change.after is None and change.row.kind == INTENTION}
     remaining = _sources(row for row in (*held, *wanted.rows) if row.name not in deleted)
     own = [
         Change(entry_jwt_of(name, before[name]) if name in before else None, entry_jwt_of(name, after[name]))
@@ -42,12 +42,12 @@ def plan_with_entry_jwts(api: Api, wanted: DesiredState, held: list[Row], *, pru
         if name in remaining and before.get(name) != after[name]
     ]
     # Remove an entry's JWT first, or new intentions would inherit it. Set one last, because it needs its sources.
-    return [*(one for one in own if not one.row.fields), *changes, *(one for one in own if one.row.fields)]
+    return [*(item for item in own if not item.row.fields), *changes, *(item for item in own if item.row.fields)]
 
 
 def shared_jwt_changes(api: Api, changes: Iterable[Change]) -> list[Change]:
     """If all imported sources of a service share a JWT, return the change that makes it the entry's own."""
-    written = _sources(one.after for one in changes if one.after is not None)
+    written = _sources(change.after for change in changes if change.after is not None)
     shared = {name: jwt for name, rows in written.items() if ":" not in name and (jwt := _shared_jwt(rows))}
     if not shared or not _can_store(api, min(shared)):
         return []

@@ -17,7 +17,7 @@ from raftstate.chain import INTENTIONS
 ADD, CHANGE, DELETE = "+", "~", "-"
 PART_BYTES, PART_ROWS = 256 * 1024, 1000
 """The size limits of one write, below the server's ``limits.command_bytes_max``."""
-SHOWN_CHARS = 160
+DIFF_CHARS_MAX = 160
 """The maximum length of a value in a diff."""
 
 
@@ -61,15 +61,15 @@ def joined(parts: Iterable[tuple[str, DesiredState]]) -> DesiredState:
 def plan(wanted: DesiredState, held: Iterable[Row], *, prune: bool = False) -> list[Change]:
     """Return the changes that make the cluster match the files, in dependency order."""
     prune = prune and not wanted.empty_files
-    there = {(row.kind, row.name): row for row in held}
+    existing = {(row.kind, row.name): row for row in held}
     named = {(row.kind, row.name) for row in wanted.rows}
     folders = {folder_of(row.name) for row in wanted.rows if row.kind == KEY}
     changes = [
         Change(before, row)
         for row in wanted.rows
-        if (before := there.get((row.kind, row.name))) is None or before.shown() != row.shown()
+        if (before := existing.get((row.kind, row.name))) is None or before.shown() != row.shown()
     ]
-    for key, row in there.items():
+    for key, row in existing.items():
         if key in named:
             continue
         whole = row.kind == INTENTION and row.name.partition(" => ")[2] in wanted.whole
@@ -159,11 +159,11 @@ def lines_of(change: Change) -> Iterator[str]:
             yield f"    {path}:"
             yield from (f"      {line}" for line in _text_lines(old if isinstance(old, str) else "", new))
         elif old is None:
-            yield f"    {path}: {_shown(new)}"
+            yield f"    {path}: {_format_value(new)}"
         elif new is None:
-            yield f"    {path}: {_shown(old)} -> (none)"
+            yield f"    {path}: {_format_value(old)} -> (none)"
         else:
-            yield f"    {path}: {_shown(old)} -> {_shown(new)}"
+            yield f"    {path}: {_format_value(old)} -> {_format_value(new)}"
 
 
 def summary(changes: Iterable[Change]) -> str:
@@ -175,12 +175,12 @@ def summary(changes: Iterable[Change]) -> str:
 def _flat(value: Any, at: str = "") -> dict[str, Any]:
     """Return the leaves of a value by their paths."""
     if isinstance(value, Mapping) and value:
-        parts = [_flat(one, f"{at}.{key}" if at else str(key)) for key, one in value.items()]
+        parts = [_flat(item, f"{at}.{key}" if at else str(key)) for key, item in value.items()]
     elif isinstance(value, list) and value:
-        parts = [_flat(one, f"{at}[{number}]") for number, one in enumerate(value)]
+        parts = [_flat(item, f"{at}[{number}]") for number, item in enumerate(value)]
     else:
         return {at: value} if at else {}
-    return {path: one for part in parts for path, one in part.items()}
+    return {path: item for part in parts for path, item in part.items()}
 
 
 def _text_lines(old: str, new: str) -> Iterator[str]:
@@ -189,9 +189,9 @@ def _text_lines(old: str, new: str) -> Iterator[str]:
             yield _cut(line).rstrip()
 
 
-def _shown(value: Any) -> str:
+def _format_value(value: Any) -> str:
     return _cut(json.dumps(value, ensure_ascii=False))
 
 
 def _cut(text: str) -> str:
-    return text if len(text) <= SHOWN_CHARS else f"{text[:SHOWN_CHARS]}… ({len(text)} characters)"
+    return text if len(text) <= DIFF_CHARS_MAX else f"{text[:DIFF_CHARS_MAX]}… ({len(text)} characters)"

@@ -174,9 +174,9 @@ def _checked_unless_stored(checked: Callable[[], Row], literal: Row | None, is_s
     return literal if literal is not None and literal != row and is_stored(literal) else row
 
 
-def _entries(given: Any, is_stored: IsStored) -> DesiredState:
-    entries = [given] if isinstance(given, Mapping) else given
-    if not isinstance(entries, list) or not all(isinstance(one, Mapping) for one in entries):
+def _entries(provided: Any, is_stored: IsStored) -> DesiredState:
+    entries = [provided] if isinstance(provided, Mapping) else provided
+    if not isinstance(entries, list) or not all(isinstance(item, Mapping) for item in entries):
         raise _InvalidRow("ConfigEntries must be objects with Kind and Name")
     wanted = DesiredState(kinds=set() if entries else set(stored_kinds()))
     for entry in entries:
@@ -186,8 +186,8 @@ def _entries(given: Any, is_stored: IsStored) -> DesiredState:
                 "apiVersion: this is a Kubernetes resource; move the fields of its spec next to Kind and Name"
             )
         if not named.get("kind") or not named.get("name"):
-            one = named.get("kind") or named.get("name") or ""
-            raise _InvalidRow(f"the configuration entry {one!r} needs a Kind and a Name")
+            item = named.get("kind") or named.get("name") or ""
+            raise _InvalidRow(f"the configuration entry {item!r} needs a Kind and a Name")
         if str(named["kind"]).strip() != INTENTIONS:
             row = _checked_unless_stored(partial(_entry, entry), _literal_entry(entry), is_stored)
             wanted.kinds.add(row.kind)
@@ -207,7 +207,7 @@ def _add_intentions(wanted: DesiredState, entry: Mapping[str, Any]) -> None:
     wanted.kinds.add(INTENTION)
     wanted.entry_jwts[name] = entry_jwt_of(name, fields.get("JWT")).fields.get("JWT")
     wanted.whole.add(name)
-    wanted.rows += _of_entry(name, fields)
+    wanted.rows += _intentions_of_entry(name, fields)
 
 
 def _entry_jwt(entry: Mapping[str, Any]) -> Row:
@@ -251,7 +251,7 @@ def _entry_fields(kind: str, entry: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _of_entry(name: str, entry: Mapping[str, Any]) -> Iterator[Row]:
+def _intentions_of_entry(name: str, entry: Mapping[str, Any]) -> Iterator[Row]:
     """Yield the intentions of a ``service-intentions`` entry."""
     for source in entry["Sources"]:
         permissions = msgspec.convert(source.get("Permissions") or (), tuple[Permission, ...])
@@ -327,7 +327,7 @@ def _set_fields(part: msgspec.Struct, *left_out: str) -> dict[str, Any]:
 
 def _plain(value: Any) -> Any:
     if isinstance(value, tuple):
-        return [_plain(one) for one in value]
+        return [_plain(item) for item in value]
     return _set_fields(value) if isinstance(value, msgspec.Struct) else value
 
 
@@ -382,8 +382,8 @@ def key_of(row: Mapping[str, Any]) -> Row:
     return _stored_key(row["Key"], base64.b64decode(row["Value"] or ""), row["Flags"], row["ModifyIndex"])
 
 
-def _stored(made: Row, row: Mapping[str, Any]) -> Row:
-    return Row(made.kind, made.name, made.fields, row["ID"], row["ModifyIndex"])
+def _stored(built: Row, row: Mapping[str, Any]) -> Row:
+    return Row(built.kind, built.name, built.fields, row["ID"], row["ModifyIndex"])
 
 
 def is_builtin(policy: Mapping[str, Any]) -> bool:

@@ -64,7 +64,7 @@ class StoredRows:
                 rows = list(reader(self._api) if reader else _entries_of_kind(self._api, row.kind))
             except CliError:
                 rows = []  # an error in the file is reported first; otherwise `current_rows` reports this one
-            self._kinds[row.kind] = {one.name: one for one in rows}
+            self._kinds[row.kind] = {item.name: item for item in rows}
         return self._kinds[row.kind].get(row.name) == row
 
 

@@ -39,9 +39,9 @@ def _entries(directory: Path) -> list[Path]:
     except OSError as error:
         raise UsageError(f"cannot read {directory}: {error.strerror}") from None
     return [
-        one
-        for one in found
-        if not one.name.startswith(EDITORS_LOCK) and (os.path.isfile(one) or not os.path.exists(one))
+        item
+        for item in found
+        if not item.name.startswith(EDITORS_LOCK) and (os.path.isfile(item) or not os.path.exists(item))
     ]
 
 
@@ -80,14 +80,14 @@ def read_text(source: str, bytes_max: int = BYTES_MAX) -> str:
         raise UsageError(f"{named(source)} cannot be read: {error}") from None
 
 
-def text_of(given: str, *, if_empty: str = "") -> str:
+def text_of(provided: str, *, if_empty: str = "") -> str:
     """Return the argument itself, a file's content for ``@FILE``, or stdin for ``-``.
 
     An empty file raises :class:`UsageError`, unless ``if_empty`` describes its effect for a warning.
     """
-    if given != "-" and not given.startswith("@"):
-        return given
-    source = given.removeprefix("@")
+    if provided != "-" and not provided.startswith("@"):
+        return provided
+    source = provided.removeprefix("@")
     text = read_text(source)
     if not text.strip():
         if not if_empty:

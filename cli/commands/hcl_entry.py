@@ -52,7 +52,7 @@ def _value(value: Any, where: str) -> Any:
     if isinstance(value, float):
         return int(value) if value.is_integer() else value
     if isinstance(value, tuple) and value[0] == "list":
-        return [_value(each, f"{where}[{number}]") for number, each in enumerate(value[1])]
+        return [_value(item, f"{where}[{number}]") for number, item in enumerate(value[1])]
     if isinstance(value, tuple):
         if value[1] not in _WORDS:
             raise BadSyntax(f"{where}: {value[1]} must be true, false, null or a quoted string")

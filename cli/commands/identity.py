@@ -25,10 +25,10 @@ def _subject(args: Args, command: str) -> dict[str, str]:
     """Return the identity that the flags name; both -service-id and -service name an instance of that service."""
     if args.given("service-id") and args.given("service") and not args.given("serial"):
         return {"Kind": "instance", "Value": args.text("service-id"), "Service": args.text("service")}
-    given = [flag for flag in _KINDS if args.given(flag)]
-    if len(given) != 1:
+    provided = [flag for flag in _KINDS if args.given(flag)]
+    if len(provided) != 1:
         raise UsageError(f"lictor identity {command}: give one of -service-id ID, -service NAME, -serial NUMBER")
-    return {"Kind": _KINDS[given[0]], "Value": args.text(given[0])}
+    return {"Kind": _KINDS[provided[0]], "Value": args.text(provided[0])}
 
 
 def _name(subject: dict[str, str]) -> str:

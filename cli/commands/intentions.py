@@ -128,8 +128,8 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
                     "intentions delete removes it"
                 ) from None
             raise
-    shown = body.get("Action") or body.get("action") or "allow"
-    say(f"Created: {source} => {destination} ({shown})")
+    rendered = body.get("Action") or body.get("action") or "allow"
+    say(f"Created: {source} => {destination} ({rendered})")
     _note_unknown_services(api, source, destination)
 
 
@@ -205,14 +205,16 @@ def list_intentions(args: Args) -> int:
         say("There are no intentions.")
         return 0
     rows.sort(key=lambda row: -row.get("Precedence", 0))
-    shown = [
+    rendered = [
         (side_of(r, "Source"), action_of(r), side_of(r, "Destination"), r.get("Precedence", "-"), r.get("ID", ""))
         for r in rows
     ]
     if called_as_consul():  # scripts select Consul's columns by position
-        print_table(("ID", "Source", "Action", "Destination", "Precedence"), [(row[-1], *row[:-1]) for row in shown])
+        print_table(
+            ("ID", "Source", "Action", "Destination", "Precedence"), [(row[-1], *row[:-1]) for row in rendered]
+        )
     else:
-        print_table(("Source", "Action", "Destination", "Precedence", "ID"), shown)
+        print_table(("Source", "Action", "Destination", "Precedence", "ID"), rendered)
     return 0
 
 

@@ -29,8 +29,8 @@ def _request_fresh_reports(api: Api) -> None:
     """Have the sidecars report what they have counted since their last report."""
     index = api.get("/v1/mesh/traffic").headers.get("X-Consul-Index", "0")
     for _ in range(2):  # from the sidecars to their agents, and from these to the servers
-        held = {"index": index, "wait": f"{FRESH_S:.0f}s"}
-        index = api.get("/v1/mesh/traffic", held, held_s=FRESH_S).headers.get("X-Consul-Index", "0")
+        existing = {"index": index, "wait": f"{FRESH_S:.0f}s"}
+        index = api.get("/v1/mesh/traffic", existing, held_s=FRESH_S).headers.get("X-Consul-Index", "0")
 
 
 @commands.add(
@@ -71,16 +71,16 @@ def learn(args: Args) -> None:
     seen, since = api.get("/v1/mesh/seen").json(), time.time() - args.seconds("since", SINCE_S)
     stored = api.rows("/v1/connect/intentions")
     found = learned_intentions(seen, msgspec.convert(stored, list[Intention]), since)
-    rows = [intention_of(msgspec.to_builtins(one)) for one in found]
-    held = [intention_of(row) for row in stored]
+    rows = [intention_of(msgspec.to_builtins(item)) for item in found]
+    existing = [intention_of(row) for row in stored]
     if kind:
         say(write_document(document_of(rows) or {"Intentions": []}, kind), end="")
     elif not args.on("apply"):
-        _table(rows, held, seen)
-    for text in _notes(seen, since, rows, held, pruned=args.on("prune")):
+        _table(rows, existing, seen)
+    for text in _notes(seen, since, rows, existing, pruned=args.on("prune")):
         note(f"Note: {text}")
     if args.on("apply"):
-        changes = plan(DesiredState(rows, {INTENTION}), held, prune=args.on("prune"))
+        changes = plan(DesiredState(rows, {INTENTION}), existing, prune=args.on("prune"))
         show(changes)
         if changes:
             write(api, changes)
@@ -91,12 +91,12 @@ def _table(rows: list[Row], held: list[Row], seen: Mapping[str, Any]) -> None:
     if not rows:
         say("No calls were observed, so there is nothing to allow.")
         return
-    there = {row.name: row for row in held}
+    existing = {row.name: row for row in held}
     calls = {f"{pair['Source']} => {pair['Destination']}": pair for pair in seen["Pairs"]}
     cells = []
     for row in rows:
         source, _, destination = row.name.partition(" => ")
-        pair, before = calls.get(row.name, {}), there.get(row.name)
+        pair, before = calls.get(row.name, {}), existing.get(row.name)
         state = "new" if before is None else "unchanged" if before == row else "changed"
         cells.append((source, destination, _action(row), pair.get("Calls", "-"), pair.get("LastCall") or "-", state))
     print_table(("Source", "Destination", "Action", "Calls", "Last call", "Intention"), cells)
@@ -117,10 +117,10 @@ def _notes(seen: Mapping[str, Any], since: float, rows: list[Row], held: list[Ro
     from node.mesh.ledger import KEEP_S
     from node.mesh.merge import time_text
 
-    asked = time_text(since)
+    requested = time_text(since)
     if since < time.time() - KEEP_S - 1:
         yield f"a pair of services is forgotten {KEEP_S / 86400:.0f} days after its last call."
-    if late := [f"{node} since {at}" for node, at in sorted(seen["Since"].items()) if at > asked]:
+    if late := [f"{node} since {at}" for node, at in sorted(seen["Since"].items()) if at > requested]:
         yield f"agents remember traffic only while they run: {named(late)}. Earlier calls are not included."
     if seen["Silent"]:
         yield f"no report from the agents of {named(seen['Silent'])}: calls to their services may be missing."
@@ -133,7 +133,7 @@ def _notes(seen: Mapping[str, Any], since: float, rows: list[Row], held: list[Ro
     refused = [
         name
         for pair in seen["Pairs"]
-        if pair["LastRefusal"] >= asked and (name := f"{pair['Source']} => {pair['Destination']}") not in names
+        if pair["LastRefusal"] >= requested and (name := f"{pair['Source']} => {pair['Destination']}") not in names
     ]
     if refused:
         yield f"denied calls are excluded: {named(refused)}."
@@ -157,7 +157,7 @@ def simulate(args: Args) -> int:
 
     The files have the same format as for lictor apply.
     """
-    from cli.commands.apply import read_wanted
+    from cli.commands.apply import read_desired_state
     from cli.commands.apply_plan import plan
     from cli.commands.apply_rows import INTENTION, body_of
     from cli.commands.apply_state import intentions
@@ -168,18 +168,18 @@ def simulate(args: Args) -> int:
     if not args.words and not default:
         raise UsageError("lictor intentions simulate: name a file with intentions, or give -default deny")
     api = Api.of(args)
-    wanted = read_wanted(args.words, api, prune=args.on("prune"))
+    wanted = read_desired_state(args.words, api, prune=args.on("prune"))
     if args.words and INTENTION not in wanted.kinds:
         raise UsageError(f"{', '.join(args.words)} has no intentions")
     _request_fresh_reports(api)
     wanted.rows = [row for row in wanted.rows if row.kind == INTENTION]
     changes = plan(wanted, intentions(api), prune=args.on("prune"))
-    asked = {
+    requested = {
         "Intentions": [body_of(change.after)["Intention"] for change in changes if change.after is not None],
         "Delete": [change.before.id for change in changes if change.after is None and change.before is not None],
         "Default": default,
     }
-    effects = api.put("/v1/mesh/simulate", asked).json()
+    effects = api.put("/v1/mesh/simulate", requested).json()
     if args.on("json"):
         print_json(effects)
     elif not effects:

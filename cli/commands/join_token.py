@@ -22,12 +22,13 @@ def create(args: Args) -> None:
     """Create a token that lets hosts join until it expires."""
     body = {"Role": args.text("role", "client"), "TTL": args.text("ttl", "1h")}
     api = Api.of(args)
-    made = api.put("/v1/operator/join-token", body).json()
-    if print_if_json(args, made):
+    issued = api.put("/v1/operator/join-token", body).json()
+    if print_if_json(args, issued):
         return
-    say(made["Token"])
+    say(issued["Token"])
     note(
-        f"Valid for new {made['Role']}s until {made['ExpirationTime']}. Save it to a file on the new host, then run:"
+        f"Valid for new {issued['Role']}s until {issued['ExpirationTime']}. "
+        "Save it to a file on the new host, then run:"
     )
     servers = api.get("/v1/status/peers").json() or ["SERVER:8300"]
     note(f"  lictor agent -join {servers[0]} -token-file FILE")

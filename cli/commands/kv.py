@@ -21,7 +21,7 @@ _BASE64 = Flag("base64", "the value is base64", switch=True)
 commands = Commands()
 
 
-def _shown(row: dict[str, Any], args: Args) -> bytes:
+def _format_value(row: dict[str, Any], args: Args) -> bytes:
     """Return a key's value, in base64 if the flags ask for it."""
     value = row["Value"] or ""
     return value.encode() if args.on("base64") else base64.b64decode(value)
@@ -57,17 +57,17 @@ def get(args: Args) -> None:
     if args.on("json"):
         print_json(rows)
     elif args.on("detailed"):
-        for place, row in enumerate(rows):
-            if place:
+        for position, row in enumerate(rows):
+            if position:
                 say("")
             for field in ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex", "Session"):
                 say(f"{field:<16} {one_line(row.get(field, '-'))}")
-            print_value(_shown(row, args), f"{'Value':<16} ")
+            print_value(_format_value(row, args), f"{'Value':<16} ")
     elif args.on("recurse"):
         for row in rows:
-            print_value(_shown(row, args), f"{one_line(row['Key'])}:")
+            print_value(_format_value(row, args), f"{one_line(row['Key'])}:")
     else:
-        print_value(_shown(rows[0], args))
+        print_value(_format_value(rows[0], args))
 
 
 def _print_names(api: Api, prefix: str, args: Args) -> None:
@@ -176,7 +176,7 @@ def export(args: Args) -> None:
 )
 def import_(args: Args) -> None:
     """Import keys from the output of lictor kv export or consul kv export."""
-    entries = [_entry(entry, place) for place, entry in enumerate(_entries(text_of(args.words[0])))]
+    entries = [_entry(entry, position) for position, entry in enumerate(_entries(text_of(args.words[0])))]
     _warn_of_repeats(entries)
     prefix = args.text("prefix")
     api = Api.of(args)
@@ -188,10 +188,10 @@ def import_(args: Args) -> None:
 
 def _warn_of_repeats(entries: list[tuple[str, int, bytes]]) -> None:
     seen: dict[str, tuple[int, int, bytes]] = {}
-    for place, (key, flags, value) in enumerate(entries):
-        earlier, *same = seen.setdefault(key, (place, flags, value))
+    for position, (key, flags, value) in enumerate(entries):
+        earlier, *same = seen.setdefault(key, (position, flags, value))
         if same != [flags, value]:
-            warn(f"entries {earlier + 1} and {place + 1} give {key} different values; the last one is kept")
+            warn(f"entries {earlier + 1} and {position + 1} give {key} different values; the last one is kept")
 
 
 def _entries(text: str) -> list[Any]:

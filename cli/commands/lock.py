@@ -75,8 +75,8 @@ def _run(held: SessionLock, command: list[str], child: list[subprocess.Popen[byt
     over, lost = threading.Event(), []
 
     def watch() -> None:
-        if why := held.keep(over):
-            lost.append(why)
+        if reason := held.keep(over):
+            lost.append(reason)
             _end(process)
 
     watcher = threading.Thread(target=watch, daemon=True)
@@ -159,19 +159,19 @@ def lock(args: Args) -> int:
     child: list[subprocess.Popen[bytes]] = []
     with _signals(child):
         api, name = Api.of(args), args.text("name", f"lictor lock for {prefix}")
-        held: SessionLock = (
+        existing: SessionLock = (
             Lock(api, prefix, ttl_s, name, _FORWARDED)
             if limit == 1
             else Semaphore(api, prefix, ttl_s, name, _FORWARDED, limit)
         )
         try:
-            say_step(f"Waiting for the lock {held.key}")
-            held.open()
-            held.acquire(give_up_at)
+            say_step(f"Waiting for the lock {existing.key}")
+            existing.open()
+            existing.acquire(give_up_at)
             say_step("The lock is held")
-            code = _run(held, command, child, stdin=args.on("pass-stdin") or not args.given("pass-stdin"))
+            code = _run(existing, command, child, stdin=args.on("pass-stdin") or not args.given("pass-stdin"))
         finally:
-            held.release()
+            existing.release()
             say_step("The lock is released")
     if args.given("child-exit-code") or called_as_consul():
         if code:

@@ -82,8 +82,8 @@ class SessionLock(ABC):
         while True:
             try:
                 self.renew()
-                held, index = self._try(index, min(self.ttl_s / 4, max(give_up_at - time.monotonic(), 0.0)))
-                if held:
+                existing, index = self._try(index, min(self.ttl_s / 4, max(give_up_at - time.monotonic(), 0.0)))
+                if existing:
                     return
             except RETRYABLE as error:
                 if time.monotonic() > self.good_until:
@@ -110,8 +110,8 @@ class SessionLock(ABC):
         while not over.is_set():
             try:
                 self.renew()
-                held, index = self._holds(index, self.ttl_s / 4)
-                if not held:
+                existing, index = self._holds(index, self.ttl_s / 4)
+                if not existing:
                     return "its key was released or deleted"
             except RETRYABLE as error:
                 if time.monotonic() + RETRY_S > self.good_until:

@@ -48,13 +48,13 @@ def login(args: Args) -> None:
     if kind not in ("", "jwt", "oidc"):
         raise UsageError(f"lictor login: -type must be jwt or oidc, not {kind!r}")
     api = replace(Api.of(args), token="")
-    made = _by_browser(args, api) if kind == "oidc" else _by_token(args, api)
+    built = _by_browser(args, api) if kind == "oidc" else _by_token(args, api)
     sink = Path(args.text("token-sink-file"))
     try:
-        write_private(sink, made["SecretID"].encode())
+        write_private(sink, built["SecretID"].encode())
     except OSError as error:
         raise CliError(f"cannot write {sink}: {error.strerror}") from None
-    note(f"Logged in until {made.get('ExpirationTime') or 'you log out'}. Use the token: -token-file {sink}")
+    note(f"Logged in until {built.get('ExpirationTime') or 'you log out'}. Use the token: -token-file {sink}")
 
 
 def _by_token(args: Args, api: Api) -> Any:
@@ -84,17 +84,19 @@ class _CallbackHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         """Accept the authorization code if it belongs to this login."""
         url = urlsplit(self.path)
-        given = {name: values[0] for name, values in parse_qs(url.query).items()}
+        provided = {name: values[0] for name, values in parse_qs(url.query).items()}
         if url.path != CALLBACK or not secrets.compare_digest(
-            given.get("state", "").encode(), self.server.state.encode()
+            provided.get("state", "").encode(), self.server.state.encode()
         ):
             self._respond(404, "This request does not belong to the lictor login in progress.")
-        elif given.get("code"):
-            self.server.code = given["code"]
+        elif provided.get("code"):
+            self.server.code = provided["code"]
             self._respond(200, "Logged in. You can close this page and go back to the terminal.")
         else:
-            why = given.get("error_description") or given.get("error") or "no authorization code was returned"
-            self.server.failure = one_line(why)[:300]
+            reason = (
+                provided.get("error_description") or provided.get("error") or "no authorization code was returned"
+            )
+            self.server.failure = one_line(reason)[:300]
             self._respond(403, "The login failed. See the terminal for details.")
 
     def _respond(self, status: int, text: str) -> None:

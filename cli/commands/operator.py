@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from cli.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, truth, whole
+from cli.flags import Args, Commands, Flag, go_bool, whole
 from cli.output import print_json, print_table, say
 
 if TYPE_CHECKING:
@@ -194,7 +194,7 @@ def get_config(args: Args) -> None:
 
 @commands.add(
     "operator autopilot set-config",
-    Flag("cleanup-dead-servers", "automatically remove dead servers", "true|false", truth),
+    Flag("cleanup-dead-servers", "automatically remove dead servers", "true|false", go_bool),
     Flag("max-trailing-logs", "a server this many entries behind the leader is unhealthy", "N", whole),
     Flag("min-quorum", "minimum number of voters to keep", "N", whole),
     *API_FLAGS,
@@ -205,17 +205,17 @@ def set_config(args: Args) -> None:
 
     liveness.remove_server_after in cluster.toml sets how long a server must be down before it is removed.
     """
-    given: dict[str, bool | int] = {}
+    provided: dict[str, bool | int] = {}
     if args.given("cleanup-dead-servers"):
-        given["CleanupDeadServers"] = args.on("cleanup-dead-servers")
+        provided["CleanupDeadServers"] = args.on("cleanup-dead-servers")
     for key, flag in (("MaxTrailingLogs", "max-trailing-logs"), ("MinQuorum", "min-quorum")):
         if args.given(flag):
-            given[key] = args.number(flag)
-    if not given:
+            provided[key] = args.number(flag)
+    if not provided:
         raise UsageError("lictor operator autopilot set-config: specify at least one setting; see -help")
     api = Api.of(args)
     found = api.get(_AUTOPILOT).json()
-    if not api.put(_AUTOPILOT, {**found, **given}, {"cas": str(found["ModifyIndex"])}).json():
+    if not api.put(_AUTOPILOT, {**found, **provided}, {"cas": str(found["ModifyIndex"])}).json():
         raise CliError("the configuration was changed concurrently: review it and try again")
     say("Configuration updated!")
 

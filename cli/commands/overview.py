@@ -9,7 +9,7 @@ from cli.client import Api
 from cli.errors import CliError
 from cli.output import one_line
 
-SHOWN_MAX = 8
+PROBLEMS_MAX = 8
 NOTED = 3
 """The severity level of warnings."""
 COLOURS = ("red", "red", "yellow", "yellow")
@@ -26,10 +26,12 @@ def mesh_status(api: Api, *, objects: bool = False) -> dict[str, Any]:
 
 def is_healthy(found: dict[str, Any]) -> bool:
     """Whether nothing is failing or unknown. Agents of older releases list only problems."""
-    return bool(found["Healthy"] if "Healthy" in found else all(one["Level"] >= NOTED for one in found["Troubles"]))
+    return bool(
+        found["Healthy"] if "Healthy" in found else all(trouble["Level"] >= NOTED for trouble in found["Troubles"])
+    )
 
 
-def shown(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def status_lines(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield (line, colour) pairs for the result of `mesh_status`."""
     if "Error" in found:
         yield f"Cannot get the status of services and calls: {found['Error']}", "yellow"
@@ -48,21 +50,21 @@ def shown(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 def problem_lines(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:
     """Yield (line, colour) pairs for each problem and its fix."""
-    for one in rows[:SHOWN_MAX]:
-        yield f"- {one_line(one['Text'])}", COLOURS[min(one["Level"], len(COLOURS) - 1)]
-        if one["Remedy"]:
-            yield f"  To fix it: {one_line(one['Remedy'])}", ""
-    if len(rows) > SHOWN_MAX:
-        yield f"… and {len(rows) - SHOWN_MAX} more: lictor ui", ""
+    for row in rows[:PROBLEMS_MAX]:
+        yield f"- {one_line(row['Text'])}", COLOURS[min(row["Level"], len(COLOURS) - 1)]
+        if row["Remedy"]:
+            yield f"  To fix it: {one_line(row['Remedy'])}", ""
+    if len(rows) > PROBLEMS_MAX:
+        yield f"… and {len(rows) - PROBLEMS_MAX} more: lictor ui", ""
 
 
 def _counts(found: dict[str, Any]) -> Iterator[str]:
-    for key, one in (
+    for key, item in (
         ("Servers", "server"),
         ("Agents", "client agent"),
         ("Services", "service"),
         ("Sidecars", "sidecar"),
     ):
-        yield f"{found[key]} {one}{'' if found[key] == 1 else 's'}"
+        yield f"{found[key]} {item}{'' if found[key] == 1 else 's'}"
     if external := found.get("ExternalNodes", 0):  # agents of older releases do not count them
         yield f"{external} external node{'' if external == 1 else 's'}"

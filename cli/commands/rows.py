@@ -22,7 +22,9 @@ def print_if_json(args: Args, value: Any) -> bool:
 def print_rows(args: Args, rows: Sequence[dict[str, Any]], columns: Columns, *, empty: str = "") -> None:
     """Print rows as a table, or as JSON with ``-json``. ``empty`` is the message if there are none."""
     if not print_if_json(args, rows):
-        print_table(tuple(columns), [[_cell(row, one) for one in columns.values()] for row in rows], empty=empty)
+        print_table(
+            tuple(columns), [[_cell(row, column) for column in columns.values()] for row in rows], empty=empty
+        )
 
 
 def _cell(row: dict[str, Any], column: str | Callable[[dict[str, Any]], object]) -> object:

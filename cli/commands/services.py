@@ -52,9 +52,9 @@ def definitions_in(content: dict[str, Any], path: str) -> list[dict[str, Any]]:
         found = [content]
     elif others:
         note(f"Note: only services are read from {path}; ignoring: {', '.join(others)}")
-    for place, definition in enumerate(found):
+    for position, definition in enumerate(found):
         if not isinstance(definition, dict) or not service_name(definition):
-            raise UsageError(f'{path}: service {place + 1} has no name: write service {{ name = "…" … }}')
+            raise UsageError(f'{path}: service {position + 1} has no name: write service {{ name = "…" … }}')
     return found
 
 
@@ -65,8 +65,8 @@ def service_name(definition: dict[str, Any]) -> str:
 
 def service_id(definition: dict[str, Any]) -> str:
     """Return the instance id in a definition; without one it is the name."""
-    given = (str(value).strip() for key, value in definition.items() if key.lower() == "id" and value)
-    return next(given, service_name(definition))
+    provided = (str(value).strip() for key, value in definition.items() if key.lower() == "id" and value)
+    return next(provided, service_name(definition))
 
 
 def definition_of(args: Args) -> dict[str, Any]:
@@ -106,8 +106,8 @@ def register(args: Args) -> None:
     from node.agent.definition_files import from_file, repeated
     from node.agent.definitions import ServiceDefinition
 
-    written = [from_file(one, ServiceDefinition) for path in args.words for one in read_definitions(path)]
-    for warning in repeated((f"service {service_id(one)!r}", one) for one, _ in written):
+    written = [from_file(item, ServiceDefinition) for path in args.words for item in read_definitions(path)]
+    for warning in repeated((f"service {service_id(item)!r}", item) for item, _ in written):
         note(f"Warning: {warning}")
     api = Api.of(args)
     for definition, token in written or [(definition_of(args), "")]:
@@ -129,12 +129,14 @@ def deregister(args: Args) -> None:
         )
     ids = [service_id(d) for path in args.words for d in read_definitions(path)] or [args.text("id")]
     api = Api.of(args)
-    for one in ids:
-        api.put(f"/v1/agent/service/deregister/{quote(one)}")
-        say(f"Deregistered service: {one}")
+    for item in ids:
+        api.put(f"/v1/agent/service/deregister/{quote(item)}")
+        say(f"Deregistered service: {item}")
 
 
-_NONE_HERE = "No service is registered with this agent. To list the whole cluster's services: lictor catalog services"
+_NO_LOCAL_SERVICES = (
+    "No service is registered with this agent. To list the whole cluster's services: lictor catalog services"
+)
 
 
 @commands.add("services list", *READ_FLAGS, example="-json")
@@ -146,12 +148,21 @@ def list_services(args: Args) -> None:
         return
     checks = api.get("/v1/agent/checks").json()
     rows = []
-    for one in sorted(services.values(), key=lambda row: (row["Service"], row["ID"])):
-        states = [check["Status"] for check in checks.values() if check["ServiceID"] == one["ID"]]
+    for service in sorted(services.values(), key=lambda row: (row["Service"], row["ID"])):
+        states = [check["Status"] for check in checks.values() if check["ServiceID"] == service["ID"]]
         state = next((bad for bad in ("critical", "warning") if bad in states), "passing")
-        kind = one.get("Kind") or "service"
-        rows.append((one["Service"], one["ID"], one["Port"], kind, state, ",".join(one.get("Tags") or ()) or "-"))
-    print_table(("Service", "ID", "Port", "Kind", "Health", "Tags"), rows, empty=_NONE_HERE)
+        kind = service.get("Kind") or "service"
+        rows.append(
+            (
+                service["Service"],
+                service["ID"],
+                service["Port"],
+                kind,
+                state,
+                ",".join(service.get("Tags") or ()) or "-",
+            )
+        )
+    print_table(("Service", "ID", "Port", "Kind", "Health", "Tags"), rows, empty=_NO_LOCAL_SERVICES)
 
 
 _CALLS = ("Service", "Calls/s", "Errors", "Rejected/s", "p99 ms")
@@ -167,7 +178,11 @@ def show(args: Args) -> None:
     defaults = api.get(f"/v1/config/service-defaults/{quote(name)}", allow_404=True)
     entry: dict[str, Any] = defaults.json() if defaults.status == 200 else {}
     traffic: dict[str, Any] = api.get("/v1/mesh/traffic").json()
-    found = [one for one in api.get("/v1/mesh/status").json()["Troubles"] if name in (one["Service"], one["Source"])]
+    found = [
+        trouble
+        for trouble in api.get("/v1/mesh/status").json()["Troubles"]
+        if name in (trouble["Service"], trouble["Source"])
+    ]
     callers = [pair for pair in traffic["Pairs"] if pair["Destination"] == name]
     called = [pair for pair in traffic["Pairs"] if pair["Source"] == name]
     if args.on("json"):

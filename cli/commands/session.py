@@ -46,7 +46,7 @@ def info(args: Args) -> None:
     session = _known(Api.of(args), args.words[0])
     if print_if_json(args, session):
         return
-    checks = [*(session.get("NodeChecks") or ()), *(one["ID"] for one in session.get("ServiceChecks") or ())]
+    checks = [*(session.get("NodeChecks") or ()), *(item["ID"] for item in session.get("ServiceChecks") or ())]
     for name, value in (
         ("ID", session["ID"]), ("Name", session["Name"]), ("Node", session["Node"]), ("TTL", session["TTL"]),
         ("Behavior", session["Behavior"]), ("LockDelay", _seconds(session["LockDelay"])),

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cli.client import API_FLAGS, Api
-from cli.commands.snapshot_consul import Contents, print_consuls
+from cli.commands.snapshot_consul import Contents, print_consul_snapshot
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration, whole
 from cli.output import called_as_consul, note, print_json, print_table, say
@@ -178,7 +178,7 @@ def inspect(args: Args) -> None:
     if called_as_consul():
         contents = Contents()
         header = _read(path, contents.count).header
-        print_consuls(header, path.stat().st_size, contents, as_json=args.on("json"))
+        print_consul_snapshot(header, path.stat().st_size, contents, as_json=args.on("json"))
         return
     domains: list[str] = []
     summary = _read(path, lambda chunk: domains.append(trust_domain_in(chunk)))

@@ -30,7 +30,7 @@ class Contents:
             self.tables[name] = count + rows, size + len(chunk)
 
 
-def print_consuls(header: SnapshotHeader, size: int, contents: Contents, *, as_json: bool) -> None:
+def print_consul_snapshot(header: SnapshotHeader, size: int, contents: Contents, *, as_json: bool) -> None:
     """Print the description, as a table or as JSON."""
     meta: dict[str, Any] = {
         "ID": f"{header.term}-{header.index}-{int(header.created * 1000)}",

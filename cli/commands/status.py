@@ -7,7 +7,7 @@ import socket
 from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
-from cli.commands.overview import is_healthy, mesh_status, shown
+from cli.commands.overview import is_healthy, mesh_status, status_lines
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import EXIT_FAILED, EXIT_NO_LEADER, EXIT_USAGE, CliError, UsageError
 from cli.flags import Args, Commands, Flag
@@ -16,7 +16,7 @@ from cli.output import Styled, as_text, called_as_consul, note, one_line, print_
 from raftstate.model.address import host_port
 
 _COLUMNS: tuple[str, ...] = ("Node", "Address", "Status", "Type", "Build", "DC", "Version")
-_CONSULS_COLUMNS = ("Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Partition", "Segment")
+_CONSUL_COLUMNS = ("Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Partition", "Segment")
 """Scripts that call ``consul members`` select these by position."""
 _STATES = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
@@ -38,23 +38,23 @@ def members(args: Args) -> int:
     except re.error as error:
         raise UsageError(f"lictor members: -status is not a regular expression: {error}") from None
     found = Api.of(args).rows("/v1/agent/members", {"wan": "1"} if args.on("wan") else {})
-    found = [one for one in found if wanted.search(_state(one))]
+    found = [item for item in found if wanted.search(_state(item))]
     if print_if_json(args, found):
         return 0
     if not found:
         return EXIT_USAGE  # as Consul does, for scripts
-    found.sort(key=lambda one: str(one["Name"]))
+    found.sort(key=lambda item: str(item["Name"]))
     if args.on("detailed"):
-        rows = [(one["Name"], _address(one), _state(one), _tags(one.get("Tags") or {})) for one in found]
+        rows = [(item["Name"], _address(item), _state(item), _tags(item.get("Tags") or {})) for item in found]
         print_table(("Node", "Address", "Status", "Tags"), rows)
         return 0
     columns, of_member = _COLUMNS, _member_row
     if called_as_consul():
-        columns, of_member = _CONSULS_COLUMNS, _consuls_member_row
-    print_table(columns, [of_member(one) for one in found])
-    for one in found:
-        if warning := (one.get("Tags") or {}).get("warning"):
-            note(f"Warning: {one['Name']}: {warning}")
+        columns, of_member = _CONSUL_COLUMNS, _consul_member_row
+    print_table(columns, [of_member(item) for item in found])
+    for item in found:
+        if warning := (item.get("Tags") or {}).get("warning"):
+            note(f"Warning: {item['Name']}: {warning}")
     if warning := mixed_versions(found):
         note(f"Warning: {warning}")
     return 0
@@ -79,7 +79,7 @@ def _member_row(member: dict[str, Any]) -> tuple[str, ...]:
     return member["Name"], _address(member), _state(member), kind, build, datacenter, version_of(member)
 
 
-def _consuls_member_row(member: dict[str, Any]) -> tuple[str, ...]:
+def _consul_member_row(member: dict[str, Any]) -> tuple[str, ...]:
     name, address, state, kind, build, datacenter, _version = _member_row(member)
     return name, address, state, kind, build.partition(":")[0], "2", datacenter, "default", "<all>"
 
@@ -103,9 +103,9 @@ def status(args: Args) -> int:
     if args.on("json"):
         print_json({"Leader": leader, "Peers": peers} | found)
     elif wants_mesh:
-        for line, colour in shown(found):
+        for line, colour in status_lines(found):
             say(Styled(line, colour) if colour else line)
-        if rows := [(one["ID"], one["State"], one_line(one["Text"]) or "-") for one in found.get("Objects", ())]:
+        if rows := [(item["ID"], item["State"], one_line(item["Text"]) or "-") for item in found.get("Objects", ())]:
             print_table(("Object", "State", "Details"), rows)
     if not leader:
         return EXIT_NO_LEADER
@@ -135,7 +135,7 @@ def sidecars(args: Args) -> None:
     The Configuration column shows whether the sidecar has applied the latest changes.
     """
     found: list[dict[str, Any]] = Api.of(args).get("/v1/mesh/traffic").json()["Sidecars"]
-    found.sort(key=lambda one: (_is_healthy(one), one["Service"], one["Instance"]))
+    found.sort(key=lambda item: (_is_healthy(item), item["Service"], item["Instance"]))
     print_rows(args, found, _SIDECAR, empty="No service has a sidecar yet. See: lictor connect -help")
 
 
@@ -205,7 +205,7 @@ def join(args: Args) -> None:
     succeeds if the addresses already belong to members.
     """
     api = Api.of(args)
-    known = {one["Addr"] for one in api.rows("/v1/agent/members")}
+    known = {row["Addr"] for row in api.rows("/v1/agent/members")}
     # An agent without members is still waiting to join a cluster.
     non_members = [address for address in args.words if known and not known & _resolved(address)]
     for address in args.words:

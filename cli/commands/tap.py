@@ -50,14 +50,14 @@ def tap(args: Args) -> int:
                 f"({call['Missed']} calls were dropped because there are too many. Filter with -from, -path, "
                 "-method or -status)"
             )
-        say(*shown(call))
+        say(*format_call(call))
     raise CliError("the agent closed the stream: it stopped or restarted")
 
 
 _FILTERS = {"from": "source", "path": "path", "method": "method", "status": "status"}
 
 
-def shown(call: dict[str, Any]) -> list[object]:
+def format_call(call: dict[str, Any]) -> list[object]:
     """Return the parts of a call's line."""
     source = call["Source"] + (f" ({call['SourceInstance']})" if call["SourceInstance"] else "")
     request = f"{call['Method']} {call['Path']}" if call["Method"] else call["Protocol"]

@@ -34,20 +34,20 @@ def interfaces() -> list[Interface]:
 
     default, states, found = _default_interface(), psutil.net_if_stats(), psutil.net_if_addrs()
     order = [name for _, name in socket.if_nameindex()]
-    made = []
-    for name in sorted(found, key=lambda one: order.index(one) if one in order else len(order)):
+    built = []
+    for name in sorted(found, key=lambda item: order.index(item) if item in order else len(order)):
         addresses = []
-        for one in sorted(found[name], key=lambda one: one.family):
-            if one.family == socket.AF_INET:
-                addresses.append(str(ipaddress.ip_interface(f"{one.address}/{one.netmask or 32}")))
-            elif one.family == socket.AF_INET6:
-                length = bin(int(ipaddress.IPv6Address(one.netmask or "::"))).count("1") or 128
-                addresses.append(f"{one.address.partition('%')[0]}/{length}")
+        for item in sorted(found[name], key=lambda item: item.family):
+            if item.family == socket.AF_INET:
+                addresses.append(str(ipaddress.ip_interface(f"{item.address}/{item.netmask or 32}")))
+            elif item.family == socket.AF_INET6:
+                length = bin(int(ipaddress.IPv6Address(item.netmask or "::"))).count("1") or 128
+                addresses.append(f"{item.address.partition('%')[0]}/{length}")
         flags = states[name].flags.split(",") if name in states else ["up"]
-        made.append(
-            Interface(name, tuple(addresses), frozenset(_FLAGS.get(one, one) for one in flags), name == default)
+        built.append(
+            Interface(name, tuple(addresses), frozenset(_FLAGS.get(flag, flag) for flag in flags), name == default)
         )
-    return made
+    return built
 
 
 def _default_interface() -> str:

@@ -21,8 +21,8 @@ commands = Commands()
 
 
 def _new(*paths: Path) -> None:
-    if there := next((path for path in paths if path.exists()), None):
-        raise CliError(f"{there} exists: remove it, or work in another directory")
+    if existing := next((path for path in paths if path.exists()), None):
+        raise CliError(f"{existing} exists: remove it, or work in another directory")
 
 
 @commands.add(
@@ -41,9 +41,9 @@ def create_ca(args: Args) -> None:
     domain = args.text("domain", "consul")
     cert, key = Path(f"{domain}-agent-ca.pem"), Path(f"{domain}-agent-ca-key.pem")
     _new(cert, key)
-    made, secret = make_ca(utc_now(), args.text("common-name", "Consul Agent CA"), args.number("days", CA_DAYS))
+    built, secret = make_ca(utc_now(), args.text("common-name", "Consul Agent CA"), args.number("days", CA_DAYS))
     write_private(key, key_pem(secret))
-    write_public(cert, certificate_pem(made))
+    write_public(cert, certificate_pem(built))
     say(f"==> Saved {cert}")
     say(f"==> Saved {key}")
 

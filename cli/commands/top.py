@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 FRESH_S = 3.0
 """How long to wait for fresh reports. Sidecars report every 2 s while traffic is being watched."""
-HELD_S = 5.0
+WAIT_S = 5.0
 RETRY_S = 1.0
 HEAD = ("Service", "Sidecars", "Callers", "Calls/s", "Errors/s", "Rejected/s", "p50 ms", "p99 ms", "Open")
 
@@ -55,7 +55,7 @@ def view_of(traffic: dict[str, Any], leader: str) -> View:
     rows = [(row(pair["Destination"]), pair) for pair in traffic["Pairs"]]
     for service, _ in rows:
         service["Callers"] += 1
-    gateways = {one["Service"] for one in traffic["Sidecars"] if one.get("Kind") in GATEWAYS}
+    gateways = {item["Service"] for item in traffic["Sidecars"] if item.get("Kind") in GATEWAYS}
     for service, pair in rows + [
         (row(pair["Source"]), pair) for pair in traffic["Pairs"] if pair["Source"] in gateways
     ]:
@@ -64,7 +64,9 @@ def view_of(traffic: dict[str, Any], leader: str) -> View:
         for name in ("P50Ms", "P99Ms"):
             service[name] = max(service[name], pair[name])
     refused = sorted((pair for pair in traffic["Pairs"] if last_denial(pair)), key=last_denial, reverse=True)
-    services = sorted(found.values(), key=lambda one: (not has_problems(one), -one["CallsPerSecond"], one["Service"]))
+    services = sorted(
+        found.values(), key=lambda item: (not has_problems(item), -item["CallsPerSecond"], item["Service"])
+    )
     return View(leader, services, refused, traffic["Silent"])
 
 
@@ -87,15 +89,15 @@ def cells(service: dict[str, Any]) -> tuple[object, ...]:
         Styled(sidecars, "yellow") if service["Ready"] < service["Sidecars"] else sidecars,
         service["Callers"],
         f"{service['CallsPerSecond']:.1f}",
-        _alarming(errors) if errors or measured else "-",
-        _alarming(service["RefusalsPerSecond"]),
+        _error_rate_cell(errors) if errors or measured else "-",
+        _error_rate_cell(service["RefusalsPerSecond"]),
         f"{service['P50Ms']:.1f}" if service["P99Ms"] else "-",
         f"{service['P99Ms']:.1f}" if service["P99Ms"] else "-",
         service["Active"],
     )
 
 
-def _alarming(rate: float) -> str:
+def _error_rate_cell(rate: float) -> str:
     return Styled(f"{rate:.1f}", "red") if rate else "0.0"
 
 
@@ -145,8 +147,8 @@ def _views(api: Api, held_s: float) -> Iterator[View]:
     """Yield the current view, then a new one after each change or after ``held_s``."""
     index = "0"
     while True:
-        held = {"index": index, "wait": f"{held_s:.0f}s"} if index != "0" else {}
-        response = api.get("/v1/mesh/traffic", held, held_s=held_s if held else 0.0)
+        existing = {"index": index, "wait": f"{held_s:.0f}s"} if index != "0" else {}
+        response = api.get("/v1/mesh/traffic", existing, held_s=held_s if existing else 0.0)
         index = response.headers.get("X-Consul-Index", "0")
         yield view_of(response.json(), _leader(api))
 
@@ -183,7 +185,7 @@ def _live(api: Api) -> None:
     with Live(console=console, screen=True, auto_refresh=False) as live:
         while True:
             try:
-                for view in _views(api, HELD_S):
+                for view in _views(api, WAIT_S):
                     live.update(picture(view, console.height), refresh=True)
             except (NoAgent, NoLeader) as error:
                 live.update(one_line(f"Retrying: {error}"), refresh=True)
@@ -204,12 +206,12 @@ def picture(view: View, height: int) -> RenderableType:
     refused = view.refused[: max(1, height // 4)]
     room = max(1, height - 6 - len(refused) - (2 if refused else 0))
     table = Table(box=None, pad_edge=False, header_style="bold")
-    for place, head in enumerate(HEAD):
-        table.add_column(head, justify="right" if place else "left", no_wrap=True)
+    for position, head in enumerate(HEAD):
+        table.add_column(head, justify="right" if position else "left", no_wrap=True)
     for service in view.services[:room]:
         table.add_row(*map(text, cells(service)))
     hidden = view.services[room:]
-    total = sum(each["CallsPerSecond"] for each in view.services)
+    total = sum(item["CallsPerSecond"] for item in view.services)
     lines: list[RenderableType] = [
         text(f"Leader: {view.leader or '(none)'}   {len(view.services)} services   {total:.1f} calls/s"),
         Text(),
@@ -229,6 +231,6 @@ def picture(view: View, height: int) -> RenderableType:
 
 def _lines(texts: Iterable[Any]) -> list[Any]:
     found = list(texts)
-    for each in found:
-        each.no_wrap, each.overflow = True, "ellipsis"
+    for item in found:
+        item.no_wrap, item.overflow = True, "ellipsis"
     return found

@@ -43,7 +43,7 @@ def in_order(members: Sequence[Member]) -> list[Member]:
     """Return the upgrade order. Servers go first, because newer agents make requests that older servers do not
     support. The leader is the last server, so that leadership moves only once.
     """
-    return sorted(members, key=lambda one: (one.role != "server", one.leads, one.name))
+    return sorted(members, key=lambda item: (item.role != "server", item.leads, item.name))
 
 
 def members_of(api: Api) -> tuple[list[Member], list[str]]:
@@ -76,7 +76,7 @@ def health_problem(api: Api, node: str, known: dict[str, str]) -> str:
         return f"{', '.join(bad)} is not a healthy server yet"
     if not health.get("Healthy"):
         return "the servers are not healthy"
-    servers = sum(one.role == "server" for one in members)
+    servers = sum(member.role == "server" for member in members)
     if servers >= 3 and not health.get("FailureTolerance"):
         return "the cluster cannot tolerate a server failure"
     for check, output in failing_checks(api, node).items():
@@ -159,10 +159,13 @@ def upgrade(args: Args) -> int:
     progress = Progress(Path(args.text("progress", PROGRESS_FILE)), command)
     members, _ = members_of(api)
     wanted = args.many("node")
-    if unknown := set(wanted) - {one.name for one in members}:
+    if unknown := set(wanted) - {member.name for member in members}:
         raise UsageError(f"lictor upgrade: no node is named {', '.join(sorted(unknown))}. See: lictor members")
-    plan = in_order([one for one in members if not wanted or one.name in wanted])
-    rows = [(n, one.name, one.role, one.address, one.version, _state(one, progress)) for n, one in enumerate(plan, 1)]
+    plan = in_order([member for member in members if not wanted or member.name in wanted])
+    rows = [
+        (n, item.name, item.role, item.address, item.version, _state(item, progress))
+        for n, item in enumerate(plan, 1)
+    ]
     print_table(("", "Node", "Type", "Address", "Version", ""), rows)
     say(f"Command to run for each node in turn: {' '.join(command)}")
     say(
@@ -171,13 +174,13 @@ def upgrade(args: Args) -> int:
     )
     if args.on("dry-run"):
         return 0
-    left = [one for one in plan if one.name not in progress.done]
+    left = [item for item in plan if item.name not in progress.done]
     try:
-        for one in left:
-            _upgrade_one(api, one, command, within_s)
-            progress.add(one.name)
+        for item in left:
+            _upgrade_one(api, item, command, within_s)
+            progress.add(item.name)
     except KeyboardInterrupt:
-        say(f"Stopped at {one.name}. Run the same command to resume")
+        say(f"Stopped at {item.name}. Run the same command to resume")
         return EXIT_STOPPED
     progress.finish()
     say(f"Done: {len(plan)} nodes")

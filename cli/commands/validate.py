@@ -23,7 +23,7 @@ SHARED_KEYS = {
 }  # fmt: skip
 """Keys of an agent's configuration that service definitions have as well."""
 
-_OF_SERVICES = frozenset(("address", "check", "checks", "connect", "id", "port", "tags"))
+_SERVICE_ONLY_KEYS = frozenset(("address", "check", "checks", "connect", "id", "port", "tags"))
 """Keys that service definitions have but ACL rules do not."""
 _MESH_KEYS = frozenset(section.lower() for section in SECTIONS)
 
@@ -90,12 +90,12 @@ def agents_problems(texts: Mapping[str, str]) -> Iterator[str]:
         agent = checked(object_in(text, path, "a configuration", may_be_empty=True) for path, text in texts.items())
     except ConfigErrors as error:
         if isinstance(error, Refused):
-            _say_all(remarks(error.notes, error.warnings))
+            _print_lines(remarks(error.notes, error.warnings))
         yield from error.problems
     except (CliError, NodeError) as error:
         yield str(error)
     else:
-        _say_all(remarks(agent.notes, agent.warnings))
+        _print_lines(remarks(agent.notes, agent.warnings))
         for number, entry in enumerate(agent.entries):
             try:
                 _check_entry(dict(entry))
@@ -103,7 +103,7 @@ def agents_problems(texts: Mapping[str, str]) -> Iterator[str]:
                 yield f"config_entries.bootstrap[{number}]: {error}"
 
 
-def _say_all(lines: Iterator[str]) -> None:
+def _print_lines(lines: Iterator[str]) -> None:
     for line in lines:
         say(line)
 
@@ -120,15 +120,15 @@ def _rules_problem(text: str) -> str:
 
 def _has_form_of_rules(content: dict[str, Any]) -> bool:
     """Whether all keys are those of rules, as in ``acl = "read"`` and ``key "config/" { … }``."""
-    from raftstate.acl.rules import NAMED, WHOLE
+    from raftstate.acl.rules import NAMED, SINGLETON_RESOURCES
 
     return all(
-        (key in WHOLE and isinstance(value, str))
+        (key in SINGLETON_RESOURCES and isinstance(value, str))
         or (
             key.removesuffix("_prefix") in NAMED
             and isinstance(value, dict)
             and value
-            and all(isinstance(one, dict) and _OF_SERVICES.isdisjoint(one) for one in value.values())
+            and all(isinstance(item, dict) and _SERVICE_ONLY_KEYS.isdisjoint(item) for item in value.values())
         )
         for key, value in content.items()
     )

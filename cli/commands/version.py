@@ -24,7 +24,7 @@ def run(args: Args) -> None:
     if form not in ("pretty", "json"):
         raise UsageError(f"lictor version: -format must be pretty or json, not {form!r}")
     if called_as_consul():
-        _consuls(form)
+        _print_consul_version(form)
         return
     revision = commit()
     plane = "compiled" if is_compiled() else "plain Python, not compiled"
@@ -36,7 +36,7 @@ def run(args: Args) -> None:
         say(f"Data plane: {plane}")
 
 
-def _consuls(form: str) -> None:
+def _print_consul_version(form: str) -> None:
     """Print the version in Consul's format, for programs that parse it."""
     facts: dict[str, Any] = {
         "Version": CONSUL_VERSION,

@@ -13,10 +13,10 @@ from typing import Any
 from cli.client import QUERY_FLAGS, Api, quote
 from cli.commands.lock import program
 from cli.errors import CliError, NoAgent, NoLeader, UsageError
-from cli.flags import Args, Commands, Flag, truth
+from cli.flags import Args, Commands, Flag, go_bool
 from cli.output import note, print_json
 
-HELD_S = 60.0
+WAIT_S = 60.0
 """The wait time of each blocking query."""
 RETRY_S, RETRY_S_MAX = 1.0, 60.0
 _UNKNOWN = object()
@@ -72,11 +72,11 @@ def changes(
     last: Any = _UNKNOWN
     while not is_over():
         seen = [("hash", content_hash)] if content_hash else [("index", str(index))] if index else []
-        held = [*seen, ("wait", f"{HELD_S:.0f}s")] if seen else []
+        existing = [*seen, ("wait", f"{WAIT_S:.0f}s")] if seen else []
         try:
-            response = api.get(path, [*params, *held], allow_404=True, held_s=HELD_S if held else 0.0)
+            response = api.get(path, [*params, *existing], allow_404=True, held_s=WAIT_S if existing else 0.0)
         except (NoAgent, NoLeader) as error:
-            if not held:
+            if not existing:
                 raise
             if is_over():
                 return
@@ -123,7 +123,7 @@ def run_handler(command: Sequence[str], index: int, state: Any) -> None:
         "passingonly",
         "for -type service: only instances whose checks all pass",
         "true|false",
-        parse=truth,
+        parse=go_bool,
     ),
     Flag("state", "for -type checks: only checks with this status (default any)", "STATUS"),
     Flag("name", "for -type event: only events with this name", "NAME"),

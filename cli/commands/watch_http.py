@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from cli.errors import CliError, UsageError
 from proxy.net.tls_client import tls_client_context
-from raftstate.model.durations import given_duration_s
+from raftstate.model.durations import input_duration_s
 
 TIMEOUT_S = 10.0
 _FIELDS = ("path", "method", "timeout", "header", "tls_skip_verify")
@@ -33,27 +33,27 @@ class HttpHandler:
         """Send the request. Raises :class:`CliError` unless the response is 2xx."""
         target = urlsplit(self.url)
         body = json.dumps(state).encode() + b"\n"
-        given = {name.lower() for name, _ in self.headers}
+        provided = {name.lower() for name, _ in self.headers}
         own = {"Content-Type": "application/json", "X-Consul-Index": str(index), "Content-Length": str(len(body))}
-        shown = f"{self.method} {self.url.partition('?')[0]}"  # the query string may contain secrets
+        rendered = f"{self.method} {self.url.partition('?')[0]}"  # the query string may contain secrets
         connection = self._connection(target.hostname or "", target.port, tls=target.scheme == "https")
         try:
             path = (target.path or "/") + (f"?{target.query}" if target.query else "")
-            connection.putrequest(self.method, path, skip_host="host" in given)
-            for name, value in (*(one for one in own.items() if one[0].lower() not in given), *self.headers):
+            connection.putrequest(self.method, path, skip_host="host" in provided)
+            for name, value in (*(item for item in own.items() if item[0].lower() not in provided), *self.headers):
                 connection.putheader(name, value)
             connection.endheaders(body)
             status = connection.getresponse().status
         except (OSError, http.client.HTTPException) as error:
-            raise CliError(f"{shown} failed: {error}") from None
+            raise CliError(f"{rendered} failed: {error}") from None
         except ValueError:
             raise CliError(
-                f"{shown}: its method, path or header contains a character that is not valid in HTTP"
+                f"{rendered}: its method, path or header contains a character that is not valid in HTTP"
             ) from None
         finally:
             connection.close()
         if not 200 <= status < 300:
-            raise CliError(f"{shown} returned status {status}")
+            raise CliError(f"{rendered} returned status {status}")
 
     def _connection(self, host: str, port: int | None, *, tls: bool) -> http.client.HTTPConnection:
         if not tls:
@@ -87,8 +87,8 @@ def handler_of(config: Any) -> HttpHandler:
     if not isinstance(headers, Mapping) or not all(isinstance(values, list) for values in headers.values()):
         raise UsageError("http_handler_config: header must have a list of values for each name")
     try:
-        given = fields.get("timeout") or TIMEOUT_S
-        timeout_s = given_duration_s(given if isinstance(given, int | float) else str(given))
+        provided = fields.get("timeout") or TIMEOUT_S
+        timeout_s = input_duration_s(provided if isinstance(provided, int | float) else str(provided))
     except ValueError as error:
         raise UsageError(f"http_handler_config: timeout: {error}") from None
     return HttpHandler(

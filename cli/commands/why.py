@@ -67,10 +67,10 @@ def _explain_ingress(args: Args, service: str) -> int:
     if print_if_json(args, routes):
         return status
     if not routes and (failing := _failing_objects(api, service)):
-        for one in failing:
-            say(Styled(one_line(one["Text"]), "red"))
-            if one["Remedy"]:
-                say(f"To fix it: {one_line(one['Remedy'])}")
+        for item in failing:
+            say(Styled(one_line(item["Text"]), "red"))
+            if item["Remedy"]:
+                say(f"To fix it: {one_line(item['Remedy'])}")
         return CAUSES.get(failing[0]["Cause"], status)
     rows = [] if routes else api.get(f"/v1/catalog/service/{quote(service)}").json()
     if any(row["ServiceKind"] in GATEWAYS for row in rows):
@@ -104,12 +104,12 @@ def _failing_objects(api: Api, name: str) -> list[dict[str, Any]]:
     """Return the failing certificates of this name, and the unattached routes to a service of this name."""
     objects = api.get("/v1/mesh/status", {"objects": ""}).json().get("Objects", ())
     return [
-        one
-        for one in objects
-        if one["State"] == "failing"
-        and not one["Because"]
-        and (one["Cause"], True)
-        in (("certificate", one["Name"] == name), ("route", f"service/{name}" in one["Needs"]))
+        item
+        for item in objects
+        if item["State"] == "failing"
+        and not item["Because"]
+        and (item["Cause"], True)
+        in (("certificate", item["Name"] == name), ("route", f"service/{name}" in item["Needs"]))
     ]
 
 

@@ -39,10 +39,10 @@ commands = Commands()
 )
 def run(args: Args) -> int:
     """Run a local demo: a cluster, two apps, denied calls and failover."""
-    given = args.text("dir")
-    if given and Path(given).exists() and any(Path(given).iterdir()):
-        raise UsageError(f"lictor demo: {given} is not empty. Use an empty directory, or omit -dir")
-    directory = Path(given or tempfile.mkdtemp(prefix="lictor-demo-")).absolute()
+    provided = args.text("dir")
+    if provided and Path(provided).exists() and any(Path(provided).iterdir()):
+        raise UsageError(f"lictor demo: {provided} is not empty. Use an empty directory, or omit -dir")
+    directory = Path(provided or tempfile.mkdtemp(prefix="lictor-demo-")).absolute()
     directory.mkdir(parents=True, exist_ok=True)
     stage = DemoRunner(directory, free_offset(3, 2))
     before = {number: signal.signal(number, _interrupt) for number in (signal.SIGTERM, signal.SIGHUP)}
@@ -57,7 +57,7 @@ def run(args: Args) -> int:
             say(f"   {what:<58} {value}")
         if args.on("keep"):
             story.call_on()
-            running = [one for one in stage.backgrounds if one.process.poll() is None]
+            running = [background for background in stage.backgrounds if background.process.poll() is None]
             print_instructions(stage.hosts, story.address, stage.directory, running)
             kept = True
         return 0
@@ -70,7 +70,7 @@ def run(args: Args) -> int:
         for number in before:
             signal.signal(number, signal.SIG_IGN)  # a second Ctrl-C must not leave processes behind
         if not kept:
-            _clear(stage, remove=not given, keep_logs=failed)
+            _clear(stage, remove=not provided, keep_logs=failed)
         for number, handler in before.items():
             signal.signal(number, handler)
 
@@ -135,9 +135,9 @@ class Demo:
 
     def _measure(self, what: str, seconds: float) -> str:
         """Record a time, and return it as text."""
-        shown = _time(seconds)
-        self.measured.append((what, shown))
-        return shown
+        rendered = _time(seconds)
+        self.measured.append((what, rendered))
+        return rendered
 
     def _call(self) -> tuple[bool, str]:
         done = self.stage.call(self.address)
@@ -165,7 +165,7 @@ class Demo:
         self.measured.append((f"{what} after", f"{took} (the command itself took {_time(returned - typed)})"))
         return took, found[first].answer.removeprefix("!")
 
-    def _stays_refused(self, what: str) -> str:
+    def _verify_denied(self, what: str) -> str:
         """Call a few times: each must be denied, while the app itself is up."""
 
         text = ""
@@ -231,7 +231,7 @@ class Demo:
 
     def refused_without_intention(self) -> None:
         self.stage.title(3, "Without an intention the client may not call the server")
-        text = self._stays_refused("there is no intention")
+        text = self._verify_denied("there is no intention")
         self.stage.confirm(f"Denied. The client reports: {text}")
 
     def allowed_by_intention(self) -> None:
@@ -260,7 +260,7 @@ class Demo:
         stage.require(ended > before, "the live connection ended before the intention was deleted")
         holding.finish()
         stage.confirm(f"The open connection was closed, and calls were denied after {took}: {text}")
-        self._stays_refused("the intention was deleted")
+        self._verify_denied("the intention was deleted")
 
     def refused_after_revocation(self) -> None:
         stage = self.stage
@@ -270,7 +270,7 @@ class Demo:
             False, "identity revoked: calls denied", "identity", "revoke", "-service-id", "echo-client-1"
         )
         stage.lictor("intentions", "list", host=0)
-        self._stays_refused("the identity was revoked")
+        self._verify_denied("the identity was revoked")
         stage.confirm(f"The intention still exists, but calls were denied after {took}: {text}")
         took, _ = self._changes(
             True, "identity restored: calls succeed", "identity", "restore", "-service-id", "echo-client-1"
@@ -300,7 +300,7 @@ class Demo:
 
     def instance_killed(self) -> None:
         stage = self.stage
-        victim = next(one for one in stage.backgrounds if one.name == "echo-server-2")
+        victim = next(background for background in stage.backgrounds if background.name == "echo-server-2")
 
         def kill() -> None:
             stage.show("kill -9  (echo-server-2: the app and its sidecar)")
@@ -365,10 +365,10 @@ class Demo:
         stage.confirm(f"Nothing acknowledged was lost; {old} is back and has caught up ({caught}).")
 
     def _caught_up(self, supervisor: Supervisor, name: str) -> str:
-        goal = max(one.applied for one in supervisor.status())
+        goal = max(item.applied for item in supervisor.status())
 
         def applied() -> int:
-            index = next(one.applied for one in supervisor.status() if one.name == name)
+            index = next(item.applied for item in supervisor.status() if item.name == name)
             return index if index >= goal else 0
 
         index = wait_until(applied, SETTLE_S)

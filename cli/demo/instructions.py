@@ -19,7 +19,7 @@ def print_instructions(hosts: tuple[str, str], upstream: str, directory: Path, r
     say(f"   curl http://{upstream}/            # through the client's sidecar")
     say(f"   lictor cluster status -dir {cluster}")
     say("To stop it:")
-    say(f"   kill {' '.join(str(one.process.pid) for one in running)}")
+    say(f"   kill {' '.join(str(item.process.pid) for item in running)}")
     say(f"   lictor cluster down -remove -dir {cluster} && rm -r {directory}")
     say(
         "\n"
@@ -27,5 +27,5 @@ def print_instructions(hosts: tuple[str, str], upstream: str, directory: Path, r
         "click."
     )
     say("  ", Styled(f"http://{host}/ui/", "bold"))
-    for one in running:
-        one.process.returncode = 0  # they outlive this process on purpose, so suppress Python's warning
+    for item in running:
+        item.process.returncode = 0  # they outlive this process on purpose, so suppress Python's warning

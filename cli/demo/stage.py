@@ -154,8 +154,8 @@ class DemoRunner:
         if output and not quiet:
             say(textwrap.indent(output, "   "))
         if done.returncode and not may_fail:
-            shown = "" if not quiet else f"\n{output}"
-            raise StepFailed(f"lictor {shlex.join(typed)} failed with exit code {done.returncode}{shown}")
+            rendered = "" if not quiet else f"\n{output}"
+            raise StepFailed(f"lictor {shlex.join(typed)} failed with exit code {done.returncode}{rendered}")
         return done
 
     def sidecar(self, instance: str, host: int, arguments: Sequence[str], variables: Mapping[str, str]) -> Background:
@@ -163,9 +163,9 @@ class DemoRunner:
         command = ["connect", *arguments]
         marker = command.index("--") if "--" in command else len(command)
         command[marker:marker] = self._address(host)
-        shown = [os.path.basename(word) if word.endswith(".py") else word for word in command]
+        rendered = [os.path.basename(word) if word.endswith(".py") else word for word in command]
         prefix = "".join(f"{key}={value} " for key, value in variables.items())
-        self.show(prefix + "lictor " + shlex.join("python3" if word == sys.executable else word for word in shown))
+        self.show(prefix + "lictor " + shlex.join("python3" if word == sys.executable else word for word in rendered))
         home = self.directory / instance
         log = home / "sidecar.log"
         with log.open("wb") as output:
@@ -236,8 +236,8 @@ class Client:
 
     def _read(self) -> None:
         assert self.process.stdout is not None
-        with self.process.stdout as said:
-            for line in said:
+        with self.process.stdout as stated:
+            for line in stated:
                 self.lines.append(line.decode(errors="replace").rstrip())
 
     def finish(self) -> list[str]:
@@ -250,7 +250,7 @@ class Client:
 
     def wait_line(self, beginning: str, timeout_s: float) -> str:
         """Return the first line with this beginning. Raises :class:`StepFailed` when none comes in time."""
-        line = wait_until(lambda: next((one for one in self.lines if one.startswith(beginning)), ""), timeout_s)
+        line = wait_until(lambda: next((item for item in self.lines if item.startswith(beginning)), ""), timeout_s)
         if not line:
             raise StepFailed(f"the client did not print {beginning!r} in {timeout_s:.0f} s, but {self.lines[-3:]}")
         return line
@@ -274,8 +274,8 @@ def calls(lines: Sequence[str]) -> list[Call]:
     """Parse the load's lines."""
     found = []
     for line in lines:
-        began, took, answer = line.split(" ", 2)
-        found.append(Call(float(began), float(took), answer))
+        began, took, response = line.split(" ", 2)
+        found.append(Call(float(began), float(took), response))
     return found
 
 
@@ -285,10 +285,10 @@ def wait_until(condition: Callable[[], T], timeout_s: float) -> T:
     Polling uses at most half of the time, leaving CPU for the process being waited for.
     """
     deadline = time.monotonic() + timeout_s
-    asked = time.monotonic()
+    requested = time.monotonic()
     while not (value := condition()) and time.monotonic() < deadline:
-        time.sleep(max(POLL_S, time.monotonic() - asked))
-        asked = time.monotonic()
+        time.sleep(max(POLL_S, time.monotonic() - requested))
+        requested = time.monotonic()
     return value
 
 

@@ -54,7 +54,7 @@ def responses_in(path: str) -> dict[str, Any]:
     found |= {name: [] for name in _LISTS.values()}
     try:
         for type_, record in _records(_state_in(path)):
-            _take(found, type_, record)
+            _add_record(found, type_, record)
     except (OSError, EOFError, zlib.error, tarfile.TarError, msgpack.UnpackException, ValueError, KeyError) as error:
         raise CliError(f"{path} is not a complete Consul snapshot: {_first_line(error)}") from None
     for policy in found["/v1/acl/policies"]:
@@ -83,7 +83,7 @@ def _records(state: bytes) -> Iterator[tuple[int, Any]]:
         yield type_[0], values.unpack()
 
 
-def _take(found: dict[str, Any], type_: int, record: Any) -> None:
+def _add_record(found: dict[str, Any], type_: int, record: Any) -> None:
     if type_ == ENTRY:
         entry = _read_entry(record)
         if entry["Kind"] == INTENTIONS:
@@ -144,10 +144,10 @@ def _register(found: dict[str, Any], request: Mapping[str, Any]) -> None:
 def _plain(value: Any, name: str = "") -> Any:
     """Return a value as the API's JSON has it."""
     if isinstance(value, dict):
-        texts = {key.decode(): one for key, one in value.items() if one not in (None, b"")}
-        return {key: _plain(one, key) for key, one in texts.items() if key not in _OWN}
+        texts = {key.decode(): item for key, item in value.items() if item not in (None, b"")}
+        return {key: _plain(item, key) for key, item in texts.items() if key not in _OWN}
     if isinstance(value, list):
-        return [_plain(one) for one in value]
+        return [_plain(item) for item in value]
     if name in _TIMES and isinstance(value, bytes):
         return _time(value)
     if name in _DURATIONS and isinstance(value, int):

@@ -75,20 +75,20 @@ def run(args: Args) -> int:
         assert isinstance(old, Api)
         return _watch(args, old, new)
     skipped = read_unsupported(old)
-    there, here = read_content(old), read_content(new)
-    changes, absent = compare(there, here, prune=args.on("prune"))
+    existing, here = read_content(old), read_content(new)
+    changes, absent = compare(existing, here, prune=args.on("prune"))
     rejected: list[Skipped] = []
     if not args.on("dry-run"):
         note(f"Writing {len(changes)} rows")
         rejected = write_changes(new, changes)
-    not_written = {(one.kind, one.name) for one in rejected}
-    made = [change for change in changes if (change.row.kind, change.row.name) not in not_written]
-    skipped += [*there.skipped, *absent, *rejected]
+    not_written = {(item.kind, item.name) for item in rejected}
+    built = [change for change in changes if (change.row.kind, change.row.name) not in not_written]
+    skipped += [*existing.skipped, *absent, *rejected]
     if args.on("json"):
-        print_json(_json(made, skipped, applied=not args.on("dry-run")))
+        print_json(_json(built, skipped, applied=not args.on("dry-run")))
     else:
-        _report(there, made, skipped, dry=args.on("dry-run"))
-    return 1 if any(one.failed for one in skipped) else 0
+        _report(existing, built, skipped, dry=args.on("dry-run"))
+    return 1 if any(item.failed for item in skipped) else 0
 
 
 def _old(args: Args) -> Api:
@@ -101,7 +101,7 @@ def _old(args: Args) -> Api:
 
 def _require_two(old: Api, new: Api) -> None:
     """Reject importing a cluster into itself, which happens if the environment still points at the old one."""
-    ids = [_about(api).get("NodeID") for api in (old, new)]
+    ids = [_agent_config(api).get("NodeID") for api in (old, new)]
     if old.endpoint == new.endpoint or (ids[0] and ids[0] == ids[1]):
         raise UsageError(
             f"lictor import: -from and the agent to write to are the same, {new.address}. Set the address of the "
@@ -109,7 +109,7 @@ def _require_two(old: Api, new: Api) -> None:
         )
 
 
-def _about(api: Api) -> dict[str, Any]:
+def _agent_config(api: Api) -> dict[str, Any]:
     """Return an agent's configuration; empty if the token may not read it."""
     try:
         response = api.get("/v1/agent/self", accepted=(404,))
@@ -127,13 +127,15 @@ def compare(there: Content, here: Content, *, prune: bool) -> tuple[list[Change]
     reason = "cannot list them in this cluster: ACLs are disabled, or -token lacks permission"
     left = [Skipped(kind, f"{count} of them", reason, failed=True) for kind, count in absent.items()]
     left += [Skipped(row.kind, row.name, conflict) for row, conflict in conflicts if conflict]
-    held = {row.name: row for row in here.rows if row.kind == NODE}
-    served = [with_results(row, held[row.name]) if row.kind == NODE and row.name in held else row for row in served]
+    existing = {row.name: row for row in here.rows if row.kind == NODE}
+    served = [
+        with_results(row, existing[row.name]) if row.kind == NODE and row.name in existing else row for row in served
+    ]
     changes = plan(DesiredState(served), here.rows)
     if prune:
         # If a row could not be imported, keep this cluster's row of the same name.
-        kept = {(row.kind, row.name) for row in there.rows} | {(one.kind, one.name) for one in there.skipped}
-        whole = there.kinds - {one.kind for one in there.skipped if one.failed}
+        kept = {(row.kind, row.name) for row in there.rows} | {(item.kind, item.name) for item in there.skipped}
+        whole = there.kinds - {item.kind for item in there.skipped if item.failed}
         changes += [
             Change(row, None)
             for row in here.rows
@@ -161,16 +163,16 @@ class Follower:
 
     def step(self) -> tuple[list[Change], list[Skipped]]:
         """Make one pass. Returns the changes, and the newly skipped objects."""
-        there, here = read_content(self._old), read_content(self._new)
-        changes, skipped = compare(there, here, prune=self._prune)
-        names = {(row.kind, row.name) for row in there.rows}
-        read = there.kinds - {one.kind for one in there.skipped if one.failed}
+        existing, here = read_content(self._old), read_content(self._new)
+        changes, skipped = compare(existing, here, prune=self._prune)
+        names = {(row.kind, row.name) for row in existing.rows}
+        read = existing.kinds - {item.kind for item in existing.skipped if item.failed}
         gone = {key for key in self._known - names if key[0] in read}
         deleted = {(change.row.kind, change.row.name) for change in changes if change.after is None}
         changes += [Change(row, None) for row in here.rows if (row.kind, row.name) in gone - deleted]
-        skipped += [*there.skipped, *write_changes(self._new, changes)]
+        skipped += [*existing.skipped, *write_changes(self._new, changes)]
         self._known = names | (self._known - gone)
-        new = [one for one in dict.fromkeys(skipped) if one not in self._reported]
+        new = [item for item in dict.fromkeys(skipped) if item not in self._reported]
         self._reported.update(new)
         return changes, new
 
@@ -198,15 +200,15 @@ def _now() -> str:
 def _print_pass(changes: Iterable[Change], skipped: Iterable[Skipped]) -> None:
     for change in changes:
         say(f"{_now()} {change.sign} {change.row.kind} {change.row.name}")
-    for one in skipped:
-        say(Styled(f"{_now()} skipped: {one.kind} {one.name}: {one.reason}", "yellow"))
+    for item in skipped:
+        say(Styled(f"{_now()} skipped: {item.kind} {item.name}: {item.reason}", "yellow"))
 
 
-def _report(there: Content, changes: Sequence[Change], skipped: Sequence[Skipped], *, dry: bool) -> None:
+def _report(existing: Content, changes: Sequence[Change], skipped: Sequence[Skipped], *, dry: bool) -> None:
     """Print the counts by kind, then the skipped objects with their reasons."""
-    read = Counter(row.kind for row in there.rows)
+    read = Counter(row.kind for row in existing.rows)
     signs = Counter((change.row.kind, change.sign) for change in changes)
-    left = Counter(one.kind for one in skipped)
+    left = Counter(item.kind for item in skipped)
     kinds = dict.fromkeys([*read, *(change.row.kind for change in changes), *left])
     head = ("Kind", "Read", *(word.capitalize() for word in _WORDS.values()), "Skipped")
     print_table(
@@ -218,8 +220,8 @@ def _report(there: Content, changes: Sequence[Change], skipped: Sequence[Skipped
             say(f"{change.sign} {change.row.kind} {change.row.name}")
     if skipped:
         say("\nSkipped:")
-        for one in skipped:
-            say(Styled(f"  {one.kind} {one.name}: {one.reason}", "red" if one.failed else "yellow"))
+        for item in skipped:
+            say(Styled(f"  {item.kind} {item.name}: {item.reason}", "red" if item.failed else "yellow"))
     say(
         "\nNothing was written."
         if dry
@@ -232,10 +234,10 @@ def _report(there: Content, changes: Sequence[Change], skipped: Sequence[Skipped
 def _json(changes: Iterable[Change], skipped: Iterable[Skipped], *, applied: bool) -> dict[str, Any]:
     return {
         "Changes": [
-            {"Action": _WORDS[one.sign], "Kind": one.row.kind, "Name": one.row.name} for one in changes
+            {"Action": _WORDS[change.sign], "Kind": change.row.kind, "Name": change.row.name} for change in changes
         ],
         "LeftOut": [
-            {"Kind": one.kind, "Name": one.name, "Reason": one.reason, "Failed": one.failed} for one in skipped
+            {"Kind": item.kind, "Name": item.name, "Reason": item.reason, "Failed": item.failed} for item in skipped
         ],
         "Applied": applied,
     }  # fmt: skip

@@ -91,12 +91,12 @@ def _without_defaults(value: Any) -> Any:
 def _without_values(value: Any, skipped: tuple[Any, ...]) -> Any:
     if isinstance(value, Mapping):
         parts = {
-            key: one if key in _EXACT else _without_values(one, skipped)
-            for key, one in value.items()
+            key: item if key in _EXACT else _without_values(item, skipped)
+            for key, item in value.items()
             if key not in _STORED
         }
-        return {key: one for key, one in parts.items() if one not in skipped}
-    return [_without_values(one, skipped) for one in value] if isinstance(value, list) else value
+        return {key: item for key, item in parts.items() if item not in skipped}
+    return [_without_values(item, skipped) for item in value] if isinstance(value, list) else value
 
 
 def _require_default_scope(row: Mapping[str, Any], *names: str) -> None:
@@ -120,10 +120,10 @@ def entry_row(row: Mapping[str, Any]) -> Row:
     entry = {key: value for key, value in row.items() if key not in (*_STORED, "Namespace", "Partition")}
     kind, name = row["Kind"], row["Name"]
     try:
-        (made,) = rows_of({"ConfigEntries": [entry]}, kind).rows
+        (built,) = rows_of({"ConfigEntries": [entry]}, kind).rows
     except UsageError as error:
         raise NotImportable(str(error).removeprefix(f"{kind}: ").removeprefix(f"{kind} {name!r}: ")) from None
-    return Row(made.kind, made.name, _without_defaults(made.fields), index=row.get("ModifyIndex", 0))
+    return Row(built.kind, built.name, _without_defaults(built.fields), index=row.get("ModifyIndex", 0))
 
 
 def token_row(row: Mapping[str, Any]) -> Row:
@@ -182,15 +182,18 @@ def query_row(row: Mapping[str, Any]) -> Row:
 
 def node_row(node: Mapping[str, Any], services: Iterable[Mapping[str, Any]], checks: Iterable[Any]) -> Row:
     """Return a node without an agent, with its services and checks by their ids."""
-    shown = (*_STORED, "Node", "ServiceName", "ServiceTags", "ServiceID", "ExposedPort", "Type", *_SCOPE)
+    rendered = (*_STORED, "Node", "ServiceName", "ServiceTags", "ServiceID", "ExposedPort", "Type", *_SCOPE)
     _require_default_scope(node, "Partition", "PeerName")
     fields = {
         "ID": node.get("ID"),
         "Address": node["Address"],
         "TaggedAddresses": node.get("TaggedAddresses"),
         "Meta": node.get("Meta"),
-        "Services": {one["ID"]: _without(one, _SCOPE) for one in services},
-        "Checks": {one["CheckID"]: _without(one, shown) | {"ServiceID": one.get("ServiceID", "")} for one in checks},
+        "Services": {service["ID"]: _without(service, _SCOPE) for service in services},
+        "Checks": {
+            check["CheckID"]: _without(check, rendered) | {"ServiceID": check.get("ServiceID", "")}
+            for check in checks
+        },
     }
     return Row(NODE, node["Node"], _without_defaults(fields), index=node.get("ModifyIndex", 0))
 

@@ -22,8 +22,8 @@ def write_changes(api: Api, changes: Sequence[Change]) -> list[Skipped]:
     """Write the changes. Returns those that the cluster rejected, with its error messages."""
     rejected: list[Skipped] = []
     single = (NODE, *_PATHS)
-    others = [one for one in changes if one.row.kind not in (*single, KEY)]
-    for group in (others, shared_jwt_changes(api, others), [one for one in changes if one.row.kind == KEY]):
+    others = [item for item in changes if item.row.kind not in (*single, KEY)]
+    for group in (others, shared_jwt_changes(api, others), [item for item in changes if item.row.kind == KEY]):
         for batch in parts_of(group):
             rejected += _write_batch(api, batch)
     for change in changes:
@@ -76,5 +76,5 @@ def _sent(row: Row) -> dict[str, Any]:
         return row.fields
     if row.kind != TOKEN:
         return {"Name": row.name, **row.fields}
-    links = {name: [{"Name": one} for one in row.fields.get(name, ())] for name in ("Policies", "Roles")}
+    links = {name: [{"Name": item} for item in row.fields.get(name, ())] for name in ("Policies", "Roles")}
     return {**row.fields, **links, "AccessorID": row.id}

@@ -42,13 +42,13 @@ class RetryingApi(Api):
         settings = {one.name: getattr(api, one.name) for one in fields(Api)}
         return cls(**settings | {"wait_s": min(patience_s, ATTEMPT_S)}, patience_s=patience_s)
 
-    def _ask(
+    def _request_with_retries(
         self, request: Request, accepted: tuple[int, ...], *, once: bool = False, held_s: float = 0.0
     ) -> Response:
         deadline, pause_s, reported = time.monotonic() + self.patience_s, FIRST_PAUSE_S, set[type]()
         while True:
             try:
-                return super()._ask(request, accepted, once=once, held_s=held_s)
+                return super()._request_with_retries(request, accepted, once=once, held_s=held_s)
             except CliError as error:
                 if not is_temporary(error) or time.monotonic() + pause_s > deadline:
                     raise

@@ -14,12 +14,12 @@ from typing import Any
 import msgspec
 
 from node import verbs as v
-from node.access.commands import Ask, needs_of
+from node.access.commands import RunQuery, needs_of
 from node.access.needs import ANY, Need, first_lacking, lacks
 from node.access.readable import keys_seen
 from node.acl_tokens import Tokens, key_of
 from node.errors import Refused
-from node.external.verbs import OF_AN_AGENT, ListExternal
+from node.external.verbs import AGENT_VERBS, ListExternal
 from node.mesh import reports as mesh
 from node.protocol import TOKEN_QUERIES
 from raftstate.acl import DENY, READ, WRITE, Authorizer, compile_rules, node_rules, parse_rules
@@ -36,7 +36,7 @@ _OPEN_VERBS = frozenset({
     v.LeaderAddress.verb, v.PeerAddresses.verb, v.AskStatus.verb, v.AskServers.verb, v.ReachLevel.verb,
     v.WriteAcl.verb, v.OpenSecrets.verb, v.WriteBatch.verb, v.SealKey.verb, v.OpenKeys.verb,
     v.ShareLimits.verb, v.Login.verb, v.Logout.verb, v.LoginUrl.verb, v.LoginCallback.verb,
-    mesh.REPORT, mesh.TRAFFIC, mesh.CALLS, mesh.TRY, mesh.TRIED, ListExternal.verb, *OF_AN_AGENT,
+    mesh.REPORT, mesh.TRAFFIC, mesh.CALLS, mesh.TRY, mesh.TRIED, ListExternal.verb, *AGENT_VERBS,
 })  # fmt: skip
 """Verbs that need no permission, or check a token themselves."""
 _READING_VERBS = frozenset({v.AskConfiguration.verb, v.AskHealth.verb, v.AskSettings.verb, mesh.SEEN})
@@ -49,7 +49,7 @@ Keep = Callable[[Any], Any]
 class AgentCalls:
     """Authorizes the calls of client agents. `ask` reads this server's state."""
 
-    def __init__(self, tokens: Tokens, ask: Ask, *, tokens_required: Callable[[], bool]) -> None:
+    def __init__(self, tokens: Tokens, ask: RunQuery, *, tokens_required: Callable[[], bool]) -> None:
         """``tokens_required``: whether to check calls that have no token field, as sent by older agents."""
         self._tokens, self._ask, self._required = tokens, ask, tokens_required
 
@@ -71,12 +71,12 @@ class AgentCalls:
         if not _is_own_registration(command, node):
             needs = await _needs(command, self._ask)
         else:
-            needs = await _needs(command, self._ask_for_own)
+            needs = await _needs(command, self._query_own_registration)
             own = _registered(await self._ask("catalog.node", {"node": node}), command)
             needs = [need for need in needs if not (need.resource == "service" and need.name in own)]
         await self._require(node, token, needs)
 
-    async def _ask_for_own(self, query: str, params: dict[str, Any]) -> Any:
+    async def _query_own_registration(self, query: str, params: dict[str, Any]) -> Any:
         """Run a query for a node's own registration, which may replace whatever checks the node has."""
         return [] if query == "health.node" else await self._ask(query, params)
 
@@ -107,8 +107,8 @@ class AgentCalls:
         """Authorize a request for a service certificate. A node may get one for each service registered on it."""
         if not self.checked(token) or instance:  # an instance must be registered on the calling node anyway
             return
-        held = await self._ask("catalog.node", {"node": node})
-        if held and any(row["Service"] == service for row in held["Services"].values()):
+        existing = await self._ask("catalog.node", {"node": node})
+        if existing and any(row["Service"] == service for row in existing["Services"].values()):
             return
         await self._require(node, token, [Need("service", WRITE, service)])
 
@@ -130,11 +130,11 @@ class AgentCalls:
 
     async def _require(self, node: str, token: str | None, needs: Iterable[Need]) -> None:
         own = _node_authorizer(node)
-        lacking = [need for need in needs if not need.met(own)]
-        if not lacking:
+        unmet = [need for need in needs if not need.met(own)]
+        if not unmet:
             return
         bearer = await self._tokens.resolve(token or "")
-        if missing := first_lacking(bearer, lacking):
+        if missing := first_lacking(bearer, unmet):
             raise Refused(lacks(bearer, missing), http_status=403)
 
 
@@ -143,7 +143,7 @@ def _node_authorizer(node: str) -> Authorizer:
     return compile_rules(parse_rules(node_rules(node)), DENY)
 
 
-async def _needs(command: Any, ask: Ask) -> list[Need]:
+async def _needs(command: Any, ask: RunQuery) -> list[Need]:
     """Like `needs_of`, except for commands whose HTTP endpoints require different permissions."""
     match command:
         case c.KVSet() if command.key.startswith(EVENTS):

@@ -17,11 +17,11 @@ from raftstate.model.intention import AUDIT, MODE_KEY
 from raftstate.state import commands as c
 from raftstate.state.catalog_tables import destination_of
 
-Ask = Callable[[str, dict[str, Any]], Awaitable[Any]]
+RunQuery = Callable[[str, dict[str, Any]], Awaitable[Any]]
 """(query, params) -> its value as builtins."""
 
 
-async def needs_of(command: Any, ask: Ask) -> tuple[Need, ...]:
+async def needs_of(command: Any, ask: RunQuery) -> tuple[Need, ...]:
     """Return the permissions that a command needs. An unknown command needs all permissions."""
     if (known := BY_COMMAND.get(type(command))) is not None:
         return known(command)
@@ -39,7 +39,9 @@ def always_permits(token: Authorizer, command: Any) -> bool:
     if isinstance(command, c.KVSet):
         return token.allows("key", command.key, WRITE)
     # Whatever a registration replaces is a node, or belongs to a node or a service.
-    return isinstance(command, c.CatalogRegister) and all(token.allows_all(one, WRITE) for one in ("service", "node"))
+    return isinstance(command, c.CatalogRegister) and all(
+        token.allows_all(item, WRITE) for item in ("service", "node")
+    )
 
 
 def config_need(kind: str, name: str, access: int) -> Need | None:
@@ -58,18 +60,18 @@ def config_need(kind: str, name: str, access: int) -> Need | None:
             return Need(resource, access)
 
 
-async def _catalog_register(command: c.CatalogRegister, ask: Ask) -> list[Need]:
-    held = await _held(ask, command.node.node)
+async def _catalog_register(command: c.CatalogRegister, ask: RunQuery) -> list[Need]:
+    existing = await _stored_node(ask, command.node.node)
     needs = []
-    if not (held and (command.skip_node_update or _same_node(held["Node"], command.node))):
+    if not (existing and (command.skip_node_update or _same_node(existing["Node"], command.node))):
         needs.append(node_write(command.node.node))
     if command.external and command.node.id:
         holder = await ask("catalog.node_name", {"id": command.node.id})
         if holder and holder != command.node.node:  # the registration renames that node
             needs.append(node_write(holder).known_as(node_write(command.node.id)))
     if command.service is not None:
-        needs += _service_needs(command.service, held)
-    return needs + await _checks_needs(command.checks, held, ask, command.service)
+        needs += _service_needs(command.service, existing)
+    return needs + await _checks_needs(command.checks, existing, ask, command.service)
 
 
 def _same_node(held: dict[str, Any], node: Node) -> bool:
@@ -94,16 +96,16 @@ def registration_needs(service: ServiceInstance, held_name: str = "") -> list[Ne
 
 
 def _service_needs(service: ServiceInstance, held: Any) -> list[Need]:
-    return registration_needs(service, next(iter(_held_name(held, service.id)), ""))
+    return registration_needs(service, next(iter(_stored_name(held, service.id)), ""))
 
 
-def _held_name(held: Any, service_id: str) -> tuple[str, ...]:
+def _stored_name(held: Any, service_id: str) -> tuple[str, ...]:
     row = held["Services"].get(service_id) if held else None
     return (row["Service"],) if row is not None else ()
 
 
 async def _checks_needs(
-    checks: Iterable[Check], held: Any, ask: Ask, instance: ServiceInstance | None = None
+    checks: Iterable[Check], held: Any, ask: RunQuery, instance: ServiceInstance | None = None
 ) -> list[Need]:
     """Return the permissions for registering checks on one node.
 
@@ -112,12 +114,12 @@ async def _checks_needs(
     """
     needs: dict[Need, None] = {}
     for check in checks:
-        names = _held_name(held, check.service_id) if check.service_id else ()
+        names = _stored_name(held, check.service_id) if check.service_id else ()
         if instance is not None and instance.id == check.service_id:
             names = (instance.service,)
         replaced = (await _known_check(check.node, check.check_id, ask) if held else None) or {"ServiceName": None}
-        given, replaced_name = service_write(check.service_id), replaced["ServiceName"]
-        needs |= {service_write(name).known_as(given): None for name in names}
+        provided, replaced_name = service_write(check.service_id), replaced["ServiceName"]
+        needs |= {service_write(name).known_as(provided): None for name in names}
         if replaced_name and replaced_name not in names:
             needs[service_write(replaced_name).known_as(service_write(check.check_id))] = None
         if not (names or replaced_name) or not check.service_id or replaced_name == "":
@@ -125,66 +127,66 @@ async def _checks_needs(
     return list(needs)
 
 
-async def _known_check(node: str, check_id: str, ask: Ask) -> Any:
+async def _known_check(node: str, check_id: str, ask: RunQuery) -> Any:
     rows = await ask("health.node", {"node": node})
     return next((row for row in rows if row["CheckID"] == check_id), None)
 
 
-async def _held(ask: Ask, node: str) -> Any:
+async def _stored_node(ask: RunQuery, node: str) -> Any:
     """Return a node with its services. The name must match exactly: reads ignore case, but writes do not."""
     found = await ask("catalog.node", {"node": node})
     return found if found and found["Node"]["Node"] == node else None
 
 
-async def _register_service(command: c.RegisterService, ask: Ask) -> list[Need]:
-    return _service_needs(command.service, await _held(ask, command.service.node))
+async def _register_service(command: c.RegisterService, ask: RunQuery) -> list[Need]:
+    return _service_needs(command.service, await _stored_node(ask, command.service.node))
 
 
-async def _register_check(command: c.RegisterCheck, ask: Ask) -> list[Need]:
-    return await _checks_needs((command.check,), await _held(ask, command.check.node), ask)
+async def _register_check(command: c.RegisterCheck, ask: RunQuery) -> list[Need]:
+    return await _checks_needs((command.check,), await _stored_node(ask, command.check.node), ask)
 
 
-async def _deregister_service(command: c.DeregisterService, ask: Ask) -> list[Need]:
-    names = _held_name(await _held(ask, command.node), command.service_id)
+async def _deregister_service(command: c.DeregisterService, ask: RunQuery) -> list[Need]:
+    names = _stored_name(await _stored_node(ask, command.node), command.service_id)
     # The permission for the node suffices: its agent removes services that are no longer registered with it.
     node = node_write(command.node)
     return [Need("service", WRITE, name, otherwise=node, hidden_as=node) for name in names] or [node]
 
 
-async def _deregister_check(command: c.DeregisterCheck, ask: Ask) -> list[Need]:
+async def _deregister_check(command: c.DeregisterCheck, ask: RunQuery) -> list[Need]:
     node = node_write(command.node)
     found = await check_needs(command.node, command.check_id, ask)
     return [Need(need.resource, need.access, need.name, otherwise=node, hidden_as=node) for need in found]
 
 
-async def check_needs(node: str, check_id: str, ask: Ask) -> list[Need]:
+async def check_needs(node: str, check_id: str, ask: RunQuery) -> list[Need]:
     """Return the permissions for changing a registered check."""
     row = await _known_check(node, check_id, ask)
     return [service_write(row["ServiceName"]) if row is not None and row["ServiceName"] else node_write(node)]
 
 
-async def _upsert_intention(command: c.UpsertIntention, ask: Ask) -> list[Need]:
+async def _upsert_intention(command: c.UpsertIntention, ask: RunQuery) -> list[Need]:
     row = command.intention
     if not command.resolve:  # the name is a service name, even if it is also an instance ID
         return [intention_need(row.destination_service or row.destination_name.partition(":")[0], WRITE)]
     needs = {await _destination(ask, row.destination_name, row.destination_service)}
-    held = await ask("intentions.get", {"id": row.id}) if row.id else None
-    if held:  # an intention that moves needs the permissions for both destinations
-        needs.add(await _destination(ask, held["DestinationName"], held["DestinationService"]))
+    existing = await ask("intentions.get", {"id": row.id}) if row.id else None
+    if existing:  # an intention that moves needs the permissions for both destinations
+        needs.add(await _destination(ask, existing["DestinationName"], existing["DestinationService"]))
     return list(needs)
 
 
-async def _delete_intention(command: c.DeleteIntention, ask: Ask) -> list[Need]:
+async def _delete_intention(command: c.DeleteIntention, ask: RunQuery) -> list[Need]:
     if command.id:
-        held = await ask("intentions.get", {"id": command.id})
-        if not held:
+        existing = await ask("intentions.get", {"id": command.id})
+        if not existing:
             return [intention_need("*", READ)]
-        need = await _destination(ask, held["DestinationName"], held["DestinationService"])
+        need = await _destination(ask, existing["DestinationName"], existing["DestinationService"])
         return [need.known_as(intention_need(command.id, WRITE))]
     return [await _destination(ask, command.destination, "")]
 
 
-async def _destination(ask: Ask, name: str, service: str) -> Need:
+async def _destination(ask: RunQuery, name: str, service: str) -> Need:
     """An intention needs the permission for its destination; for an instance, that of its service."""
     if not service and name != "*":
         found = await ask("intentions.resolve", {"reference": name})
@@ -192,7 +194,7 @@ async def _destination(ask: Ask, name: str, service: str) -> Need:
     return intention_need(service or name, WRITE)
 
 
-async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, ask: Ask) -> list[Need]:
+async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, ask: RunQuery) -> list[Need]:
     need = config_need(command.kind, command.name, WRITE)
     needs = [need] if need is not None else []
     if not isinstance(command, c.SetConfigEntry):
@@ -220,13 +222,13 @@ def _audits(entry: Mapping[str, Any]) -> bool:
     return any(isinstance(value, Mapping) and value.get(MODE_KEY) == AUDIT for value in entry.values())
 
 
-async def _session(command: c.SessionDestroy | c.SessionRenew, ask: Ask) -> list[Need]:
+async def _session(command: c.SessionDestroy | c.SessionRenew, ask: RunQuery) -> list[Need]:
     rows = await ask("session.info", {"id": command.id})
-    given = Need("session", WRITE, command.id)
-    return [Need("session", WRITE, row["Node"], hidden_as=given) for row in rows or ()]
+    provided = Need("session", WRITE, command.id)
+    return [Need("session", WRITE, row["Node"], hidden_as=provided) for row in rows or ()]
 
 
-async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, ask: Ask) -> list[Need]:
+async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, ask: RunQuery) -> list[Need]:
     """A query needs the permission for its name and its previous name; none if it has only an ID."""
     names, id = [], ""
     match command:
@@ -234,14 +236,14 @@ async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, ask: As
             names, id = [query.rule_name], query.id
         case c.DeletePreparedQuery():
             id = command.id
-    held = await ask("prepared_query.get", {"id": id})
-    if held:
-        names.append(held["Name"] if held["Name"] or held["Template"]["Type"] else None)
-    given = Need("query", WRITE, id)
-    return [Need("query", WRITE, name, hidden_as=given) for name in dict.fromkeys(names) if name is not None]
+    existing = await ask("prepared_query.get", {"id": id})
+    if existing:
+        names.append(existing["Name"] if existing["Name"] or existing["Template"]["Type"] else None)
+    provided = Need("query", WRITE, id)
+    return [Need("query", WRITE, name, hidden_as=provided) for name in dict.fromkeys(names) if name is not None]
 
 
-async def _txn(command: c.Txn, ask: Ask) -> list[Need]:
+async def _txn(command: c.Txn, ask: RunQuery) -> list[Need]:
     return [need for op in command.ops for need in await txn_needs(op, ask)]
 
 
@@ -249,7 +251,7 @@ _DELETES = frozenset({"delete", "delete-cas"})
 _KV_READS = frozenset({"get", "get-or-empty", "check-index", "check-session", "check-not-exists"})
 
 
-async def txn_needs(op: c.TxnOp, ask: Ask) -> list[Need]:
+async def txn_needs(op: c.TxnOp, ask: RunQuery) -> list[Need]:
     """Return the permissions for one operation of a transaction."""
     match op:
         case c.TxnKV():
@@ -262,20 +264,20 @@ async def txn_needs(op: c.TxnOp, ask: Ask) -> list[Need]:
             access = READ if op.verb == "get" else WRITE
             if op.node.node:
                 return [Need("node", access, op.node.node)]
-            given = Need("node", access, op.node.id)
+            provided = Need("node", access, op.node.id)
             name = await ask("catalog.node_name", {"id": op.node.id})
-            return [Need("node", access, name, hidden_as=given) if name else given]
+            return [Need("node", access, name, hidden_as=provided) if name else provided]
         case c.TxnService():
-            held = await _held(ask, op.service.node)
+            existing = await _stored_node(ask, op.service.node)
             if op.verb == "get":
-                names, node = _held_name(held, op.service.id), Need("node", READ, op.service.node)
+                names, node = _stored_name(existing, op.service.id), Need("node", READ, op.service.node)
                 return [Need("service", READ, name, hidden_as=node) for name in names] or [node]
             service = op.service
             if op.verb in _DELETES:
                 return await _deregister_service(c.DeregisterService(service.node, service.id), ask)
             if service.service:
-                return _service_needs(service, held)
-            names, node = _held_name(held, service.id), node_write(service.node)
+                return _service_needs(service, existing)
+            names, node = _stored_name(existing, service.id), node_write(service.node)
             return [service_write(name).known_as(node) for name in names] or [node]
         case c.TxnCheck():
             if op.verb == "get":
@@ -284,10 +286,10 @@ async def txn_needs(op: c.TxnOp, ask: Ask) -> list[Need]:
                 return [Need(need.resource, READ, need.name, hidden_as=node) for need in found]
             if op.verb in _DELETES:
                 return await _deregister_check(c.DeregisterCheck(op.check.node, op.check.check_id), ask)
-            return await _checks_needs((op.check,), await _held(ask, op.check.node), ask)
+            return await _checks_needs((op.check,), await _stored_node(ask, op.check.node), ask)
 
 
-async def _batch(command: c.Batch, ask: Ask) -> list[Need]:
+async def _batch(command: c.Batch, ask: RunQuery) -> list[Need]:
     needs: dict[Need, None] = {}
     for change in command.changes:
         if isinstance(change.command, c.UpsertPolicy | c.DeletePolicy | c.UpsertRole | c.DeleteRole):
@@ -310,7 +312,7 @@ BY_COMMAND: dict[type, Callable[[Any], tuple[Need, ...]]] = {
     ),
 }
 """The commands whose permissions depend only on the command."""
-BY_STATE: dict[type, Callable[[Any, Ask], Awaitable[list[Need]]]] = {
+BY_STATE: dict[type, Callable[[Any, RunQuery], Awaitable[list[Need]]]] = {
     c.RegisterService: _register_service,
     c.RegisterCheck: _register_check,
     c.CatalogRegister: _catalog_register,

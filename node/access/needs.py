@@ -12,7 +12,7 @@ import msgspec
 
 from node.acl_tokens import Bearer, is_anonymous
 from raftstate.acl import READ, WRITE, Authorizer
-from raftstate.acl.rules import INTENTION, WHOLE, word
+from raftstate.acl.rules import INTENTION, SINGLETON_RESOURCES, word
 
 ONE, BELOW, ALL, ANY = "one", "below", "all", "any"
 """Scope of a need: one name, all names with that prefix, every name, or at least one name."""
@@ -31,9 +31,9 @@ class Need(msgspec.Struct, frozen=True):
     """The permission to report as missing if the token may not even read the resource, whose name was looked up
     rather than given in the request."""
 
-    def known_as(self, given: Need) -> Need:
+    def known_as(self, provided: Need) -> Need:
         """Return this need for a resource that the request identifies in another way."""
-        return msgspec.structs.replace(self, hidden_as=given)
+        return msgspec.structs.replace(self, hidden_as=provided)
 
     def met(self, authorizer: Authorizer) -> bool:
         """Whether the authorizer grants the permission or its alternative."""
@@ -68,7 +68,7 @@ def lacks(bearer: Bearer, need: Need) -> str:
     anonymous = is_anonymous(bearer)
     who = "anonymous token" if anonymous else f"token with AccessorID '{bearer.accessor_id}'"
     text = f"Permission denied: {who} lacks permission '{need.resource}:{word(need.access)}'"
-    if need.resource not in WHOLE and (need.name or need.scope == ONE):
+    if need.resource not in SINGLETON_RESOURCES and (need.name or need.scope == ONE):
         text += f" on {json.dumps(need.name, ensure_ascii=False)}"
     if anonymous:
         text += ". The anonymous token is used implicitly when a request does not specify a token."

@@ -49,7 +49,7 @@ class Rule:
 _consul_name = cache(consul_name)
 
 
-def _of(row: Any, attribute: str) -> Any:
+def _field(row: Any, attribute: str) -> Any:
     return row.get(_consul_name(attribute)) if isinstance(row, dict) else getattr(row, attribute)
 
 
@@ -57,7 +57,7 @@ def _by(resource: str, attribute: str) -> Rule:
     """Rows that require read permission on the resource named in one of their fields."""
 
     def rows(token: Authorizer, params: Mapping[str, Any]) -> Seen:
-        return lambda row: token.allows(resource, _of(row, attribute), READ)
+        return lambda row: token.allows(resource, _field(row, attribute), READ)
 
     return Rule((resource,), rows)
 
@@ -72,13 +72,13 @@ _BOTH = ("node", "service")
 
 def _flat(token: Authorizer, params: Mapping[str, Any]) -> Seen:
     """Flat rows that combine an instance with its node, and check rows."""
-    return lambda row: sees_instance(token, _of(row, "node"), _of(row, "service_name"))
+    return lambda row: sees_instance(token, _field(row, "node"), _field(row, "service_name"))
 
 
 def _health(token: Authorizer, params: Mapping[str, Any]) -> Seen:
     def seen(row: Any) -> bool:
-        service = _of(row, "service")
-        return sees_instance(token, _of(service, "node"), _of(service, "service"))
+        service = _field(row, "service")
+        return sees_instance(token, _field(service, "node"), _field(service, "service"))
 
     return seen
 
@@ -99,10 +99,12 @@ def _service_names(token: Authorizer, params: Mapping[str, Any], value: Any) -> 
 
 
 def _node_and_services(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
-    if value is None or not token.allows("node", _of(_of(value, "node"), "node"), READ):
+    if value is None or not token.allows("node", _field(_field(value, "node"), "node"), READ):
         return None
     services = {
-        id: row for id, row in _of(value, "services").items() if token.allows("service", _of(row, "service"), READ)
+        id: row
+        for id, row in _field(value, "services").items()
+        if token.allows("service", _field(row, "service"), READ)
     }
     return value | {"Services": services} if isinstance(value, dict) else replace(value, services=services)
 
@@ -115,8 +117,8 @@ def _intentions(token: Authorizer, params: Mapping[str, Any]) -> Seen:
         return token.allows_any(INTENTION, READ) if name == "*" else token.allows(INTENTION, name, READ)
 
     return lambda row: (
-        side(_of(row, "source_service"), _of(row, "source_name"))
-        or side(_of(row, "destination_service"), _of(row, "destination_name"))
+        side(_field(row, "source_service"), _field(row, "source_name"))
+        or side(_field(row, "destination_service"), _field(row, "destination_name"))
     )
 
 
@@ -137,8 +139,8 @@ def _revocations(token: Authorizer, params: Mapping[str, Any]) -> Seen:
         return lambda row: True
 
     def seen(row: Any) -> bool:
-        value = _of(row, "value") if _of(row, "kind") == "service" else ""
-        service = _of(row, "service") or value
+        value = _field(row, "value") if _field(row, "kind") == "service" else ""
+        service = _field(row, "service") or value
         return bool(service) and token.allows("service", service, READ)
 
     return seen
@@ -146,7 +148,7 @@ def _revocations(token: Authorizer, params: Mapping[str, Any]) -> Seen:
 
 def keys_seen(token: Authorizer, params: Mapping[str, Any]) -> Seen:
     """Return a predicate for the visible KV keys or entries."""
-    return lambda row: token.allows("key", row if isinstance(row, str) else _of(row, "key"), READ)
+    return lambda row: token.allows("key", row if isinstance(row, str) else _field(row, "key"), READ)
 
 
 def _config(token: Authorizer, params: Mapping[str, Any]) -> Seen:
@@ -159,14 +161,14 @@ def _config(token: Authorizer, params: Mapping[str, Any]) -> Seen:
 
 def _has_name(query: Any) -> bool:
     """Whether the rules for a name apply to a prepared query."""
-    return bool(_of(query, "name") or _of(_of(query, "template"), "type"))
+    return bool(_field(query, "name") or _field(_field(query, "template"), "type"))
 
 
 def _queries(token: Authorizer, params: Mapping[str, Any]) -> Seen:
     """Prepared queries are filtered by name; one without a name can be read by its ID."""
     if token.allows("acl", "", WRITE):
         return lambda row: True
-    return lambda row: not _has_name(row) or token.allows("query", _of(row, "name"), READ)
+    return lambda row: not _has_name(row) or token.allows("query", _field(row, "name"), READ)
 
 
 def _unlisted_queries(token: Authorizer) -> Seen:

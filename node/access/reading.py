@@ -26,7 +26,11 @@ from raftstate.model.plan import Plan
 
 SLICE_ROWS = 1024
 """Rows filtered per event loop iteration; a server must send Raft heartbeats in between."""
-HERE = {"kv.keys": ("separator",), "catalog.nodes": ("node_meta",), "catalog.services": ("node_meta",)}
+APPLIED_AFTER_FILTERING = {
+    "kv.keys": ("separator",),
+    "catalog.nodes": ("node_meta",),
+    "catalog.services": ("node_meta",),
+}
 """By query: the parameters that are applied after ACL filtering, because their effect could reveal hidden rows."""
 FREE_VERBS = frozenset({
     v.LeaderAddress.verb, v.PeerAddresses.verb, v.AskServers.verb, v.WriteAcl.verb, v.OpenSecrets.verb, v.Logout.verb,
@@ -55,8 +59,8 @@ class Reader:
 
     def require(self, need: Need) -> None:
         """Raise Refused (403) if the token does not meet a need."""
-        if lacking := first_lacking(self.bearer, (need,)):
-            raise Refused(lacks(self.bearer, lacking), http_status=403)
+        if unmet := first_lacking(self.bearer, (need,)):
+            raise Refused(lacks(self.bearer, unmet), http_status=403)
 
     def sees_all(self, name: str, params: Mapping[str, Any]) -> bool:
         """Whether the token may read every result of a query. Raises Refused if it may not run the query."""
@@ -87,19 +91,19 @@ class Reader:
         if rule.unlisted is not None:
             unlisted = rule.unlisted(token)
             value = [row for row in value if not unlisted(row)]
-        rows = await _kept(value, seen)
+        rows = await _filter_result(value, seen)
         return rows, len(rows) < len(value)
 
 
-async def _nobody() -> Bearer:
+async def _unprivileged() -> Bearer:
     return Bearer("", DENY_ALL)
 
 
-NOBODY = Reader(Bearer("", DENY_ALL), _nobody)
+UNPRIVILEGED = Reader(Bearer("", DENY_ALL), _unprivileged)
 """A reader without permissions, which sees only public data."""
 
 
-async def _kept(rows: Sequence[Any], seen: Callable[[Any], bool]) -> list[Any]:
+async def _filter_result(rows: Sequence[Any], seen: Callable[[Any], bool]) -> list[Any]:
     left: list[Any] = []
     for start in range(0, len(rows), SLICE_ROWS):
         if start:
@@ -132,8 +136,8 @@ class ReadableBackend:
             if not wait_s or self._reader.sees_all(name, params):
                 return result
             wait_s = 0.0  # the token lost permissions during the wait
-        asked = {key: value for key, value in params.items() if key not in HERE.get(name, ())}
-        result = await self._whole.query(name, asked, mode=mode, min_index=min_index, wait_s=wait_s)
+        requested = {key: value for key, value in params.items() if key not in APPLIED_AFTER_FILTERING.get(name, ())}
+        result = await self._whole.query(name, requested, mode=mode, min_index=min_index, wait_s=wait_s)
         if wait_s:
             await self._reader.renew()
         if name == "discovery.chain":
@@ -156,8 +160,8 @@ class ReadableBackend:
             return chosen
         found: dict[str, set[str]] = {}
         for node in chosen:
-            held = (await self.query("catalog.node", {"node": node.node}, mode=mode)).value
-            for row in held["Services"].values() if held else ():
+            existing = (await self.query("catalog.node", {"node": node.node}, mode=mode)).value
+            for row in existing["Services"].values() if existing else ():
                 found.setdefault(row["Service"], set()).update(row["Tags"])
         return {service: sorted(found[service]) for service in sorted(found)}
 

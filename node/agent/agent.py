@@ -17,7 +17,7 @@ from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.agent.external import ExternalChecker, offered
 from node.agent.key_sets import KeySets
 from node.agent.leaf import LeafManager
-from node.agent.local import NODE_ITEM, Brought, LocalState
+from node.agent.local import NODE_ITEM, LocalState, SidecarOrigin
 from node.agent.mesh_reports import MeshReports
 from node.agent.options import AgentOptions
 from node.agent.registrations import Registrations, Unknown
@@ -193,8 +193,8 @@ class LocalAgent:
             self.options, views, self.leaves, row, proxy.expose.paths, key_sets=self.key_sets, gateway=kind
         )
 
-    async def _register_sidecar(self, definition: ServiceDefinition, brought: Brought) -> None:
-        await self.registrations.register_sidecar(definition, brought)
+    async def _register_sidecar(self, definition: ServiceDefinition, origin: SidecarOrigin) -> None:
+        await self.registrations.register_sidecar(definition, origin)
 
     async def _reap(self, service_id: str) -> None:
         with suppress(Unknown):

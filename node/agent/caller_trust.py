@@ -37,13 +37,17 @@ class CallerTrustFeed:
         rows = self._view.by_key(TrustRow)
         if EVERY_SERVICE in rows and (rows is not self._rows or external is not self._external):
             self._rows, self._external = rows, external
-            names = [name for one in external if (name := one.name.lower()) in rows]
-            self._trust = replace(_of(self._service, rows), external={name: _of(name, rows) for name in names})
+            names = [name for item in external if (name := item.name.lower()) in rows]
+            self._trust = replace(
+                _caller_trust(self._service, rows), external={name: _caller_trust(name, rows) for name in names}
+            )
         return self._trust
 
 
-def _of(service: str, rows: Mapping[str, TrustRow]) -> CallerTrust:
+def _caller_trust(service: str, rows: Mapping[str, TrustRow]) -> CallerTrust:
     gateways = rows[EVERY_SERVICE].gateways
     if (own := rows.get(service)) is None:
         return CallerTrust(gateways)
-    return CallerTrust(tuple(one for one in gateways if one.name not in own.tcp_gateways), own.claim_headers)
+    return CallerTrust(
+        tuple(gateway for gateway in gateways if gateway.name not in own.tcp_gateways), own.claim_headers
+    )

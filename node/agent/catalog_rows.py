@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from node.agent.views import View
-from node.reads.views import WHOLE
+from node.reads.views import SINGLE_ROW_KEY
 from raftstate.model.catalog import SERF_HEALTH, Check, Node, ServiceInstance
 from raftstate.state.commands import CatalogRegister
 
@@ -20,14 +20,14 @@ def node_and_services(view: View) -> tuple[Node | None, dict[str, ServiceInstanc
     def read() -> tuple[Node | None, dict[str, ServiceInstance]]:
         rows = view.mapped("node rows", _node_row)
         services = {key: row for key, row in rows.items() if isinstance(row, ServiceInstance)}
-        node = rows.get(WHOLE)
+        node = rows.get(SINGLE_ROW_KEY)
         return node if isinstance(node, Node) else None, services
 
     return view.memo("node and services", read)
 
 
 def _node_row(key: str, row: Any) -> Node | ServiceInstance:
-    kind: type[Node | ServiceInstance] = Node if key == WHOLE else ServiceInstance
+    kind: type[Node | ServiceInstance] = Node if key == SINGLE_ROW_KEY else ServiceInstance
     converted: Node | ServiceInstance = plain(row if type(row) is kind else msgspec.convert(row, kind))
     return converted
 

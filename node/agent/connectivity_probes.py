@@ -31,9 +31,11 @@ async def run_probes(
     wanted = request.callees[:PROBE_TARGETS_MAX]
     found: dict[tuple[str, str, str], Endpoint] = {}
     for service in {service for service, _, _ in wanted}:
-        answer = await backend.query("health.connect", {"service": service}, mode="stale")
-        rows = answer.decode(list[InstanceHealth])
-        found |= {(service, one.node, one.service_id): one for one in endpoints_of(rows, wanted=service)}
+        response = await backend.query("health.connect", {"service": service}, mode="stale")
+        rows = response.decode(list[InstanceHealth])
+        found |= {
+            (service, endpoint.node, endpoint.service_id): endpoint for endpoint in endpoints_of(rows, wanted=service)
+        }
     known = [found[callee] for callee in wanted if callee in found]
     if not request.instance:
         tried: tuple[ProbeResult, ...] | None = tuple(await asyncio.gather(*map(_connect, known)))

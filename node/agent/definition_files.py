@@ -39,5 +39,5 @@ def repeated(named: Iterable[tuple[str, Any]]) -> Iterator[str]:
     """Yield a warning for each name that has conflicting definitions among the (name, definition) pairs."""
     rows = list(named)
     last = dict(rows)
-    for name in dict.fromkeys(name for name, one in rows if one != last[name]):
+    for name in dict.fromkeys(name for name, item in rows if item != last[name]):
         yield f"{name} is defined more than once, so only the last definition is used; give each a unique ID"

@@ -26,7 +26,7 @@ from raftstate.model.catalog import (
 from raftstate.model.clean import Address, Name, TaggedAddress, bare_host
 from raftstate.model.durations import format_duration
 from raftstate.model.input_warnings import tolerated
-from raftstate.model.wire import Wire, made_from
+from raftstate.model.wire import Wire, from_fields_of
 
 TYPE_SIDECAR = "lictor-sidecar"
 """Type of the check that follows a sidecar's live configuration stream."""
@@ -171,7 +171,7 @@ class CheckDefinition(Wire, frozen=True):
     def to_row(self, node: str, service: ServiceInstance | None) -> Check:
         """Return this check's initial catalog row. As in Consul, the probe's settings stay on the agent."""
         timed = self.type() not in ("ttl", "alias", TYPE_SIDECAR)
-        return made_from(
+        return from_fields_of(
             Check,
             self,
             node=node,
@@ -240,11 +240,11 @@ class ServiceDefinition(Wire, frozen=True):
                 proxy,
                 local_service_address=proxy.local_service_address or "127.0.0.1",
                 upstreams=tuple(
-                    msgspec.structs.replace(one, destination_type=one.destination_type.lower() or "service")
-                    for one in proxy.upstreams
+                    msgspec.structs.replace(upstream, destination_type=upstream.destination_type.lower() or "service")
+                    for upstream in proxy.upstreams
                 ),
             )
-        return made_from(
+        return from_fields_of(
             ServiceInstance,
             self,
             node=node,
@@ -262,10 +262,10 @@ class ServiceDefinition(Wire, frozen=True):
 
     def all_checks(self) -> tuple[CheckDefinition, ...]:
         """Return the checks with Consul's ids: ``service:<id>``, or ``service:<id>:1`` … when several."""
-        given = self.given_checks()
+        provided = self.given_checks()
         result = []
-        for number, check in enumerate(given, 1):
-            suffix = f":{number}" if len(given) > 1 else ""
+        for number, check in enumerate(provided, 1):
+            suffix = f":{number}" if len(provided) > 1 else ""
             check_id = check.check_id or f"service:{self.service_id()}{suffix}"
             name = check.name or f"Service '{self.name}' check"
             result.append(
@@ -331,11 +331,11 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
     Source: Consul, "Register a service mesh proxy": id, name, tags and meta inherited; default checks are a TCP
     check of the mesh listener and an alias of the service.
     """
-    given = service.connect.sidecar_service if service.connect is not None else None
-    if given is None:
+    provided = service.connect.sidecar_service if service.connect is not None else None
+    if provided is None:
         return None
     service_id = service.service_id()
-    proxy = given.proxy or ProxyDefinition()
+    proxy = provided.proxy or ProxyDefinition()
     proxy = msgspec.structs.replace(
         proxy,
         destination_service_name=service.name,
@@ -343,8 +343,8 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
         local_service_address=proxy.local_service_address or "127.0.0.1",
         local_service_port=proxy.local_service_port or service.port,
     )
-    address, port = given.address or bare_host(service.address) or "", given.port or port
-    checks = given.given_checks()
+    address, port = provided.address or bare_host(service.address) or "", provided.port or port
+    checks = provided.given_checks()
     if not checks:
         checks = (
             CheckDefinition(
@@ -353,12 +353,12 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
             CheckDefinition(name=f"Connect Sidecar Aliasing {service_id}", alias_service=service_id),
         )
     return msgspec.structs.replace(
-        given,
+        provided,
         id=service_id + SIDECAR_SUFFIX,
-        name=given.name or service.name + SIDECAR_SUFFIX,
+        name=provided.name or service.name + SIDECAR_SUFFIX,
         kind=KIND_CONNECT_PROXY,
-        tags=given.tags or service.tags,
-        meta=given.meta or service.meta,
+        tags=provided.tags or service.tags,
+        meta=provided.meta or service.meta,
         address=address,
         port=port,
         proxy=proxy,

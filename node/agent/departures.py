@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 
 from raftstate.model.sidecar import FORMER_ENDPOINTS_MAX, Endpoint, Instances, Key, key_of
 
-LEFT_SERVICES_MAX = 50
+DEPARTED_SERVICES_MAX = 50
 """Maximum number of services watched for this purpose."""
 DEREGISTERED_MAX = 256
 """How many of the most recently deregistered instances are sent to the sidecar with each upstream update."""
@@ -42,7 +42,7 @@ class Departures:
             key = key_of(endpoint)
             if key in self._routed_to or key in self._left or key in self._gone:
                 continue
-            if endpoint.service not in services and len(services) >= LEFT_SERVICES_MAX:
+            if endpoint.service not in services and len(services) >= DEPARTED_SERVICES_MAX:
                 continue
             if len(self._left) >= FORMER_ENDPOINTS_MAX:
                 return

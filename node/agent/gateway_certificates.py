@@ -23,7 +23,7 @@ from raftstate.model.sidecar import ListenerCertificate
 log = logging.getLogger("lictor.agent")
 RETRY_MIN_S, RETRY_MAX_S = 0.25, 5.0
 
-Ask = Callable[[OpenKeys], Awaitable[dict[str, str]]]
+SendRequest = Callable[[OpenKeys], Awaitable[dict[str, str]]]
 """Sends the request to a server."""
 
 
@@ -44,7 +44,7 @@ class GatewayCertificates:
         self,
         gateway: str,
         node: str,
-        ask: Ask,
+        ask: SendRequest,
         held: HeldViews,
         changed: Callable[[], None],
         own: LeafEntry,
@@ -82,7 +82,7 @@ class GatewayCertificates:
 
     def retain(self, listeners: Iterable[Listener]) -> None:
         """Stop watching the certificates that none of these listeners uses."""
-        named = {one for listener in listeners for one in _named_by(listener)}
+        named = {item for listener in listeners for item in _named_by(listener)}
         self._pending &= named
         for unused in self._entries.keys() - named:
             view, stop_listening = self._entries.pop(unused)
@@ -95,16 +95,16 @@ class GatewayCertificates:
         """Return a listener's certificates in order, skipping missing ones; None while one has yet to arrive."""
         found: list[ListenerCertificate] = []
         complete = True
-        for one in _named_by(listener):
-            if one in self._ready:
-                found += self._ready[one]
+        for item in _named_by(listener):
+            if item in self._ready:
+                found += self._ready[item]
                 continue
-            resolved = self._mesh_certificate() if one.kind == INGRESS else self._stored(one)
+            resolved = self._mesh_certificate() if item.kind == INGRESS else self._stored(item)
             if resolved is None:
-                self._pending.add(one)
+                self._pending.add(item)
                 complete = False
             else:
-                self._pending.discard(one)
+                self._pending.discard(item)
                 found += resolved
         return tuple(found) if complete else None
 
@@ -170,7 +170,7 @@ class GatewayCertificates:
         """Fetch the missing keys; the server that responds may not have all of these certificates yet."""
         wanted = dict(self._keyless)
         try:
-            self._fetched = await self._ask(OpenKeys(self._gateway, self._node, tuple(one.name for one in wanted)))
+            self._fetched = await self._ask(OpenKeys(self._gateway, self._node, tuple(item.name for item in wanted)))
         except NodeError as error:
             log.warning("gateway %s: cannot get the private keys of its certificates: %s", self._gateway, error)
         if self._fetched.keys() >= set(wanted.values()):

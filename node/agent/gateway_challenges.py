@@ -27,17 +27,17 @@ class GatewayChallenges:
 
     def listeners_of(self, form: GatewayEntry) -> tuple[Listener, ...]:
         """Return a gateway's listeners, plus one for HTTP-01 challenges if they need it and no other serves them."""
-        plain = any(one.protocol == "http" and one.tls is None for one in form.listeners)
-        taken = any(one.port == HTTP_PORT or one.name == ACME_LISTENER for one in form.listeners)
-        if plain or taken or all(challenge_for(one, form.listeners) != HTTP_01 for one in self._named(form)):
+        plain = any(listener.protocol == "http" and listener.tls is None for listener in form.listeners)
+        taken = any(listener.port == HTTP_PORT or listener.name == ACME_LISTENER for listener in form.listeners)
+        if plain or taken or all(challenge_for(item, form.listeners) != HTTP_01 for item in self._named(form)):
             return form.listeners
         return (*form.listeners, Listener(ACME_LISTENER, HTTP_PORT))
 
     def _named(self, form: GatewayEntry) -> Iterator[AcmeEntry]:
         for listener in form.listeners:
-            for one in listener.tls.certificates if listener.tls is not None else ():
-                if one.kind == ACME_CERTIFICATE.name:
-                    if one.name not in self._entries:
-                        params = {"kind": one.kind, "name": one.name}
-                        self._entries[one.name] = self._held.hold("config.get", params)
-                    yield from self._entries[one.name].typed(AcmeEntry)
+            for item in listener.tls.certificates if listener.tls is not None else ():
+                if item.kind == ACME_CERTIFICATE.name:
+                    if item.name not in self._entries:
+                        params = {"kind": item.kind, "name": item.name}
+                        self._entries[item.name] = self._held.hold("config.get", params)
+                    yield from self._entries[item.name].typed(AcmeEntry)

@@ -78,36 +78,36 @@ class GatewayListeners:
         form = self._form()
         before, self._feeds = self._feeds, {}
         for listener in self._challenges.listeners_of(form):
-            held = before.get(listener.name)
-            if held is None or held[0].port != listener.port:
-                held = listener, self._new_feed(listener)
+            existing = before.get(listener.name)
+            if existing is None or existing[0].port != listener.port:
+                existing = listener, self._new_feed(listener)
             else:
                 del before[listener.name]
             served = self._certificates.of(listener)
             if served is None:  # keep serving the current certificates until the new keys arrive
-                served = certificates_of(held[1].listener)
+                served = certificates_of(existing[1].listener)
             settings = ingress_listener(listener, served, self._challenges.open())
-            held[1].listener = msgspec.structs.replace(settings, also_ipv6=not self._address)
-            self._feeds[listener.name] = listener, held[1]
+            existing[1].listener = msgspec.structs.replace(settings, also_ipv6=not self._address)
+            self._feeds[listener.name] = listener, existing[1]
         for _, feed in before.values():
             feed.close()
         return [feed for _, feed in self._feeds.values()]
 
     def _form(self) -> GatewayEntry:
         if self._entry.row is None and self._older.row is not None:
-            form, hosts = self._older.memo("listeners", self._of_ingress)
+            form, hosts = self._older.memo("listeners", self._ingress_gateway_listeners)
         else:
-            form, hosts = self._entry.memo("listeners", self._of_api_gateway)
+            form, hosts = self._entry.memo("listeners", self._api_gateway_listeners)
         self._name_hosts(hosts)
         if form is not self._retained:
             self._retained = form
             self._certificates.retain(form.listeners)
         return form
 
-    def _of_api_gateway(self) -> tuple[GatewayEntry, frozenset[str]]:
+    def _api_gateway_listeners(self) -> tuple[GatewayEntry, frozenset[str]]:
         return msgspec.convert(self._entry.row or {}, GatewayEntry), frozenset()
 
-    def _of_ingress(self) -> tuple[GatewayEntry, frozenset[str]]:
+    def _ingress_gateway_listeners(self) -> tuple[GatewayEntry, frozenset[str]]:
         """Return the listeners of the ``ingress-gateway``, and the hosts that its leaf certificate must cover."""
         form = msgspec.convert(listeners_of(self._source.service, self._older.row), GatewayEntry)
         hosts = certified_hosts(self._older.row)

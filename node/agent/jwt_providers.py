@@ -20,19 +20,23 @@ from raftstate.model.jwt import (
 from raftstate.model.plan import RouterNode
 from raftstate.model.sidecar import SidecarUpstream
 
-Held = tuple[tuple[KeySource, str], KeySet, Callable[[], None]]
+Subscription = tuple[tuple[KeySource, str], KeySet, Callable[[], None]]
 
 
 def required_by_intentions(intentions: Iterable[Intention]) -> tuple[JwtRequirement, ...]:
     """Return the JWT requirements of intentions."""
-    found = (jwt for one in intentions for jwt in (one.jwt, *(each.jwt for each in one.permissions)))
+    found = (
+        jwt
+        for intention in intentions
+        for jwt in (intention.jwt, *(permission.jwt for permission in intention.permissions))
+    )
     return tuple(jwt for jwt in found if jwt is not None)
 
 
 def required_by_routes(listeners: Iterable[SidecarUpstream | None]) -> tuple[JwtRequirement, ...]:
     """Return the JWT requirements of the routes on a gateway's listeners."""
     found: list[JwtRequirement | None] = []
-    for plan in (one.plan for one in listeners if one is not None and one.plan is not None):
+    for plan in (listener.plan for listener in listeners if listener is not None and listener.plan is not None):
         rules = [rule for route in plan.http_routes.values() for rule in route.rules]
         found += [plan.jwt if rule.listener_jwt else rule.action.jwt for rule in rules]
         if isinstance(start := plan.nodes.get(plan.start), RouterNode):
@@ -46,7 +50,7 @@ class JwtProviders:
     def __init__(self, key_sets: KeySets, held: HeldViews, changed: Callable[[], None]) -> None:
         self._key_sets, self._views, self._changed = key_sets, held, changed
         self._entries: dict[str, View] = {}
-        self._keys: dict[str, Held] = {}
+        self._keys: dict[str, Subscription] = {}
 
     def of(self, asked: Iterable[JwtRequirement]) -> tuple[SidecarJwtProvider, ...] | None:
         """Return the providers that these requirements name; None until all their entries are known."""
@@ -92,14 +96,14 @@ class JwtProviders:
         )
 
     def _keys_of(self, name: str, source: KeySource, issuer: str) -> KeySet:
-        held = self._keys.get(name)
-        if held is None or held[0] != (source, issuer):
+        existing = self._keys.get(name)
+        if existing is None or existing[0] != (source, issuer):
             keys = self._key_sets.hold(source, issuer)  # before releasing the old set, which may be the same one
             self._drop_keys(name)
-            held = self._keys[name] = (source, issuer), keys, keys.listen(self._changed)
-        return held[1]
+            existing = self._keys[name] = (source, issuer), keys, keys.listen(self._changed)
+        return existing[1]
 
     def _drop_keys(self, name: str) -> None:
-        if (held := self._keys.pop(name, None)) is not None:
-            held[2]()
-            self._key_sets.release(held[1])
+        if (existing := self._keys.pop(name, None)) is not None:
+            existing[2]()
+            self._key_sets.release(existing[1])

@@ -87,7 +87,7 @@ class KeySet(Observable):
     def _replace(self, text: str) -> None:
         """Replace the keys. Raises BadKeySet, and keeps the current keys, if the text is not a JWKS."""
         try:
-            text, problem = msgspec.json.encode({"keys": [one.jwk for one in read_key_set(text)]}).decode(), ""
+            text, problem = msgspec.json.encode({"keys": [item.jwk for item in read_key_set(text)]}).decode(), ""
         except NoSigningKey as error:
             text, problem = "", str(error)
         if (text, problem) != (self.text, self.problem):
@@ -245,7 +245,7 @@ class KeySets:
         held.holders -= 1
         if not held.holders:
             held.end()
-            self._sets = {key: one for key, one in self._sets.items() if one is not held}
+            self._sets = {key: item for key, item in self._sets.items() if item is not held}
 
     async def close(self) -> None:
         """Stop watching all key sets."""

@@ -19,7 +19,7 @@ from types import ModuleType
 
 import msgspec
 
-from node.acl_tokens import caller_token, calling_with
+from node.acl_tokens import caller_token, using_token
 from node.agent.observable import Observable
 from node.agent.views import HeldViews, View, Views
 from node.backend import Backend
@@ -211,7 +211,7 @@ class LeafManager:
         wanted = SpiffeId(trust_domain=trust_domain, service=entry.service, datacenter=self._datacenter)
         keys = await asyncio.to_thread(_keys)
         key, csr = await asyncio.to_thread(keys.make_request, wanted, entry.instance)
-        with calling_with(entry.token):
+        with using_token(entry.token):
             chain = await self._backend.sign_leaf(csr, service=entry.service, instance=entry.instance)
         before = entry.leaf
         index = max(before.modify_index + 1 if before else 1, self._roots.index)

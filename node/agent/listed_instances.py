@@ -44,7 +44,7 @@ def _instances(view: View, target: Target = EVERYONE) -> list[_Listed]:
         return _Listed(endpoint_sort_key(endpoint), key_of(endpoint), endpoint, protocol)
 
     name = ("instances", target.filter, target.only_passing)
-    return view.memo(name, lambda: [one for one in view.mapped(name, listed).values() if one is not None])
+    return view.memo(name, lambda: [item for item in view.mapped(name, listed).values() if item is not None])
 
 
 def endpoints_in(view: View, target: Target = EVERYONE) -> tuple[Endpoint, ...]:

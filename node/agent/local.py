@@ -28,7 +28,7 @@ Item = tuple[Literal["node", "service", "check"], str]
 NODE_ITEM: Item = ("node", "")
 
 
-class Brought(msgspec.Struct, frozen=True):
+class SidecarOrigin(msgspec.Struct, frozen=True):
     """Who registered a sidecar. Its process registers it again each time it reconnects to the agent."""
 
     digest: str = ""
@@ -44,7 +44,7 @@ class Brought(msgspec.Struct, frozen=True):
         return self.declared or self.overruled or not self.digest
 
 
-NOT_BROUGHT = Brought()
+NO_ORIGIN = SidecarOrigin()
 
 
 @dataclass(slots=True)
@@ -55,7 +55,7 @@ class LocalService:
     row: ServiceInstance
     token: str = field(default="", repr=False)
     """Secret of the token that it was registered with; empty: the agent's own token."""
-    brought: Brought = NOT_BROUGHT
+    brought: SidecarOrigin = NO_ORIGIN
 
 
 @dataclass(slots=True)
@@ -95,12 +95,12 @@ class LocalState:
         for listener in tuple(self._listeners):
             listener(item)
 
-    def put_service(self, definition: ServiceDefinition, token: str = "", brought: Brought = NOT_BROUGHT) -> None:
+    def put_service(self, definition: ServiceDefinition, token: str = "", origin: SidecarOrigin = NO_ORIGIN) -> None:
         """Add or replace a service; its checks are put after it."""
         service_id = definition.service_id()
         if (before := self.services.get(service_id)) is not None:
             self.ports[before.row.port] -= 1
-        self.services[service_id] = LocalService(definition, definition.to_row(self.node), token, brought)
+        self.services[service_id] = LocalService(definition, definition.to_row(self.node), token, origin)
         self.ports[definition.port] += 1
         self.changed(("service", service_id))
 

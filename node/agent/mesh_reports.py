@@ -25,9 +25,9 @@ from node.errors import BadRequest, NodeError, Refused
 from node.mesh.reports import (
     CALLS,
     CALLS_MAX,
+    MESSAGE_CHARS_MAX,
     REPORT,
     TRIED,
-    TROUBLE_MAX,
     AgentTraffic,
     SidecarState,
     TrialReply,
@@ -145,10 +145,10 @@ class MeshReports:
             # The alias check reflects the app, not the sidecar.
             checks = [check.row for check in self._local.checks_of(sidecar_id) if check.row.type != "alias"]
             leaf = self._leaves.known(name, instance)
-            trouble = next((row.output for row in checks if row.status != PASSING), "")
+            problem = next((row.output for row in checks if row.status != PASSING), "")
             ready = worst(row.status for row in checks) != CRITICAL
             expires = leaf.valid_before if leaf is not None else ""
             kind = app.row.kind if (app := self._local.services.get(instance)) is not None else ""
-            state = SidecarState(name, instance, ready, expires, trouble[:TROUBLE_MAX], kind=kind)
+            state = SidecarState(name, instance, ready, expires, problem[:MESSAGE_CHARS_MAX], kind=kind)
             found.append(self._traffic.described(sidecar_id, state))
         return found

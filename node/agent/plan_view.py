@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from node.agent.views import View
-from node.reads.views import SEPARATOR, WHOLE
+from node.reads.views import SEPARATOR, SINGLE_ROW_KEY
 from raftstate.chain.flat_plan import flat_plan
 from raftstate.model.keyed_changes import changed_items, with_items
 from raftstate.model.plan import TABLES, Plan
@@ -32,12 +32,12 @@ class PlanView:
     def _assemble(self, rows: dict[str, Any]) -> None:
         changes: dict[str, dict[str, Any]] = {table: {} for table in TABLES}
         for row_key, value in changed_items(self._rows, rows).items():
-            if row_key != WHOLE:
+            if row_key != SINGLE_ROW_KEY:
                 table, _, key = row_key.partition(SEPARATOR)
                 changes[table][key] = value
         self._rows = rows
         self._tables = {table: with_items(self._tables[table], changes[table]) for table in TABLES}
-        self._plan = rows.get(WHOLE)
+        self._plan = rows.get(SINGLE_ROW_KEY)
         if self._plan is not None and len(rows) > 1:
             self._plan = msgspec.structs.replace(self._plan, **self._tables)
 
@@ -45,4 +45,4 @@ class PlanView:
 def _typed(key: str, row: Any) -> Any:
     if isinstance(row, msgspec.Struct):
         return row  # the server runs in this process
-    return msgspec.convert(row, Plan if key == WHOLE else TABLES[key.partition(SEPARATOR)[0]])
+    return msgspec.convert(row, Plan if key == SINGLE_ROW_KEY else TABLES[key.partition(SEPARATOR)[0]])

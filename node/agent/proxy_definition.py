@@ -9,7 +9,7 @@ import msgspec
 from raftstate.model.catalog import ServiceProxy, Upstream
 from raftstate.model.expose import Expose
 from raftstate.model.input_warnings import tolerated
-from raftstate.model.wire import made_from
+from raftstate.model.wire import from_fields_of
 
 
 class UpstreamDefinition(Upstream, frozen=True):
@@ -27,7 +27,9 @@ class ProxyDefinition(ServiceProxy, frozen=True):
 
     def to_row(self) -> ServiceProxy:
         """Return the catalog's part."""
-        return made_from(ServiceProxy, self, upstreams=tuple(made_from(Upstream, one) for one in self.upstreams))
+        return from_fields_of(
+            ServiceProxy, self, upstreams=tuple(from_fields_of(Upstream, upstream) for upstream in self.upstreams)
+        )
 
     def problem(self) -> str:
         """Validate the mode, upstreams (with Consul's messages) and exposed paths. Return the error, or ``""``."""
@@ -42,19 +44,20 @@ class ProxyDefinition(ServiceProxy, frozen=True):
 
     def _upstream_problem(self) -> str:
         bound = set()
-        for one in self.upstreams:
-            if not one.destination_name and not one.destination_port:
+        for upstream in self.upstreams:
+            if not upstream.destination_name and not upstream.destination_port:
                 return "upstream destination name cannot be empty"
-            if one.destination_type.lower() not in ("", "service"):
+            if upstream.destination_type.lower() not in ("", "service"):
                 problem = (
-                    f"upstream {one.destination_name!r}: DestinationType {one.destination_type[:80]!r} is not "
+                    f"upstream {upstream.destination_name!r}: "
+                    f"DestinationType {upstream.destination_type[:80]!r} is not "
                     "supported: name a service, and use its service-resolver for redirects and failover"
                 )
                 if not tolerated(f"{problem}. The name is used as a service name"):
                     return problem
-            if not one.local_bind_port:
+            if not upstream.local_bind_port:
                 continue  # the sidecar chooses one
-            address = f"{one.bind_address}:{one.local_bind_port}"
+            address = f"{upstream.bind_address}:{upstream.local_bind_port}"
             if address in bound:
                 return (
                     "upstreams cannot contain duplicates by local bind address and port; "
@@ -65,18 +68,20 @@ class ProxyDefinition(ServiceProxy, frozen=True):
 
     def with_ports_of(self, other: ProxyDefinition) -> ProxyDefinition:
         """Return a copy with unset upstream ports taken from ``other``, where the sidecar chose them."""
-        known = {one.label: one.local_bind_port for one in other.upstreams}
+        known = {upstream.label: upstream.local_bind_port for upstream in other.upstreams}
         return self.with_ports(known)
 
     def with_ports(self, known: Mapping[str, int]) -> ProxyDefinition:
         """Return a copy with unset upstream ports taken from ``known``, by upstream label."""
         upstreams = tuple(
-            one if one.local_bind_port else msgspec.structs.replace(one, local_bind_port=known.get(one.label, 0))
-            for one in self.upstreams
+            upstream
+            if upstream.local_bind_port
+            else msgspec.structs.replace(upstream, local_bind_port=known.get(upstream.label, 0))
+            for upstream in self.upstreams
         )
         return self if upstreams == self.upstreams else msgspec.structs.replace(self, upstreams=upstreams)
 
     def foreign_datacenter(self, own: str) -> str:
         """Return the first upstream datacenter that differs from ``own``, or an empty string."""
-        named = (one.datacenter for one in self.upstreams)
+        named = (upstream.datacenter for upstream in self.upstreams)
         return next((name for name in named if name.lower() not in ("", "default", own.lower())), "")

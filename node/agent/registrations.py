@@ -20,7 +20,7 @@ from node.agent.definitions import (
     ServiceDefinition,
     sidecar_of,
 )
-from node.agent.local import NOT_BROUGHT, Brought, LocalCheck, LocalState
+from node.agent.local import NO_ORIGIN, LocalCheck, LocalState, SidecarOrigin
 from node.agent.options import AgentOptions
 from node.agent.store import AgentStore, SavedCheck, SavedService
 from node.agent.streams.manager import SidecarStreams
@@ -76,8 +76,8 @@ class Registrations:
             services = [*services, SavedService(self._server_service())]
         for saved in services:
             self._apply_service(saved)
-        for one in checks:
-            self._checks.add(self._local.put_check(one.check, own_file=True))
+        for item in checks:
+            self._checks.add(self._local.put_check(item.check, own_file=True))
         for check in tuple(self._local.checks.values()):
             kind = check.definition.type()
             check.not_run = kind not in ("", "alias", TYPE_SIDECAR)
@@ -110,52 +110,52 @@ class Registrations:
             self._require_valid(sidecar)
         before = self._saved(service_id)
         await self._register_one(definition, replace_checks)
-        brought: Brought | None = None
+        origin: SidecarOrigin | None = None
         if sidecar is None:
             # A sidecar that has registered itself inherits tags and metadata, which subsets are selected by.
             port = before.service.port if before is not None else 0
             updated, replace_checks = self._streams.definitions.updated_sidecar(service_id, port), False
             if updated is None:
                 return
-            sidecar, brought = updated
+            sidecar, origin = updated
         try:
-            await self._register_one(sidecar, replace_checks, brought)
+            await self._register_one(sidecar, replace_checks, origin)
         except Refused:
             await self._restore(service_id, before)
             raise
 
-    async def register_sidecar(self, definition: ServiceDefinition, brought: Brought) -> None:
+    async def register_sidecar(self, definition: ServiceDefinition, origin: SidecarOrigin) -> None:
         """Register a sidecar whose stream has opened. Raises the same errors as `register_service`."""
         self._require_valid(definition)
-        await self._run_shielded(self._register_one(definition, True, brought, STREAM_REGISTER_WAIT_S))
+        await self._run_shielded(self._register_one(definition, True, origin, STREAM_REGISTER_WAIT_S))
 
     async def _register_one(
         self,
         definition: ServiceDefinition,
         replace_checks: bool,
-        brought: Brought | None = None,
+        origin: SidecarOrigin | None = None,
         wait_s: float | None = None,
     ) -> None:
-        """``brought`` is None unless the sidecar is registering itself."""
+        """``origin`` is None unless the sidecar is registering itself."""
         service_id = definition.service_id()
         async with self._lock(service_id):
             before = self._saved(service_id)
-            if brought is None and before is not None:
-                brought = Brought(before.brought.digest, overruled=True)
+            if origin is None and before is not None:
+                origin = SidecarOrigin(before.brought.digest, overruled=True)
             if definition.proxy is not None and before is not None and before.service.proxy is not None:
                 proxy = definition.proxy.with_ports_of(before.service.proxy)
                 definition = msgspec.structs.replace(definition, proxy=proxy)
             # Re-registering a connected sidecar, as Nomad does every 30 s, does not change its health.
-            given = msgspec.structs.replace(
+            provided = msgspec.structs.replace(
                 definition, checks=self._streams.definitions.checks_of(service_id), check=None
             )
-            checks = {check.check_id: check for check in given.all_checks() or definition.all_checks()}
+            checks = {check.check_id: check for check in provided.all_checks() or definition.all_checks()}
             if before is not None and not replace_checks:
                 checks = {check.check_id: check for check in before.checks} | checks
             kept = msgspec.structs.replace(definition, check=None, checks=())
             token = caller_token.get()
             token = "" if token == self._sync.default_token() else token
-            saved = SavedService(kept, tuple(checks.values()), token, brought or NOT_BROUGHT)
+            saved = SavedService(kept, tuple(checks.values()), token, origin or NO_ORIGIN)
             self._apply_service(saved)
             # Write to the disk and the catalog at the same time, and wait for both.
             saving = asyncio.ensure_future(self._store.save(service_id, saved))
@@ -207,8 +207,8 @@ class Registrations:
         for check in self._local.checks_of(service_id):
             if check.definition.check_id not in wanted and not check.own_file:
                 self._drop_check(check.definition.check_id)
-        for one in checks:
-            self._checks.add(self._local.put_check(one))
+        for item in checks:
+            self._checks.add(self._local.put_check(item))
         self._streams.follow(service_id)
 
     def _remove_service(self, service_id: str) -> None:
@@ -256,9 +256,9 @@ class Registrations:
 
     def _sidecar_port(self, service_id: str) -> int:
         """Return the sidecar's current port, or else the first one that is neither registered nor in use."""
-        held = self._local.services.get(service_id + SIDECAR_SUFFIX)
-        if held is not None and held.row.port:
-            return held.row.port
+        existing = self._local.services.get(service_id + SIDECAR_SUFFIX)
+        if existing is not None and existing.row.port:
+            return existing.row.port
         for port in range(self._options.sidecar_port_min, self._options.sidecar_port_max + 1):
             if not self._local.ports[port] and is_free("0.0.0.0", port):
                 return port
@@ -302,7 +302,7 @@ class Registrations:
             if check.own_file:
                 await self._store.forget(SavedCheck, check_id)
             elif (saved := self._saved(check.row.service_id)) is not None:
-                others = tuple(one for one in saved.checks if one.check_id != check_id)
+                others = tuple(item for item in saved.checks if item.check_id != check_id)
                 await self._store.save(check.row.service_id, msgspec.structs.replace(saved, checks=others))
             self._drop_check(check_id)  # after the disk: if that fails, nothing has changed
             await self._sync.settled(("check", check_id), self._options.register_wait_s)

@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable
 from typing import Protocol
 
-from node.acl_tokens import calling_with
+from node.acl_tokens import using_token
 from node.backend import Backend
 from node.errors import NodeError
 from node.tasks import Tasks
@@ -93,7 +93,7 @@ class Renaming:
         if certificate is not None:
             await certificate.prepare()
         if known_as:
-            with calling_with(self.token()):
+            with using_token(self.token()):
                 (await self._backend.apply(RenameNode(known_as, self._node, id))).unwrap()
             log.warning("node %s: renamed in the cluster; its previous name was %s", self._node, known_as)
         if certificate is not None:

@@ -38,17 +38,17 @@ class RequestRules:
 
     def limits(self, service: str, defaults: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
         """Return a service's rate limits. ``defaults`` is its ``service-defaults`` entry."""
-        shared = [limits_of(service, msgspec.convert(one, LimitsEntry)) for one in _named(self._limits, service)]
-        return (*rate_limits(defaults), *(one for one in shared if one.limits))
+        shared = [limits_of(service, msgspec.convert(item, LimitsEntry)) for item in _named(self._limits, service)]
+        return (*rate_limits(defaults), *(item for item in shared if item.limits))
 
     def tests(self, service: str) -> tuple[RequestTests, ...]:
         """Return the faults and mirrors for a service's requests."""
-        return tuple(tests_of(service, msgspec.convert(one, TestsEntry)) for one in _named(self._tests, service))
+        return tuple(tests_of(service, msgspec.convert(item, TestsEntry)) for item in _named(self._tests, service))
 
     def mirror_targets(self, service: str, now: float) -> list[str]:
         """Return the services that a service's requests are mirrored to. ``now`` is in seconds since the epoch."""
-        tests = [one for one in self.tests(service) if now < one.until] if self._tests.known else []
-        return sorted({mirror.service for one in tests for mirror in one.mirrors})
+        tests = [test for test in self.tests(service) if now < test.until] if self._tests.known else []
+        return sorted({mirror.service for test in tests for mirror in test.mirrors})
 
     def tested_services(self) -> list[str]:
         """Return the services that have a ``request-tests`` entry."""

@@ -159,49 +159,56 @@ class SidecarFeed:
     def limits(self) -> tuple[RequestLimits, ...]:
         """The rate limits sent to the sidecar, including those of a gateway's external services."""
         found: tuple[RequestLimits, ...] = self._sent.get("limits", ())
-        outside: tuple[ExternalService, ...] = self._sent.get("outside") or ()
-        return (*found, *[limits for one in outside for limits in one.limits])
+        external: tuple[ExternalService, ...] = self._sent.get("outside") or ()
+        return (*found, *[limits for item in external for limits in item.limits])
 
     @property
     def tests(self) -> tuple[RequestTests, ...]:
         """The faults and mirrors sent to the sidecar, including those of a gateway's external services."""
         found: tuple[RequestTests, ...] = self._sent.get("tests", ())
-        outside: tuple[ExternalService, ...] = self._sent.get("outside") or ()
-        return (*found, *[tests for one in outside for tests in one.tests])
+        external: tuple[ExternalService, ...] = self._sent.get("outside") or ()
+        return (*found, *[tests for item in external for tests in item.tests])
 
     @property
     def rules(self) -> str:
         """The names of the entries that currently limit, delay, abort or mirror requests; empty if none do."""
-        tests = [one.named for one in self.tests if time.time() < one.until]
-        return " and ".join([*(one.named for one in self.limits), *tests])
+        tests = [test.named for test in self.tests if time.time() < test.until]
+        return " and ".join([*(limit.named for limit in self.limits), *tests])
 
     @property
     def unsupported_configuration(self) -> str:
         """The configuration that a sidecar of an older release cannot apply; empty if there is none."""
         intentions: tuple[Intention, ...] = self._sent.get("intentions", ())
-        asked = any(ALLOW_JWT in (one.action, *(each.action for each in one.permissions)) for one in intentions)
+        requested = any(
+            ALLOW_JWT in (intention.action, *(permission.action for permission in intention.permissions))
+            for intention in intentions
+        )
         found = (
             self.rules and f"{self.rules}: not applied",
-            "requests that require a JWT are rejected" if asked else "",
+            "requests that require a JWT are rejected" if requested else "",
         )
         return "; ".join(filter(None, found))
 
     def dependencies(self) -> Dependencies:
         """Return the state of the upstreams, listeners and JWT providers in the sidecar's configuration."""
-        upstreams = [one for one in self._sent.get("upstreams", ()) if not (one.mirror_only or one.loopback_port)]
+        upstreams = [item for item in self._sent.get("upstreams", ()) if not (item.mirror_only or item.loopback_port)]
         return Dependencies(
-            tuple(UpstreamState(one.name, one.service, one.error) for one in upstreams),
-            {one.name: one.problem for one in self._sent.get("jwt_providers", ())},
+            tuple(UpstreamState(upstream.name, upstream.service, upstream.error) for upstream in upstreams),
+            {item.name: item.problem for item in self._sent.get("jwt_providers", ())},
         )
 
     def listener_addresses(self) -> dict[str, tuple[str, int]]:
         """Return the bind address and port of each of a gateway's listeners."""
         upstreams = self._sent.get("upstreams", ())
-        return {one.name: (one.bind_address, one.bind_port) for one in upstreams if one.listener is not None}
+        return {
+            upstream.name: (upstream.bind_address, upstream.bind_port)
+            for upstream in upstreams
+            if upstream.listener is not None
+        }
 
     def tested(self, now: float) -> str:
         """Describe the service's active faults and mirrors. ``now`` is in seconds since the epoch."""
-        return "; ".join(filter(None, (one.words(now) for one in self.tests)))
+        return "; ".join(filter(None, (test.words(now) for test in self.tests)))
 
     @property
     def version(self) -> int:
@@ -323,13 +330,13 @@ class SidecarFeed:
                     yield self._shortener.shorten(self._update(changed), self.accepts)
                     continue
                 if self._probe_requests:
-                    trials, self._probe_requests = tuple(self._probe_requests), []
-                    yield self._update({"trials": trials})
+                    probes, self._probe_requests = tuple(self._probe_requests), []
+                    yield self._update({"trials": probes})
                     continue
                 pause_s = self._options.heartbeat_s
                 if self.watch is not None:
                     pause_s = min(pause_s, self.watch.every_s)  # reports arrive with the acknowledgements
-                    if any(one.shared for one in self.limits):
+                    if any(limit.shared for limit in self.limits):
                         pause_s = min(pause_s, DEMANDS_EVERY_S)
                 if not await set_in_time(self._wake, pause_s) and not self._closed:
                     yield self._update({})
@@ -357,7 +364,7 @@ class SidecarFeed:
         bundle = next(iter(self._roots.typed(CARoots)), None)
         intentions, revocations = self._intentions, self._revocations
         self._upstreams = self._current_upstreams()
-        found: list[SidecarUpstream | None] = [self._upstream(one) for one in self._upstreams]
+        found: list[SidecarUpstream | None] = [self._upstream(upstream) for upstream in self._upstreams]
         if self._listeners is not None and not self._listeners.known:
             found.append(None)
         decided = (
@@ -365,9 +372,11 @@ class SidecarFeed:
             if intentions.known
             else None
         )
-        outside = self._external_sections()
-        egress_intentions = [one for service in outside.get("outside") or () for one in service.intentions]
-        trust = self._trust.current(outside.get("outside") or ())
+        external = self._external_sections()
+        egress_intentions = [
+            intention for service in external.get("outside") or () for intention in service.intentions
+        ]
+        trust = self._trust.current(external.get("outside") or ())
         return {
             "self": self._self(bundle) if bundle is not None and self._entries_known else None,
             "leaf": leaf.leaf,
@@ -392,7 +401,7 @@ class SidecarFeed:
             **({"shares": self._shares} if self._shares or self._sent.get("shares") else {}),
             **({"watch": self.watch} if self.watch is not None else {}),
             **({"trust": trust} if trust is not None else {}),
-            **outside,
+            **external,
         }
 
     @property
@@ -414,8 +423,8 @@ class SidecarFeed:
             feeds = list(self._listeners.feeds())
             for feed in feeds:
                 feed.resolve(None)  # its plan names the mirror targets
-            return feeds + self._mirror_targets(*(one for feed in feeds for one in feed.mirror_targets))
-        if self._sources is None and any(one.destination_port for one in self._proxy.upstreams):
+            return feeds + self._mirror_targets(*(target for feed in feeds for target in feed.mirror_targets))
+        if self._sources is None and any(upstream.destination_port for upstream in self._proxy.upstreams):
             self._sources = self._held.hold("intentions.match", self._match("source"))
         port = self._proxy.local_service_port
         return self._registered_upstreams.follow(self._proxy.upstreams, port) + self._mirror_targets()
@@ -425,9 +434,9 @@ class SidecarFeed:
         services = [self._proxy.destination_service_name]
         if self._external is not None:
             services += filter(self._external.includes, self._rules.tested_services())
-        of_tests = (one for service in services for one in self._rules.mirror_targets(service, time.time()))
+        of_tests = (target for service in services for target in self._rules.mirror_targets(service, time.time()))
         targets = sorted({*of_tests, *of_routes})
-        upstreams = [Upstream(one, upstream_name=f"copies for {one}") for one in targets]
+        upstreams = [Upstream(target, upstream_name=f"copies for {target}") for target in targets]
         return self._mirrors.follow(upstreams, self._proxy.local_service_port)
 
     @property

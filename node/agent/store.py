@@ -10,8 +10,8 @@ from typing import ClassVar, TypeVar
 import msgspec
 
 from node.agent.definitions import CheckDefinition, ServiceDefinition
-from node.agent.local import NOT_BROUGHT, Brought
-from node.host.files import Unreadable, file_name, read_kept, remove, write_private
+from node.agent.local import NO_ORIGIN, SidecarOrigin
+from node.host.files import Unreadable, file_name, read_json_file, remove, write_private
 
 T = TypeVar("T", "SavedService", "SavedCheck")
 
@@ -24,7 +24,7 @@ class SavedService(msgspec.Struct, frozen=True):
     checks: tuple[CheckDefinition, ...] = ()
     token: str = ""
     """See `LocalService.token`."""
-    brought: Brought = NOT_BROUGHT
+    brought: SidecarOrigin = NO_ORIGIN
 
 
 class SavedCheck(msgspec.Struct, frozen=True):
@@ -42,7 +42,7 @@ class AgentStore:
         self._lock = asyncio.Lock()
 
     def load(self) -> tuple[list[SavedService], list[SavedCheck]]:
-        """Return the saved registrations; see `read_kept`.
+        """Return the saved registrations; see `read_json_file`.
 
         Raises Unreadable rather than skip a file, because its service would be removed from the catalog.
         """
@@ -69,4 +69,4 @@ class AgentStore:
             return []
         except OSError as error:
             raise Unreadable(directory, error) from None
-        return [saved for name in names if (saved := read_kept(directory / name, kind)) is not None]
+        return [saved for name in names if (saved := read_json_file(directory / name, kind)) is not None]

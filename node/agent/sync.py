@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from node.acl_tokens import calling_with
+from node.acl_tokens import using_token
 from node.agent.catalog_rows import node_and_services, plain, same_node, under_name, without_output
 from node.agent.local import NODE_ITEM, Item, LocalState
 from node.agent.renaming import Renaming
@@ -271,7 +271,7 @@ class AntiEntropy:
             command = commands.DeregisterCheck(node=node, check_id=name)
         if node != self._local.node and isinstance(command, commands.CatalogRegister):
             command = under_name(command, node)
-        with calling_with(self._token_for(item)):
+        with using_token(self._token_for(item)):
             return await self._backend.apply(command, timeout_s=PUSH_TIMEOUT_S)
 
     def _token_for(self, item: Item) -> str:

@@ -208,4 +208,4 @@ def endpoints_of(
     wanted = wanted or (target.service if target is not None else "")
     belongs = selector(target) if target is not None else None
     found = [(endpoint_of(row, target, wanted), row) for row in rows]  # raises for a subset behind a gateway
-    return tuple(sorted([one for one, row in found if belongs is None or belongs(row)], key=endpoint_sort_key))
+    return tuple(sorted([item for item, row in found if belongs is None or belongs(row)], key=endpoint_sort_key))

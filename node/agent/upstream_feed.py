@@ -101,7 +101,7 @@ class UpstreamFeed:
         """
         upstream = self._upstream
         resolution = self._resolution
-        made = SidecarUpstream(
+        built = SidecarUpstream(
             name=self.name,
             service=resolution.service,
             bind_address=upstream.bind_address,
@@ -115,28 +115,28 @@ class UpstreamFeed:
             overrides=upstream_overrides(defaults) if self.listener is not None else {},
         )
         if self._chain is None:
-            return made
+            return built
         plan = self._chain.plan(flat=flat)
         if plan is None or not self._instances.follow(plan.targets):
             return None
-        made = self._planned(plan, made)
-        return msgspec.structs.replace(made, deregistered=self._instances.deregistered(routed=not made.error))
+        built = self._planned(plan, built)
+        return msgspec.structs.replace(built, deregistered=self._instances.deregistered(routed=not built.error))
 
-    def _planned(self, plan: Plan, made: SidecarUpstream) -> SidecarUpstream:
+    def _planned(self, plan: Plan, built: SidecarUpstream) -> SidecarUpstream:
         """Return the upstream with its service's plan and instances."""
         instances = self._instances
         if plan.error:
-            return msgspec.structs.replace(made, error=plan.error)
+            return msgspec.structs.replace(built, error=plan.error)
         if instances.bad_filter:
-            text = f"a subset of {made.service!r} has no instances: {instances.bad_filter}"
-            return msgspec.structs.replace(made, error=text)
-        protocol = upstream_protocol(made.config, instances.protocol, plan)
+            text = f"a subset of {built.service!r} has no instances: {instances.bad_filter}"
+            return msgspec.structs.replace(built, error=text)
+        protocol = upstream_protocol(built.config, instances.protocol, plan)
         if plan.default:
             (endpoints,) = instances.endpoints.values()
-            return msgspec.structs.replace(made, protocol=protocol, endpoints=endpoints)
+            return msgspec.structs.replace(built, protocol=protocol, endpoints=endpoints)
         if self.listener is not None:
             plan = msgspec.structs.replace(plan, targets=instances.targets)
-        return msgspec.structs.replace(made, protocol=protocol, plan=plan, targets=instances.endpoints)
+        return msgspec.structs.replace(built, protocol=protocol, plan=plan, targets=instances.endpoints)
 
     def close(self) -> None:
         """Release all views."""
@@ -178,12 +178,12 @@ class UpstreamSet:
         """Return the feeds of these upstreams, and close all others. ``app_port`` is the app's port."""
         before, self._feeds = self._feeds, {}
         same = Counter[tuple[str, int, str]]()
-        for one in wanted:
-            destination = one.destination_name, one.destination_port, one.upstream_name
+        for item in wanted:
+            destination = item.destination_name, item.destination_port, item.upstream_name
             same[destination] += 1
             key = (*destination, same[destination])
-            feed = self._feeds[key] = before.pop(key) if key in before else self._make(one)
-            feed.use(one, app_port)
+            feed = self._feeds[key] = before.pop(key) if key in before else self._make(item)
+            feed.use(item, app_port)
         for feed in before.values():
             feed.close()
         return self.feeds

@@ -89,25 +89,25 @@ class View(Observable):
 
         The results are kept under ``name``: ``make`` is called only for rows that have changed.
         """
-        held, stale = self._mapped.get(name), self._stale.get(name)
-        if held is None or stale is None:
-            held = {key: make(key, row) for key, row in self.rows.items()}
+        existing, stale = self._mapped.get(name), self._stale.get(name)
+        if existing is None or stale is None:
+            existing = {key: make(key, row) for key, row in self.rows.items()}
         elif stale:
             rows = self.rows
-            stay = all(key in held and key in rows for key in stale)
-            held = held | {key: make(key, rows[key]) for key in stale if key in rows}
+            stay = all(key in existing and key in rows for key in stale)
+            existing = existing | {key: make(key, rows[key]) for key in stale if key in rows}
             if not stay:  # rows were added or removed, so restore the query's order
-                held = dict(zip(rows, map(held.__getitem__, rows), strict=True))
-        self._mapped[name], self._stale[name] = held, set()
-        return cast("dict[str, T]", held)
+                existing = dict(zip(rows, map(existing.__getitem__, rows), strict=True))
+        self._mapped[name], self._stale[name] = existing, set()
+        return cast("dict[str, T]", existing)
 
     def memo(self, key: Any, make: Callable[[], T]) -> T:
         """Return the result of ``make``, computed once for each change of the view."""
-        held = self._typed.get(key)
-        if held is None or held[0] != self._revision:
-            held = (self._revision, make())
-            self._typed[key] = held
-        return cast(T, held[1])
+        existing = self._typed.get(key)
+        if existing is None or existing[0] != self._revision:
+            existing = (self._revision, make())
+            self._typed[key] = existing
+        return cast(T, existing[1])
 
     def take(self, event: ViewEvent) -> None:
         """Apply one event of the stream, and notify waiters and listeners."""
@@ -153,20 +153,20 @@ class Views:
         key = canonical(name, params)
         if (timer := self._expiry.pop(key, None)) is not None:
             timer.cancel()
-        held = self._views.get(key)
-        if held is None:
+        existing = self._views.get(key)
+        if existing is None:
             view = View(name, params or {})
-            held = (view, self._tasks.spawn(self._follow(view)))
-            self._views[key] = held
-        held[0].holders += 1
-        return held[0]
+            existing = (view, self._tasks.spawn(self._follow(view)))
+            self._views[key] = existing
+        existing[0].holders += 1
+        return existing[0]
 
     def release(self, view: View) -> None:
         """Release a view from :meth:`acquire`."""
         view.holders -= 1
         key = canonical(view.name, view.params)
-        held = self._views.get(key)
-        if view.holders == 0 and held is not None and held[0] is view:
+        existing = self._views.get(key)
+        if view.holders == 0 and existing is not None and existing[0] is view:
             self._expiry[key] = asyncio.get_running_loop().call_later(self._idle_s, self._expire, key)
 
     @asynccontextmanager
@@ -192,11 +192,11 @@ class Views:
 
     def _expire(self, key: str) -> None:
         self._expiry.pop(key, None)
-        held = self._views.get(key)
-        if held is not None and held[0].holders == 0:
+        existing = self._views.get(key)
+        if existing is not None and existing[0].holders == 0:
             del self._views[key]
-            held[0].followed = False
-            held[1].cancel()
+            existing[0].followed = False
+            existing[1].cancel()
 
     async def _follow(self, view: View) -> None:
         while True:

@@ -170,8 +170,8 @@ class Authority:
         )
         (await self._apply(command, request_id=request_id)).unwrap()
         roots = self._roots().roots
-        made = next((stored for stored in roots if stored.id == root.id), None)
-        return made or next((stored for stored in roots if stored.active), root)
+        built = next((stored for stored in roots if stored.id == root.id), None)
+        return built or next((stored for stored in roots if stored.active), root)
 
     async def retire_old_roots(self) -> None:
         """Remove roots whose leaves have all expired. The leader calls it from time to time."""
@@ -230,5 +230,7 @@ class Authority:
 
     def _instances(self, node: str, service: str) -> list[str]:
         """Return the ids of a service's instances on a node."""
-        held: CatalogNode | None = self._ask("catalog.node", {"node": node}).value
-        return [row.id for row in held.services.values() if row.service == service] if held is not None else []
+        existing: CatalogNode | None = self._ask("catalog.node", {"node": node}).value
+        return (
+            [row.id for row in existing.services.values() if row.service == service] if existing is not None else []
+        )

@@ -153,11 +153,11 @@ def _check_san(csr: x509.CertificateSigningRequest, wanted: SpiffeId) -> None:
     if len(list(names)) != 1 or len(uris) != 1:
         raise LeafRefused(f"the CSR must carry exactly one subject alternative name: URI {wanted.uri()}")
     try:
-        asked = SpiffeId.parse(uris[0])
+        requested = SpiffeId.parse(uris[0])
     except (InvalidSpiffeId, ValueError) as error:
         raise LeafRefused(f"the CSR's URI is not the SPIFFE ID of a service: {error}") from None
-    if asked != wanted:
-        raise LeafRefused(f"the CSR is for {asked.uri()}, but the request is for {wanted.uri()}")
+    if requested != wanted:
+        raise LeafRefused(f"the CSR is for {requested.uri()}, but the request is for {wanted.uri()}")
 
 
 def _check_subject(csr: x509.CertificateSigningRequest, request: LeafRequest) -> None:

@@ -113,7 +113,7 @@ def sign_leaf(plan: LeafPlan, signer: Signer, *, now: datetime.datetime, ttl_s: 
     if plan.instance:
         names.append(x509.NameAttribute(NameOID.USER_ID, plan.instance))
     uri = x509.UniformResourceIdentifier(plan.spiffe_id.uri())
-    hosts = [x509.IPAddress(ip_address(one)) if is_ip(one) else x509.DNSName(one) for one in plan.hosts]
+    hosts = [x509.IPAddress(ip_address(host)) if is_ip(host) else x509.DNSName(host) for host in plan.hosts]
     ttl = datetime.timedelta(seconds=ttl_s)
     begin = now - min(SKEW, ttl / 4)
     valid = begin, min(begin + ttl, signer.certificate.not_valid_after_utc)

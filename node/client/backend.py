@@ -74,7 +74,7 @@ class RpcBackend:
         self.link, self.node = link, node
         self._faults = faults
         self._seen_index = 0
-        self.cache = QueryCache(self._ask_stale)
+        self.cache = QueryCache(self._query_stale)
 
     def _token(self) -> str | None:
         return caller_token.get() if self.link.sends_tokens() else None
@@ -129,10 +129,10 @@ class RpcBackend:
         except (TypeError, OverflowError) as error:
             raise BadRequest(f"the command cannot be encoded: {error}") from None
         body = encode(ApplyRequest(request_id or uuid.uuid4().hex, raw, token=self._token()))
-        answer = await self._repeat(
+        response = await self._repeat(
             lambda connection, left_s: connection.call(protocol.APPLY, body, left_s), timeout_s, write=True
         )
-        applied = as_applied(decode(answer, ApplyReply))
+        applied = as_applied(decode(response, ApplyReply))
         self._seen_index = max(self._seen_index, applied.index)
         return applied
 
@@ -172,14 +172,14 @@ class RpcBackend:
                 return result
             cached = self.cache.get(name, params, _token_of(name), follow=True)
             if cached is None:
-                return (await self._ask_server(name, params, mode, min_index, left_s))[0]
+                return (await self._query_server(name, params, mode, min_index, left_s))[0]
             await cached.newer_than(min_index, left_s)
 
     async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         """See Backend.newer."""
         cached = self.cache.get(name, params, _token_of(name), follow=True)
         if cached is None:
-            await self._ask_server(name, params, "stale", min_index, wait_s)
+            await self._query_server(name, params, "stale", min_index, wait_s)
         else:
             await cached.newer_than(min_index, wait_s)
 
@@ -187,10 +187,10 @@ class RpcBackend:
         if mode == "stale" and (cached := self.cache.get(name, params, _token_of(name))) is not None:
             if (known := self._known(cached)) is not None:
                 return known
-            result, applied = await self._ask_server(name, params, mode, 0, 0.0)
+            result, applied = await self._query_server(name, params, mode, 0, 0.0)
             cached.take(result, applied)
             return result
-        return (await self._ask_server(name, params, mode, 0, 0.0))[0]
+        return (await self._query_server(name, params, mode, 0, 0.0))[0]
 
     def contact(self) -> Contact:
         """See Backend.contact."""
@@ -209,7 +209,7 @@ class RpcBackend:
         leader, age_ms = self.link.known_leader, self.link.last_contact_ms()
         return QueryResult(known.index, leader, age_ms, known.raw, "stale", cached.applied_index, known.filtered)
 
-    async def _ask_stale(
+    async def _query_stale(
         self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float
     ) -> tuple[QueryResult, int]:
         """Run a query for the cache, retrying without a time limit until a server responds or rejects it.
@@ -218,14 +218,14 @@ class RpcBackend:
         """
         while True:
             try:
-                return await self._ask_server(name, params, "stale", min_index, wait_s)
+                return await self._query_server(name, params, "stale", min_index, wait_s)
             except (BadRequest, Refused):
                 raise
             except NodeError as error:
                 log.debug("rpc: cached query %s: %s", name, error)
                 await asyncio.sleep(RETRY_S_MAX * random.uniform(0.5, 1.0))
 
-    async def _ask_server(
+    async def _query_server(
         self, name: str, params: Mapping[str, Any], mode: ReadMode, min_index: int, wait_s: float
     ) -> tuple[QueryResult, int]:
         """Query a server. If the server is lost, a blocking query continues its wait on the next one."""
@@ -275,17 +275,17 @@ class RpcBackend:
     async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
         """See Backend.sign_leaf."""
         body = encode(SignRequest(csr_pem, service, instance, token=self._token()))
-        answer = await self._repeat(
+        response = await self._repeat(
             lambda connection, left_s: connection.call(protocol.SIGN, body, left_s), SIGN_TIMEOUT_S, write=False
         )
-        return answer.decode()
+        return response.decode()
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Backend.operator. Verbs about this node are handled locally."""
         params = dict(params or {})
         if verb == Block.verb:
-            asked = decode_verb(Block, params)
-            return {"Blocked": self._faults.block(asked.peers, one_way=asked.one_way)}
+            requested = decode_verb(Block, params)
+            return {"Blocked": self._faults.block(requested.peers, one_way=requested.one_way)}
         if verb == AskServers.verb:
             servers = [{"Node": name, "Address": address} for name, address in self.link.known.current().items()]
             return {"Servers": servers, "Connected": self.link.server}
@@ -294,13 +294,13 @@ class RpcBackend:
         if verb == RotateRoot.verb:
             params.setdefault("request_id", uuid.uuid4().hex)  # so that a retry does not rotate twice
         body = encode(OperatorRequest(verb, params, token=self._token()))
-        answer = await self._repeat(
+        response = await self._repeat(
             lambda connection, left_s: connection.call(protocol.OPERATOR, body, left_s),
             OPERATOR_TIMEOUT_S if verb.startswith(("raft.", "ca.", REPORT, TRY)) else QUERY_TIMEOUT_S,
             write=verb.startswith(("raft.add", "raft.remove", "raft.transfer", "ca.", "acl.", "batch.")),
             once=verb == "raft.transfer_leader" and not params.get("id"),
         )
-        value = msgspec.msgpack.decode(answer)
+        value = msgspec.msgpack.decode(response)
         if verb in (WriteAcl.verb, WriteBatch.verb):
             self._seen_index = max(self._seen_index, value["index"])
         return value

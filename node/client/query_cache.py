@@ -26,7 +26,7 @@ CACHE_AFTER_S = 10.0
 """A second read within this time puts a query into the cache."""
 WAIT_S = 300.0
 
-Ask = Callable[[str, Mapping[str, Any], int, float], Awaitable[tuple[QueryResult, int]]]
+RunQuery = Callable[[str, Mapping[str, Any], int, float], Awaitable[tuple[QueryResult, int]]]
 """(name, params, min_index, wait_s) -> (a server's stale result, that server's applied index)."""
 
 
@@ -74,7 +74,7 @@ class CachedQuery:
 class QueryCache:
     """All cached queries of an agent."""
 
-    def __init__(self, ask: Ask) -> None:
+    def __init__(self, ask: RunQuery) -> None:
         self._ask = ask
         self._queries: dict[str, tuple[CachedQuery, asyncio.Task[None]]] = {}
         self._asked_once: OrderedDict[str, float] = OrderedDict()
@@ -90,10 +90,10 @@ class QueryCache:
         there is room. `token`: the secret that the result depends on, if any."""
         now = asyncio.get_running_loop().time()
         key = canonical(name, params) + token
-        held = self._queries.get(key)
-        if held is not None:
-            held[0].used_at = now
-            return held[0]
+        existing = self._queries.get(key)
+        if existing is not None:
+            existing[0].used_at = now
+            return existing[0]
         if not follow:
             asked_at = self._asked_once.pop(key, None)
             if asked_at is None or now - asked_at > CACHE_AFTER_S:
@@ -110,11 +110,11 @@ class QueryCache:
 
     def peek(self, name: str, params: Mapping[str, Any], token: str = "") -> CachedQuery | None:
         """Return the query if it is cached, and count that as a use."""
-        held = self._queries.get(canonical(name, params) + token)
-        if held is None:
+        existing = self._queries.get(canonical(name, params) + token)
+        if existing is None:
             return None
-        held[0].used_at = asyncio.get_running_loop().time()
-        return held[0]
+        existing[0].used_at = asyncio.get_running_loop().time()
+        return existing[0]
 
     async def _run(self, key: str, query: CachedQuery) -> None:
         loop = asyncio.get_running_loop()

@@ -27,13 +27,13 @@ RACE_AFTER_S_MAX = 1.0
 RACE_HANDSHAKE_AFTER_S = 1.0
 """The same for a host that has accepted the connection but not completed the handshake. Its server is usually busy
 with other connections, so dialling another too soon would double the load on all servers."""
-PATIENCE_MAX = 4.0
+TIMEOUT_FACTOR_MAX = 4.0
 """Each failed round doubles the timeout of the next, up to this factor. When all agents reconnect at once, servers
 need longer for each; with a fixed timeout, agents would give up just before being served."""
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.05, 1.0
 OVERLOADED_S_MIN, OVERLOADED_S_MAX = 1.0, 4.0
 """The backoff after servers report that they are overloaded."""
-ANSWER_TIMEOUT_S = 1.0
+HEARTBEAT_TIMEOUT_S = 1.0
 """A server that does not respond to a heartbeat in this time is replaced."""
 BEAT_S_MAX = 60.0
 REFUSED_S_MAX = 30.0
@@ -130,8 +130,8 @@ class ServerLink:
                         return self._connection
                     self._up.clear()
         except TimeoutError:
-            why = f"no server can be reached: {self._failures[0]}" if self._failures else ""
-            raise Unreachable(why) from None
+            reason = f"no server can be reached: {self._failures[0]}" if self._failures else ""
+            raise Unreachable(reason) from None
 
     def use(self, context: ssl.SSLContext) -> None:
         """Use this TLS context for new connections."""
@@ -154,7 +154,7 @@ class ServerLink:
         if connection is self._connection and not connection.closed:
             log.info("rpc: leaving server %s: %s", connection.peer.node, why)
             self._avoid = connection.peer.node
-            self._left = [one for one in self._left if not one.closed] + [connection]
+            self._left = [item for item in self._left if not item.closed] + [connection]
             self._connection = None  # new calls wait for the next one
             self._up.clear()
             self._lost.set()
@@ -170,7 +170,7 @@ class ServerLink:
     async def _keep(self) -> None:
         failures = refusals = 0
         while True:
-            connection = await self._find(min(2.0**failures, PATIENCE_MAX))
+            connection = await self._find(min(2.0**failures, TIMEOUT_FACTOR_MAX))
             if connection is None:
                 failures += 1
                 if self._refused_by:
@@ -318,7 +318,7 @@ class ServerLink:
     async def _heartbeat(self, connection: ClientConnection) -> HeartbeatReply:
         sent_s = time.time()
         beat = Heartbeat(self.sends_tokens(), self._node_id, self.trust())
-        reply = decode(await connection.call(HEARTBEAT, encode(beat), ANSWER_TIMEOUT_S), HeartbeatReply)
+        reply = decode(await connection.call(HEARTBEAT, encode(beat), HEARTBEAT_TIMEOUT_S), HeartbeatReply)
         self._answered = True
         self.on_reply(reply, sent_s, time.time())
         return reply
@@ -331,7 +331,7 @@ class ServerLink:
         for name, address in others:
             other: ClientConnection | None = None
             try:
-                other = await self._dial(name, address, ANSWER_TIMEOUT_S)
+                other = await self._dial(name, address, HEARTBEAT_TIMEOUT_S)
                 reply = await self._heartbeat(other)
             except NodeError:
                 continue

@@ -36,10 +36,10 @@ def own_address(host: Interfaces) -> str:
 
     Raises BadAddress if there are several.
     """
-    own = [one.address for one in addresses_of(host) if one.address.version == 4]
-    usual = [one for one in own if one.is_private and not one.is_loopback and not one.is_link_local]
+    own = [address.address for address in addresses_of(host) if address.address.version == 4]
+    usual = [item for item in own if item.is_private and not item.is_loopback and not item.is_link_local]
     # Carrier-grade NAT addresses (100.64.0.0/10), which overlay networks also use, count only if there is no other.
-    found = list(dict.fromkeys(map(str, usual or [one for one in own if within(one, NETWORKS["6598"])])))
+    found = list(dict.fromkeys(map(str, usual or [item for item in own if within(item, NETWORKS["6598"])])))
     if len(found) > 1:
         raise BadAddress(f"this host has several private addresses ({', '.join(found)}): choose one")
     return found[0] if found else "127.0.0.1"

@@ -39,7 +39,7 @@ class ConfiguredCheck:
 def services_of(reading: Reading) -> Iterator[ConfiguredService]:
     """Yield the services, recording any errors in the `Reading`."""
     for named, definition, token in _definitions(reading, ServiceDefinition, "service", "services"):
-        with _warnings_about(named):
+        with _prefix_warnings(named):
             for problem in problems_of(definition):
                 reading.fault(named, problem)
         yield ConfiguredService(definition, token)
@@ -48,7 +48,7 @@ def services_of(reading: Reading) -> Iterator[ConfiguredService]:
 def checks_of(reading: Reading) -> Iterator[ConfiguredCheck]:
     """Yield the standalone checks."""
     for named, definition, token in _definitions(reading, CheckDefinition, "check", "checks"):
-        with _warnings_about(named):
+        with _prefix_warnings(named):
             problem = definition.problem(scripts_enabled=True)
         if problem or not (definition.name or definition.check_id):
             reading.fault(named, problem or "has neither a name nor an id")
@@ -57,8 +57,8 @@ def checks_of(reading: Reading) -> Iterator[ConfiguredCheck]:
 
 def replaced(services: Iterable[ConfiguredService], checks: Iterable[ConfiguredCheck]) -> Iterator[str]:
     """Yield a warning for each definition that another one of the same id replaces."""
-    yield from repeated((f"service {one.definition.service_id()!r}", one) for one in services)
-    yield from repeated((f"check {one.check_id()!r}", one) for one in checks)
+    yield from repeated((f"service {service.definition.service_id()!r}", service) for service in services)
+    yield from repeated((f"check {check.check_id()!r}", check) for check in checks)
 
 
 def _definitions(reading: Reading, kind: type[T], *keys: str) -> Iterator[tuple[str, T, str]]:
@@ -70,7 +70,7 @@ def _definitions(reading: Reading, kind: type[T], *keys: str) -> Iterator[tuple[
         fields, token = from_file(row, kind)
         named = _named(keys[0], row)
         try:
-            with _warnings_about(named):
+            with _prefix_warnings(named):
                 definition = convert(fields, kind)
         except BadJson as error:
             reading.fault(named, _short(error))
@@ -79,7 +79,7 @@ def _definitions(reading: Reading, kind: type[T], *keys: str) -> Iterator[tuple[
 
 
 @contextmanager
-def _warnings_about(named: str) -> Iterator[None]:
+def _prefix_warnings(named: str) -> Iterator[None]:
     """Prefix warnings with the name of the definition that they are about."""
     warnings: list[str] = []
     with WarningsTo(warnings.append):

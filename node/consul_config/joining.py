@@ -22,16 +22,16 @@ def joining_of(read: Reading, host: Interfaces, *, dev: bool, complete: bool) ->
     addresses = tuple(
         dict.fromkeys((*addresses_in(read, "retry_join", host), *addresses_in(read, "start_join", host)))
     )
-    if any("provider=" in one for one in addresses):
+    if any("provider=" in address for address in addresses):
         read.fault("retry_join", "cloud auto-join is not supported: list the servers' addresses, or a DNS name")
-    founders = 1 if server and (read.truth("bootstrap") or dev) else read.whole("bootstrap_expect")
-    if founders and not server:
+    initial_servers = 1 if server and (read.truth("bootstrap") or dev) else read.whole("bootstrap_expect")
+    if initial_servers and not server:
         read.fault("bootstrap_expect", "needs server = true")
     secret = read.text("encrypt")
     if secret and not _is_key(secret):
         read.fault("encrypt", "must be a key from `lictor keygen`: 32 bytes in base64, the same on all hosts")
-    if not secret and founders != 1 and (complete or addresses or founders):
-        own = server and not (addresses or founders)
+    if not secret and initial_servers != 1 and (complete or addresses or initial_servers):
+        own = server and not (addresses or initial_servers)
         alone = ". For a single-server cluster, set bootstrap_expect = 1" if own else ""
         read.fault(
             "encrypt",
@@ -42,7 +42,7 @@ def joining_of(read: Reading, host: Interfaces, *, dev: bool, complete: bool) ->
         addresses=addresses,
         port=max(read.whole("ports.serf_lan", 8301), 0),
         secret=secret,
-        founders=founders,
+        founders=initial_servers,
         interval_s=read.seconds("retry_interval", "30s"),
         attempts_max=read.whole("retry_max"),
     )
@@ -55,7 +55,7 @@ def addresses_in(read: Reading, key: str, host: Interfaces) -> list[str]:
     except BadAddress as error:
         read.fault(key, str(error))
         return []
-    return [one for text, found in texts for one in ([text] if text == found else found.split())]
+    return [item for text, found in texts for item in ([text] if text == found else found.split())]
 
 
 def _is_key(text: str) -> bool:

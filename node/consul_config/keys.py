@@ -283,7 +283,9 @@ class Key:
     text: str = ""
 
 
-def _of(specs: str, fate: Literal["copied", "read", "not needed", "refused"], text: str) -> Iterator[tuple[str, Key]]:
+def _parse_specs(
+    specs: str, fate: Literal["copied", "read", "not needed", "refused"], text: str
+) -> Iterator[tuple[str, Key]]:
     for spec in specs.split():
         name, _, kind = spec.partition(":")
         yield name, Key(kind, fate, text)
@@ -305,12 +307,12 @@ def _copied() -> Iterator[tuple[str, Key]]:
 
 
 def _all() -> Iterator[tuple[str, Key]]:
-    yield from _of(READ, "read", "")
+    yield from _parse_specs(READ, "read", "")
     yield from _copied()
     for reason, specs in NOT_NEEDED.items():
-        yield from _of(specs, "not needed", reason)
+        yield from _parse_specs(specs, "not needed", reason)
     for alternative, specs in REFUSED.items():
-        yield from _of(specs, "refused", alternative)
+        yield from _parse_specs(specs, "refused", alternative)
 
 
 KEYS: Mapping[str, Key] = dict(_all())

@@ -26,7 +26,7 @@ def _merged(first: Mapping[str, Any], second: Mapping[str, Any], at: str) -> dic
     found = dict(first)
     spellings: dict[str, str] = {}
     for written, value in second.items():
-        name = _spelt(written, at)
+        name = _canonical_key(written, at)
         path = f"{at}{name}"
         if value is None:
             continue
@@ -46,7 +46,7 @@ def _merged(first: Mapping[str, Any], second: Mapping[str, Any], at: str) -> dic
     return found
 
 
-def _spelt(name: str, at: str) -> str:
+def _canonical_key(name: str, at: str) -> str:
     """Return a key's canonical spelling; Consul's keys are case-insensitive."""
     lower = name.lower()
     return lower if f"{at}{lower}" in KEYS or f"{at}{lower}" in TABLES else name

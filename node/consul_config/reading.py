@@ -63,7 +63,7 @@ def read(config: Mapping[str, Any]) -> Reading:
     reading.warnings += [f"{key} has no effect: {instead}" for key, instead in ignored.items()]
     for name, value in flat.items():
         if name not in OLD_NAMES:
-            _take(reading, name, value, warned=name in ignored)
+            _store(reading, name, value, warned=name in ignored)
     return reading
 
 
@@ -87,12 +87,12 @@ def _is_of(kind: str, value: Any) -> bool:
         return kind == "truth"
     if kind in ("texts", "map") and isinstance(value, list | dict):
         members = value.values() if isinstance(value, dict) else value
-        if not all(isinstance(one, str) for one in members):
+        if not all(isinstance(member, str) for member in members):
             return False
     return isinstance(value, KINDS[kind][0])
 
 
-def _take(reading: Reading, name: str, value: Any, *, warned: bool) -> None:
+def _store(reading: Reading, name: str, value: Any, *, warned: bool) -> None:
     key = KEYS[name]
     if not _is_of(key.kind, value):
         reading.fault(name, f"must be {KINDS[key.kind][1]}")  # without the value, which may be a secret

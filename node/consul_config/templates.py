@@ -59,9 +59,9 @@ def addresses_named(template: str, host: Interfaces) -> list[str]:
         case [name] if name in _OWN:
             found = _OWN[name](every)
         case ["GetInterfaceIP", name]:
-            found = [one for one in _of_interface(every, name) if one.is_forwardable][:1]
+            found = [one for one in _interface_addresses(every, name) if one.is_forwardable][:1]
         case ["GetInterfaceIPs", name]:
-            found = _of_interface(every, name)
+            found = _interface_addresses(every, name)
         case _:
             raise _not_supported(source)
     for step in steps:
@@ -111,7 +111,7 @@ def _default(every: _Found) -> _Found:
     return found
 
 
-def _of_interface(every: _Found, name: str) -> _Found:
+def _interface_addresses(every: _Found, name: str) -> _Found:
     """Return the addresses of the interface with this name; if there is none, treat the name as a pattern."""
     exact = [one for one in every if one.interface.name == name]
     return _ordered(exact or _filtered(every, ["include", "name", name]), "type,size")

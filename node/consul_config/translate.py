@@ -195,8 +195,8 @@ class _Translation:
     def _http(self) -> None:
         sockets: list[str] = []
         addresses: list[str] = []
-        for one in self._read.text("addresses.http").split():
-            (sockets if one.startswith("unix://") else addresses).append(one)
+        for item in self._read.text("addresses.http").split():
+            (sockets if item.startswith("unix://") else addresses).append(item)
         if sockets:
             path = os.path.join(self._host.directory, sockets[0].removeprefix("unix://"))
             self._set("node.http_socket", "addresses.http", path)

@@ -34,14 +34,16 @@ class Access:
         found = {
             kind: services_of(kind, entries[kind, service]) for kind in CHAIN_KINDS if (kind, service) in entries
         }
-        return {kind: others for kind, names in found.items() if (others := [one for one in names if one != service])}
+        return {
+            kind: others for kind, names in found.items() if (others := [name for name in names if name != service])
+        }
 
     def targets(self, service: str) -> list[str]:
         """Return the services that may receive the calls to a service. One that only redirects is left out."""
         if service not in self._targets:
             reached, found = [service], []
             for name in reached:
-                others = {one for names in self.chain_entries(name).values() for one in names}
+                others = {item for names in self.chain_entries(name).values() for item in names}
                 reached += sorted(others.difference(reached))
                 if name in self._evidence.services or not others:
                     found.append(name)
@@ -53,7 +55,10 @@ class Access:
         """The services without which some route or upstream can deliver no call."""
         evidence = self._evidence
         called = {
-            one.service for proxy in evidence.proxies if proxy.dependencies for one in proxy.dependencies.upstreams
+            upstream.service
+            for proxy in evidence.proxies
+            if proxy.dependencies
+            for upstream in proxy.dependencies.upstreams
         }
         for (kind, _), entry in evidence.entries.items():
             if "Parents" in entry or kind in GATEWAYS:
@@ -69,12 +74,12 @@ class Access:
         intention = self._policy.decide(Identity(service=source), target, "").intention
         command = f"lictor intentions create {source} {target}"
         if intention is None:
-            level, why = REFUSED, "no intention allows them, and the default is to deny"
+            level, reason = REFUSED, "no intention allows them, and the default is to deny"
         else:
             is_exact = (intention.source_name, intention.destination_name) == (source, target)
-            level, why = NOTED if is_exact else REFUSED, f"the intention {described(intention)} denies them"
+            level, reason = NOTED if is_exact else REFUSED, f"the intention {described(intention)} denies them"
             command = command.replace("create", "create -replace", 1) if is_exact else command
-        text = f"{what} cannot be used: calls from {source} to {target} are denied: {why}"
+        text = f"{what} cannot be used: calls from {source} to {target} are denied: {reason}"
         return failing("denied", text, f"to allow these calls: {command}", level, service=target, source=source)
 
     def _allows(self, source: str, target: str) -> bool:
@@ -82,10 +87,10 @@ class Access:
         evidence = self._evidence
         callees = evidence.proxies_of(target)
         exists = target in evidence.services or ("service-defaults", target) in evidence.entries
-        if not exists or any(one.intentions == AUDIT for one in callees):
+        if not exists or any(item.intentions == AUDIT for item in callees):
             return True
         return any(
             self._policy.decide(Identity(service=source, instance=caller), target, callee).allowed
-            for caller in [one.instance for one in evidence.proxies_of(source)] or [""]
-            for callee in [one.instance for one in callees] or [""]
+            for caller in [proxy.instance for proxy in evidence.proxies_of(source)] or [""]
+            for callee in [item.instance for item in callees] or [""]
         )

@@ -29,10 +29,10 @@ def certificates(evidence: Evidence) -> Iterator[Declared]:
     for proxy in evidence.proxies:
         reported = proxy.observations.files if proxy.observations is not None else ()
         is_complete &= len(reported) < FILES_MAX and (not proxy.kind or proxy.observations is not None)
-        for one in reported:
-            if one.path not in files or one.expires < files[one.path][1].expires:
-                files[one.path] = proxy.node, one
-    ordered = {one.name: one for one in evidence.mesh.certificates}
+        for item in reported:
+            if item.path not in files or item.expires < files[item.path][1].expires:
+                files[item.path] = proxy.node, item
+    ordered = {certificate.name: certificate for certificate in evidence.mesh.certificates}
     for (kind, name), entry in evidence.entries.items():
         if kind not in CERTIFICATE_KINDS:
             continue

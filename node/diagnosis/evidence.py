@@ -72,8 +72,8 @@ class Evidence:
     @cached_property
     def _by_service(self) -> dict[str, list[ProxyState]]:
         found: dict[str, list[ProxyState]] = {}
-        for one in self.proxies:
-            found.setdefault(one.service, []).append(one)
+        for proxy in self.proxies:
+            found.setdefault(proxy.service, []).append(proxy)
         return found
 
     def proxies_of(self, service: str) -> Sequence[ProxyState]:

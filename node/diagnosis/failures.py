@@ -48,28 +48,30 @@ def sustained(proxies: Iterable[ProxyState]) -> list[FailureStreak]:
     """Return the sustained streaks, each summed over the instances of its proxy, largest first."""
     found: dict[tuple[object, ...], FailureStreak] = {}
     for proxy in proxies:
-        for one in proxy.observations.failures if proxy.observations is not None else ():
-            key = (one.reason, one.status, one.direction, one.listener, one.source, one.destination)
-            found[key] = one.joined(found[key]) if key in found else one
-    kept = (one for one in found.values() if one.count >= SUSTAINED_COUNT and one.last - one.since >= SUSTAINED_S)
-    return sorted(kept, key=lambda one: (-one.count, one.reason))
+        for item in proxy.observations.failures if proxy.observations is not None else ():
+            key = (item.reason, item.status, item.direction, item.listener, item.source, item.destination)
+            found[key] = item.joined(found[key]) if key in found else item
+    kept = (
+        item for item in found.values() if item.count >= SUSTAINED_COUNT and item.last - item.since >= SUSTAINED_S
+    )
+    return sorted(kept, key=lambda item: (-item.count, item.reason))
 
 
 def failures(
     streaks: Iterable[FailureStreak], pairs: Sequence[Mapping[str, Any]], entries: Entries
 ) -> Iterator[Failure]:
     """Yield the sustained streaks that are not noise."""
-    by_pair = {(one["Source"], one["Destination"]): one for one in pairs}
-    for one in streaks:
-        if _is_problem(one):
-            yield Failure(one, _problem(one, entries), _subject(one), _is_counted(one, by_pair))
+    by_pair = {(pair["Source"], pair["Destination"]): pair for pair in pairs}
+    for streak in streaks:
+        if _is_problem(streak):
+            yield Failure(streak, _problem(streak, entries), _subject(streak), _is_counted(streak, by_pair))
 
 
 def notes(streaks: Iterable[FailureStreak]) -> Iterator[str]:
     """Yield a note for each listener whose clients mostly get an error of their own making."""
-    for one in streaks:
-        if one.direction == INGRESS and not _is_problem(one) and 2 * one.count > one.attempts:
-            yield f"{_where(one)} are rejected, which may be ordinary noise: {_evidence(one)}"
+    for streak in streaks:
+        if streak.direction == INGRESS and not _is_problem(streak) and 2 * streak.count > streak.attempts:
+            yield f"{_where(streak)} are rejected, which may be ordinary noise: {_evidence(streak)}"
 
 
 def _is_problem(one: FailureStreak) -> bool:
@@ -171,9 +173,9 @@ def _timeouts(one: FailureStreak, entries: Entries) -> Iterator[tuple[str, str, 
 
 
 def _timeout_settings(value: Any, parent: str = "") -> Iterator[str]:
-    for key, each in value.items() if isinstance(value, Mapping) else ():
-        if isinstance(each, Mapping | list):
-            for part in each if isinstance(each, list) else [each]:
+    for key, item in value.items() if isinstance(value, Mapping) else ():
+        if isinstance(item, Mapping | list):
+            for part in item if isinstance(item, list) else [item]:
                 yield from _timeout_settings(part, key)
-        elif "timeout" in f"{parent}{key}".lower() and "connect" not in key.lower() and each not in (0, "", "0s"):
-            yield f"{key} {each}"
+        elif "timeout" in f"{parent}{key}".lower() and "connect" not in key.lower() and item not in (0, "", "0s"):
+            yield f"{key} {item}"

@@ -29,7 +29,7 @@ from raftstate.model.observations import HANDSHAKE
 def gateway_names(entries: Entries, proxies: Sequence[ProxyState]) -> list[str]:
     """Return the gateways that have an entry or are registered."""
     return sorted(
-        {name for kind, name in entries if kind in ALL_GATEWAYS} | {one.service for one in proxies if one.kind}
+        {name for kind, name in entries if kind in ALL_GATEWAYS} | {proxy.service for proxy in proxies if proxy.kind}
     )
 
 
@@ -62,13 +62,13 @@ class Gateways:
                 if kind in GATEWAYS:
                     yield from self._listeners(gateway)
         for (kind, name), entry in evidence.entries.items():
-            if kind in {one.name for one in ROUTES.values()} or "Parents" in entry:
+            if kind in {route.name for route in ROUTES.values()} or "Parents" in entry:
                 yield self._route(kind, name, entry)
 
     # Gateways
 
     def _without_entry(self, name: str) -> Declared:
-        kind = next(one.kind for one in self._evidence.proxies_of(name) if one.kind)
+        kind = next(proxy.kind for proxy in self._evidence.proxies_of(name) if proxy.kind)
         text = f"the gateway {name} is registered, but there is no {kind} {name!r}, so it serves nothing"
         remedy = f"write the entry with lictor config write, or stop the gateway {name}"
         return Declared(kind, name, failing("missing-entry", text, remedy, service=name))
@@ -79,9 +79,11 @@ class Gateways:
         parties = []
         for row in evidence.instances.get(name, ()):
             party = party_of(row, endpoints)
-            has_proxy = any((one.node.node, proxied_id(one)) == (party.node, party.id) for one in endpoints)
+            has_proxy = any(
+                (endpoint.node.node, proxied_id(endpoint)) == (party.node, party.id) for endpoint in endpoints
+            )
             parties.append(party if has_proxy else msgspec.structs.replace(party, sidecar=""))  # it is its own proxy
-        instances = [{"ID": one.id, "Node": one.node, "Healthy": not _is_down(one)} for one in parties]
+        instances = [{"ID": item.id, "Node": item.node, "Healthy": not _is_down(item)} for item in parties]
         return Declared(kind, name, _running(name, parties), details={"Instances": instances})
 
     # Listeners
@@ -98,7 +100,7 @@ class Gateways:
         routes = AttachedRoutes(gateway.name, listing_of(own))
         listeners = msgspec.convert(own[API_GATEWAY.name, gateway.name], GatewayEntry).listeners
         uses_acme = any(
-            ref.kind == ACME_CERTIFICATE.name for one in listeners if one.tls for ref in one.tls.certificates
+            ref.kind == ACME_CERTIFICATE.name for item in listeners if item.tls for ref in item.tls.certificates
         )
         for listener in listeners:
             attached = {
@@ -106,35 +108,35 @@ class Gateways:
                 for name, route in routes.at(listener)
                 if (hosts := hosts_of(listener.hostname, getattr(route, "hostnames", ())))
             }
-            one = self._listener(gateway, listener)
-            what = f"listener {one.name} of the gateway {gateway.name}"
+            item = self._listener(gateway, listener)
+            what = f"listener {item.name} of the gateway {gateway.name}"
             if gateway.kind == INGRESS:  # its routes are not entries, so the listener stands for them
                 behind = list(dict.fromkeys(name for key in attached for name in services_of(key[0], own[key])))
                 denials = (self._access.denial(gateway.name, name, what) for name in behind)
-                finding = next(filter(None, denials), one.finding) if one.finding.state == WORKING else one.finding
-                yield replace(one, finding=finding, needs=tuple(object_id(SERVICE, name) for name in behind))
+                finding = next(filter(None, denials), item.finding) if item.finding.state == WORKING else item.finding
+                yield replace(item, finding=finding, needs=tuple(object_id(SERVICE, name) for name in behind))
                 continue
-            self._attach(gateway.name, one, attached)
+            self._attach(gateway.name, item, attached)
             serves_challenges = uses_acme and listener.tls is None
-            if not attached and not serves_challenges and one.finding.state == WORKING:
+            if not attached and not serves_challenges and item.finding.state == WORKING:
                 remedy = f"write a route with the parent {gateway.name}; see docs/tasks/ingress.md"
                 finding = failing(
-                    "route", f"{what} has no route", remedy, self._level_without_route(one), service=gateway.name
+                    "route", f"{what} has no route", remedy, self._level_without_route(item), service=gateway.name
                 )
-                one = replace(one, finding=finding)
-            yield one
+                item = replace(item, finding=finding)
+            yield item
 
     def _level_without_route(self, listener: Declared) -> int:
         """Return the severity of a listener without routes, which depends on whether it has clients."""
-        reports = filter(None, (one.observations for one in self._evidence.proxies_of(listener.owner)))
-        failures = (one for each in reports for one in each.failures if one.origin != HANDSHAKE)
-        return STOPPED if any(one.listener == listener.name for one in failures) else NOTED
+        reports = filter(None, (proxy.observations for proxy in self._evidence.proxies_of(listener.owner)))
+        failures = (failure for report in reports for failure in report.failures if failure.origin != HANDSHAKE)
+        return STOPPED if any(failure.listener == listener.name for failure in failures) else NOTED
 
     def _listener(self, gateway: Declared, listener: Listener) -> Declared:
         name = listener_label(listener)
         refs = listener.tls.certificates if listener.tls is not None else ()
-        certificates = [object_id(one.kind, one.name) for one in refs if one.kind != INGRESS]
-        policies = (one.jwt for one in (listener.default, listener.override) if one is not None)
+        certificates = [object_id(ref.kind, ref.name) for ref in refs if ref.kind != INGRESS]
+        policies = (item.jwt for item in (listener.default, listener.override) if item is not None)
         needs = (*certificates, *(object_id(*key) for key in providers_of(*policies)))
         details = {
             "Port": listener.port,
@@ -151,7 +153,7 @@ class Gateways:
 
     def _listener_faults(self, gateway: Declared, name: str, port: int) -> Iterator[Finding]:
         evidence = self._evidence
-        running = [one for one in evidence.proxies_of(gateway.name) if one.ready]
+        running = [item for item in evidence.proxies_of(gateway.name) if item.ready]
         for proxy in running:
             what, about = (
                 f"listener {name} of the gateway {proxy.named}",
@@ -160,15 +162,15 @@ class Gateways:
             if proxy.observations is not None and (error := proxy.observations.unbound.get(name)):
                 remedy = f"free port {port} on {proxy.node}, or change the listener's Port"
                 yield failing("port", f"{what} is not listening: {error}", remedy, STOPPED, **about)
-            for one in proxy.dependencies.upstreams if proxy.dependencies is not None else ():
-                if one.name == name and one.error:
+            for item in proxy.dependencies.upstreams if proxy.dependencies is not None else ():
+                if item.name == name and item.error:
                     remedy = f"correct the entries that it names: {read_command(gateway.kind, gateway.name)}"
-                    yield failing("route", f"{what} has no usable routes: {one.error}", remedy, STOPPED, **about)
+                    yield failing("route", f"{what} has no usable routes: {item.error}", remedy, STOPPED, **about)
             probe = evidence.listener_probes.get((proxy.node, proxy.instance, name))
             if probe is not None and probe.cause:
                 text = f"{what} accepts no connections at {probe.address}: {probe.text}"
                 yield failing("port", text, f"check the firewall for port {port} on {proxy.node}", STOPPED, **about)
-        for node in sorted({one.node.node for one in evidence.instances.get(gateway.name, ())}):
+        for node in sorted({item.node.node for item in evidence.instances.get(gateway.name, ())}):
             if node in evidence.mesh.traffic["Silent"] and not running:
                 text = f"listener {name} of the gateway {gateway.name} cannot be verified: {node} is not reporting"
                 yield unknown(text, f"check the agent's log on {node}", node=node)
@@ -207,12 +209,12 @@ class Gateways:
         evidence = self._evidence
         conditions = status(kind, name, evidence.entries)["Conditions"] if kind in KINDS_WITH_STATUS else ()
         remedy = f"correct the route: {read_command(kind, name)}"
-        for one in conditions:
-            if one["Type"] == "Bound" and one["Status"] == "False":
-                parent = one["Resource"].get("Name", "")
-                if one["Reason"] == "GatewayNotFound":
+        for condition in conditions:
+            if condition["Type"] == "Bound" and condition["Status"] == "False":
+                parent = condition["Resource"].get("Name", "")
+                if condition["Reason"] == "GatewayNotFound":
                     remedy = suggestion(parent, evidence.names_of([API_GATEWAY.name])) + remedy
-                text = f"{kind} {name} is not attached to the gateway {parent}: {one['Message']}"
+                text = f"{kind} {name} is not attached to the gateway {parent}: {condition['Message']}"
                 return failing("route", text, remedy, WEAKENED if attached.listeners else STOPPED)
         if not attached.listeners:
             return failing("route", f"{kind} {name} is attached to no listener", remedy, NOTED)
@@ -233,7 +235,7 @@ def _running(name: str, parties: Sequence[Party]) -> Finding:
     if not parties:
         text = f"the gateway {name} is not running: no instance of it is registered"
         return failing("not-registered", text, f"on its host: lictor gateway {name}", service=name)
-    down = sorted(filter(_is_down, parties), key=lambda one: (bool(one.agent), one.node, one.id))
+    down = sorted(filter(_is_down, parties), key=lambda item: (bool(item.agent), item.node, item.id))
     if not down:
         return Finding(text=f"{len(parties)} of {len(parties)} instances are running")
     first = down[0]
@@ -242,10 +244,10 @@ def _running(name: str, parties: Sequence[Party]) -> Finding:
     is_total = len(down) == len(parties)
     if first.agent or first.acl_token:  # these are listed with the problems that `find_problems` knows
         return unknown(reason.text, reason.remedy, None) if is_total else Finding(text=reason.text)
-    why = f"{first.named}: {first.sidecar}" if first.sidecar else reason.text
+    cause = f"{first.named}: {first.sidecar}" if first.sidecar else reason.text
     if is_total:
         return failing(
-            reason.cause, f"the gateway {name} is down: {why}", reason.remedy, service=name, node=first.node
+            reason.cause, f"the gateway {name} is down: {cause}", reason.remedy, service=name, node=first.node
         )
-    text = f"{len(down)} of {len(parties)} instances of the gateway {name} are down: {why}"
+    text = f"{len(down)} of {len(parties)} instances of the gateway {name} are down: {cause}"
     return Finding(WORKING, text, reason.cause, reason.remedy, WEAKENED, name, node=first.node)

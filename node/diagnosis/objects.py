@@ -93,23 +93,23 @@ def states_of(objects: Iterable[Declared]) -> list[ObjectState]:
 
     An object takes on the worst state among those that it needs. One whose parents have all stopped does too.
     """
-    declared = {one.id: one for one in objects}
-    states = {id: _own_state(one) for id, one in declared.items()}
+    declared = {item.id: item for item in objects}
+    states = {id: _own_state(item) for id, item in declared.items()}
     dependents: dict[str, list[str]] = {}
-    for one in declared.values():
-        for needed in one.needs:
-            dependents.setdefault(needed, []).append(one.id)
+    for item in declared.values():
+        for needed in item.needs:
+            dependents.setdefault(needed, []).append(item.id)
     for state in (FAILING, UNKNOWN):
-        pending = deque(sorted(id for id, one in states.items() if one.state == state))
+        pending = deque(sorted(id for id, item in states.items() if item.state == state))
         while pending:
             cause = states[pending.popleft()]
             for id in dependents.get(cause.id, ()):
                 if states[id].state not in (FAILING, state):
                     states[id] = _caused_by(states[id], cause)
                     pending.append(id)
-    for id, one in declared.items():
-        parents = [states[each] for each in one.parents if each in states]
-        if states[id].state == WORKING and parents and all(_has_stopped(declared[each.id]) for each in parents):
+    for id, item in declared.items():
+        parents = [states[parent] for parent in item.parents if parent in states]
+        if states[id].state == WORKING and parents and all(_has_stopped(declared[parent.id]) for parent in parents):
             states[id] = _caused_by(states[id], parents[0])
     return [states[id] for id in sorted(states)]
 
@@ -120,8 +120,8 @@ def _has_stopped(parent: Declared) -> bool:
 
 def _own_state(one: Declared) -> ObjectState:
     found = one.finding
-    said = (found.state, found.cause, found.text, found.remedy, found.because)
-    return ObjectState(one.id, one.kind, one.name, *said, one.parents, one.needs, one.details)
+    stated = (found.state, found.cause, found.text, found.remedy, found.because)
+    return ObjectState(one.id, one.kind, one.name, *stated, one.parents, one.needs, one.details)
 
 
 def _caused_by(one: ObjectState, cause: ObjectState) -> ObjectState:

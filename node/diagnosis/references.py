@@ -30,16 +30,16 @@ def needs_of(kind: str, entry: Mapping[str, Any]) -> tuple[str, ...]:
 def _without_unweighted(value: Any) -> Any:
     """Return a part of an entry without the destinations that have no share of a weighted split."""
     if isinstance(value, Mapping):
-        return {key: _without_unweighted(each) for key, each in value.items()}
+        return {key: _without_unweighted(item) for key, item in value.items()}
     if not isinstance(value, list | tuple):
         return value
-    weighted = [each for each in value if isinstance(each, Mapping) and each.get("Weight")]
-    return [_without_unweighted(each) for each in weighted or value]
+    weighted = [item for item in value if isinstance(item, Mapping) and item.get("Weight")]
+    return [_without_unweighted(item) for item in weighted or value]
 
 
 def suggestion(name: str, known: Iterable[str]) -> str:
     """Return the start of a remedy that suggests the nearest known name; empty if none is near."""
-    others = sorted(each for each in known if each != name and abs(len(each) - len(name)) <= 3)
+    others = sorted(item for item in known if item != name and abs(len(item) - len(name)) <= 3)
     near = most_similar(name, others[:CANDIDATES_MAX])
     return f"did you mean {near}? Otherwise, " if near else ""
 

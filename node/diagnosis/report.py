@@ -36,15 +36,17 @@ class Report:
     @property
     def is_healthy(self) -> bool:
         """Whether every object works and there is no problem worse than a warning."""
-        return all(one.state == WORKING for one in self.objects) and all(one.level == NOTED for one in self.problems)
+        return all(item.state == WORKING for item in self.objects) and all(
+            problem.level == NOTED for problem in self.problems
+        )
 
 
 def diagnose(evidence: Evidence) -> Report:
     """Return the state of every declared object, and the problems."""
-    known = [one for one in find_problems(evidence.mesh) if one.cause != "missing-entry"]
+    known = [problem for problem in find_problems(evidence.mesh) if problem.cause != "missing-entry"]
     access = Access(evidence)
     declared = _declared(evidence, access, known)
-    states = {one.id: one for one in states_of(declared.values())}
+    states = {state.id: state for state in states_of(declared.values())}
     streaks = failures.sustained(evidence.proxies)
     found = failures.failures(streaks, evidence.mesh.traffic["Pairs"], evidence.entries)
     problems = _merged(known, declared.values(), access)
@@ -56,7 +58,7 @@ def diagnose(evidence: Evidence) -> Report:
 
 
 def _declared(evidence: Evidence, access: Access, known: Sequence[Problem]) -> dict[str, Declared]:
-    found = {one.id: one for one in certificates(evidence)}
+    found = {certificate.id: certificate for certificate in certificates(evidence)}
     for objects in (
         Gateways(evidence, access, dict(found)).objects(),
         jwt_providers(evidence),
@@ -64,28 +66,28 @@ def _declared(evidence: Evidence, access: Access, known: Sequence[Problem]) -> d
         services(evidence, access, known),
         upstreams(evidence, access),
     ):
-        found |= {one.id: one for one in objects}
-    return found | {one.id: one for one in other_entries(evidence, found)}
+        found |= {item.id: item for item in objects}
+    return found | {entry.id: entry for entry in other_entries(evidence, found)}
 
 
 def _merged(known: Sequence[Problem], declared: Iterable[Declared], access: Access) -> list[Problem]:
     """Return the known problems and those of declared objects, with each cause once."""
     own: dict[tuple[str, ...], Problem] = {}
-    denied = {(caller, one.service) for one in known if one.cause == "denied" for caller in one.callers}
-    explained = {one.service for one in known if one.level == STOPPED and one.cause not in _SYMPTOMS}
-    for one in declared:
-        found = one.finding
+    denied = {(caller, item.service) for item in known if item.cause == "denied" for caller in item.callers}
+    explained = {item.service for item in known if item.level == STOPPED and item.cause not in _SYMPTOMS}
+    for item in declared:
+        found = item.finding
         if found.level is None or (found.cause == "denied" and (found.source, found.service) in denied):
             continue
         if found.cause == "sidecar" and found.service in explained:
             continue
-        key = (found.source, found.service) if found.cause == "denied" else (one.id,)
+        key = (found.source, found.service) if found.cause == "denied" else (item.id,)
         about = (found.service, found.source, found.node)
-        own.setdefault(key, Problem(found.cause, found.level, found.text, found.remedy, *about, object=one.id))
+        own.setdefault(key, Problem(found.cause, found.level, found.text, found.remedy, *about, object=item.id))
     by_service = {
-        one.service: key for key, one in own.items() if one.cause in ("not-registered", "sidecar", "upstream")
+        item.service: key for key, item in own.items() if item.cause in ("not-registered", "sidecar", "upstream")
     }
-    unapplied = {one.node for one in own.values() if one.cause in ("port", "certificate")}
+    unapplied = {item.node for item in own.values() if item.cause in ("port", "certificate")}
     kept = []
     for problem in known:
         called = (problem.service, *access.targets(problem.service)) if problem.cause in _SYMPTOMS else ()
@@ -114,12 +116,15 @@ def _with_callers(cause: Problem, symptom: Problem) -> Problem:
 def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, ObjectState]) -> bool:
     """Add a sustained failure to the problems, unless one of them explains it. Return whether it was added."""
     new = msgspec.structs.replace(failure.problem, object=failure.subject)
-    same = [one for one in problems if one.service == new.service and one.level < NOTED]
-    if new.cause == "timeout" and (vague := next((one for one in same if one.cause == "errors"), None)) is not None:
+    same = [problem for problem in problems if problem.service == new.service and problem.level < NOTED]
+    if (
+        new.cause == "timeout"
+        and (vague := next((item for item in same if item.cause == "errors"), None)) is not None
+    ):
         problems.remove(vague)
     elif (
         failure.is_counted
-        or any(one.level == STOPPED and one.cause != "errors" for one in same)
+        or any(item.level == STOPPED and item.cause != "errors" for item in same)
         or (
             (state := states.get(failure.subject)) is not None
             and state.state == FAILING
@@ -132,15 +137,17 @@ def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, Ob
 
 
 def _mark(declared: dict[str, Declared], failure: Failure) -> None:
-    one, problem = declared.get(failure.subject), failure.problem
-    if one is not None and one.finding.state == WORKING:
-        declared[one.id] = replace(one, finding=failing(problem.cause, problem.text, problem.remedy, None))
+    item, problem = declared.get(failure.subject), failure.problem
+    if item is not None and item.finding.state == WORKING:
+        declared[item.id] = replace(item, finding=failing(problem.cause, problem.text, problem.remedy, None))
 
 
 def _unobserved(evidence: Evidence) -> Iterator[str]:
     """Yield notes on the proxies that report less than those of this release."""
-    running = [one for one in evidence.proxies if one.ready]
-    if older := sorted({one.node for one in running if one.dependencies is None}):
+    running = [proxy for proxy in evidence.proxies if proxy.ready]
+    if older := sorted({item.node for item in running if item.dependencies is None}):
         yield f"the upstreams and listeners on {named(older)} are not verified: an older release does not report them"
-    if quiet := sorted({one.service for one in running if one.dependencies is not None and one.observations is None}):
+    if quiet := sorted(
+        {item.service for item in running if item.dependencies is not None and item.observations is None}
+    ):
         yield f"the proxies of {named(quiet)} do not report their own failures: they are Envoy or an older release"

@@ -42,21 +42,23 @@ def parse_url(text: str) -> Url:
 def listeners_for(url: Url, objects: Iterable[ObjectState]) -> list[ObjectState]:
     """Return the HTTP listeners that accept a URL, those with the most specific hostname first."""
     found = [
-        one
-        for one in objects
-        if one.kind == LISTENER
-        and (one.details["Protocol"], one.details["Port"], one.details["TLS"]) == ("http", url.port, url.is_tls)
-        and covers(one.details["Hostname"] or "*", url.host)
+        item
+        for item in objects
+        if item.kind == LISTENER
+        and (item.details["Protocol"], item.details["Port"], item.details["TLS"]) == ("http", url.port, url.is_tls)
+        and covers(item.details["Hostname"] or "*", url.host)
     ]
-    return sorted(found, key=lambda one: ("*" in (one.details["Hostname"] or "*"), -len(one.details["Hostname"])))
+    return sorted(found, key=lambda item: ("*" in (item.details["Hostname"] or "*"), -len(item.details["Hostname"])))
 
 
 def certificate_for(url: Url, certificates: Iterable[ObjectState]) -> ObjectState | None:
     """Return the certificate that is valid for a URL's host, or else one whose hosts are not known."""
     ranked = sorted(
-        certificates, key=lambda one: (url.host not in one.details.get("Hosts", ()), "Hosts" not in one.details)
+        certificates, key=lambda item: (url.host not in item.details.get("Hosts", ()), "Hosts" not in item.details)
     )
-    valid = (one for one in ranked if certificate_covers(frozenset(one.details.get("Hosts", [url.host])), url.host))
+    valid = (
+        item for item in ranked if certificate_covers(frozenset(item.details.get("Hosts", [url.host])), url.host)
+    )
     return next(valid, None)
 
 

@@ -34,7 +34,9 @@ def needed_services(entries: Entries, proxies: Sequence[ProxyState]) -> dict[str
 def _upstreams(proxies: Sequence[ProxyState]) -> Iterator[tuple[ProxyState, UpstreamState]]:
     for proxy in proxies:
         if proxy.dependencies is not None:
-            yield from ((proxy, one) for one in proxy.dependencies.upstreams if not is_listener(one.service))
+            yield from (
+                (proxy, upstream) for upstream in proxy.dependencies.upstreams if not is_listener(upstream.service)
+            )
 
 
 def upstreams(evidence: Evidence, access: Access) -> Iterator[Declared]:
@@ -44,9 +46,9 @@ def upstreams(evidence: Evidence, access: Access) -> Iterator[Declared]:
         grouped.setdefault((proxy.service, upstream.name), []).append((proxy, upstream))
     for (source, name), rows in grouped.items():
         services = sorted({upstream.service for _, upstream in rows if upstream.service})
-        denials = (access.denial(source, one, f"the upstream {name} of {source}") for one in services)
+        denials = (access.denial(source, service, f"the upstream {name} of {source}") for service in services)
         finding = next(filter(None, (*(_unusable(*row) for row in rows), *denials)), Finding())
-        needs = tuple(object_id(SERVICE, one) for one in services)
+        needs = tuple(object_id(SERVICE, service) for service in services)
         yield Declared(UPSTREAM, name, finding, (object_id(SERVICE, source),), needs, owner=source)
 
 
@@ -65,21 +67,21 @@ def _unusable(proxy: ProxyState, upstream: UpstreamState) -> Finding | None:
 def services(evidence: Evidence, access: Access, problems: Sequence[Problem]) -> Iterator[Declared]:
     """Yield the services that have a sidecar or that something needs. ``problems``: those that calls reveal."""
     needed = needed_services(evidence.entries, evidence.proxies)
-    known = {one.service: one for one in reversed(problems) if one.cause in ("errors", "outside")}
+    known = {item.service: item for item in reversed(problems) if item.cause in ("errors", "outside")}
     known |= service_problems(evidence.mesh)
     linked = {
         service: name
         for name in evidence.names_of([TERMINATING_GATEWAY.name])
         for service in services_of(TERMINATING_GATEWAY.name, evidence.entries[TERMINATING_GATEWAY.name, name])
     }
-    for name in sorted(needed.keys() | {one.service for one in evidence.proxies if not one.kind}):
-        one = _service(evidence, access, name, needed.get(name, ()), linked)
-        if one.finding.state == WORKING and (problem := known.get(name)) is not None:
+    for name in sorted(needed.keys() | {proxy.service for proxy in evidence.proxies if not proxy.kind}):
+        item = _service(evidence, access, name, needed.get(name, ()), linked)
+        if item.finding.state == WORKING and (problem := known.get(name)) is not None:
             finding = Finding(text=problem.text, remedy=problem.remedy)
             if problem.level == STOPPED or problem.cause == "outside":
                 finding = failing(problem.cause, problem.text, problem.remedy, None)
-            one = replace(one, finding=finding)
-        yield one
+            item = replace(item, finding=finding)
+        yield item
 
 
 def _service(
@@ -91,7 +93,7 @@ def _service(
     exists = name in evidence.services or stored_destination(evidence.entries.get(("service-defaults", name)))
     gateways = gateways_among(endpoints, name) or ([linked[name]] if name in linked else [])
     if exists and gateways:
-        ids = tuple(object_id(TERMINATING_GATEWAY.name, one) for one in gateways)
+        ids = tuple(object_id(TERMINATING_GATEWAY.name, gateway) for gateway in gateways)
         return Declared(SERVICE, name, needs=ids, details={"External": True})
     if exists and endpoints:
         return Declared(SERVICE, name)

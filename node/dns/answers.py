@@ -61,7 +61,7 @@ class Zone:
         named = [domain.strip(".").lower() for domain in domains if domain.strip(".")]
         self.domain = (named or list(BUILTIN_DOMAINS))[0]
         """The domain used in our own records when the query does not include one."""
-        self.domains = tuple(sorted({*named, *BUILTIN_DOMAINS}, key=lambda one: (-len(one), one)))
+        self.domains = tuple(sorted({*named, *BUILTIN_DOMAINS}, key=lambda item: (-len(item), item)))
 
     async def answer(self, request: DNSRecord, *, udp: bool, followed: int = 0, client: str = "") -> bytes:
         """Return the reply to a request, within the size limit of its transport.
@@ -82,9 +82,9 @@ class Zone:
         name = str(request.q.qname).rstrip(".").lower()
         if name.endswith((".in-addr.arpa", ".ip6.arpa")):
             return await self._reverse(reply, request, name, udp=udp)
-        domain = next((one for one in self.domains if name == one or name.endswith("." + one)), None)
+        domain = next((item for item in self.domains if name == item or name.endswith("." + item)), None)
         if domain is None:
-            return await self._elsewhere(reply, request, udp=udp)
+            return await self._recurse(reply, request, udp=udp)
         reply.authoritative = True
         if request.q.qtype == QTYPE.AXFR:
             reply.rcode = RCODE.NOTIMP
@@ -101,7 +101,7 @@ class Zone:
             reply.authority(wire_name(domain), QTYPE.SOA, _soa(domain), NEGATIVE_S)
         return reply.pack()
 
-    async def _elsewhere(self, reply: Reply, request: DNSRecord, *, udp: bool) -> bytes:
+    async def _recurse(self, reply: Reply, request: DNSRecord, *, udp: bool) -> bytes:
         """Reply for a name outside our domains, using a recursor if one is configured."""
         if self._resolver is None:
             reply.rcode = RCODE.REFUSED
@@ -137,7 +137,7 @@ class Zone:
         if at is None and question.kind == QTYPE.SRV and len(labels) >= 2 and labels[1].startswith("_"):
             labels = [*labels[:2], "service", *labels[2:]]  # RFC 2782 has no such label: _web._tcp.consul
             at = 2
-        if not at or not self._is_here(labels[at + 1 :]):
+        if not at or not self._is_local_datacenter(labels[at + 1 :]):
             return False
         what, family = labels[:at], labels[at]
         if family == "addr":
@@ -186,7 +186,7 @@ class Zone:
         await (self._services if question.kind == QTYPE.SRV else self._addresses)(question, instances, ttl_s)
         return True
 
-    def _is_here(self, suffix: list[str]) -> bool:
+    def _is_local_datacenter(self, suffix: list[str]) -> bool:
         """Whether what follows the kind names this datacenter: ``dc1``, or ``default.ns.default.ap.dc1.dc``."""
         if len(suffix) == 1:
             return suffix[0] == self._datacenter
@@ -195,13 +195,13 @@ class Zone:
         return len(suffix) % 2 == 0 and all(endpoints.get(what) == name for name, what in pairs)
 
     async def _addresses(self, question: _Question, instances: Instances, ttl_s: int) -> None:
-        reply, most = question.reply, self._settings.udp_answers_max if question.few else -1
+        reply, limit = question.reply, self._settings.udp_answers_max if question.few else -1
 
         def write() -> None:
             for target in instances.hosts():
                 kind, data = target.address
                 if kind != QTYPE.CNAME and question.kind in (kind, _ANY_KIND):
-                    if reply.answered == most:
+                    if reply.answered == limit:
                         return  # a complete answer without TC, so the client does not retry over TCP
                     if not reply.answer(kind, data, ttl_s):
                         return
@@ -289,7 +289,7 @@ class Zone:
         address = _from_arpa(name)
         owner = await self._directory.name_at(address) if address else ""
         if not owner and self._resolver is not None:
-            return await self._elsewhere(reply, request, udp=udp)
+            return await self._recurse(reply, request, udp=udp)
         reply.authoritative = True
         if not owner:
             reply.rcode = RCODE.NXDOMAIN

@@ -15,7 +15,14 @@ from node.dns.response_cache import never, note
 from node.errors import NodeError, Refused
 from node.queries.gateways import entries_of, gateways_to
 from node.queries.locality import location_of_node
-from node.queries.prepared_queries import NOWHERE, backend_for, considered, instances, location_near, resolved
+from node.queries.prepared_queries import (
+    NOWHERE,
+    backend_for,
+    instances,
+    location_near,
+    resolved,
+    without_ignored_checks,
+)
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
 
@@ -123,7 +130,7 @@ class ViewDirectory:
             backend, _ = await backend_for(backend, self._access, query, await self._access.bearer("", "dns"))
         rows, _ = await instances(backend, wanted, "stale")
         here = await location_near(backend, wanted.near, self._own, client) or NOWHERE
-        targets = (target_of(considered(row, wanted), self._datacenter, here) for row in rows)
+        targets = (target_of(without_ignored_checks(row, wanted), self._datacenter, here) for row in rows)
         return Instances(target for target in targets if target is not None), wanted.service, query.dns_ttl
 
     async def node(self, name: str) -> Node | None:

@@ -66,7 +66,9 @@ def addresses_in(message: bytes) -> list[Address]:
     """Return the addresses among a reply's answers; none for a malformed one."""
     try:
         answers = DNSRecord.parse(message).rr
-        return [Address(one.rtype, bytes(one.rdata.data)) for one in answers if one.rtype in (QTYPE.A, QTYPE.AAAA)]
+        return [
+            Address(item.rtype, bytes(item.rdata.data)) for item in answers if item.rtype in (QTYPE.A, QTYPE.AAAA)
+        ]
     except (DNSError, struct.error, ValueError, IndexError, KeyError):
         return []
 
@@ -190,11 +192,11 @@ class Reply:
 def _question(request: DNSRecord) -> bytes:
     if len(request.questions) != 1:
         return b""
-    asked, name = request.questions[0], bytearray()
-    for label in asked.qname.label:
+    requested, name = request.questions[0], bytearray()
+    for label in requested.qname.label:
         name.append(len(label))
         name += bytes(label)
-    return bytes(name) + b"\0" + struct.pack("!HH", asked.qtype, asked.qclass)
+    return bytes(name) + b"\0" + struct.pack("!HH", requested.qtype, requested.qclass)
 
 
 def _record(owner: bytes, kind: int, data: bytes, ttl_s: int) -> bytes:

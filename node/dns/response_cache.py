@@ -12,7 +12,7 @@ from raftstate.metrics import Counter
 
 BYTES_MAX = 16 * 1024 * 1024
 """The approximate size limit; the cache is cleared when it is exceeded."""
-KEPT_BYTES = 1_000
+ENTRY_OVERHEAD_BYTES = 1_000
 """The approximate overhead per entry, in addition to the request and its reply."""
 
 IsCurrent = Callable[[], bool]
@@ -30,19 +30,19 @@ class ReplyRecipe:
         """None: the same reply is sent again."""
 
 
-_making: ContextVar[ReplyRecipe | None] = ContextVar("making", default=None)
+_current_entry: ContextVar[ReplyRecipe | None] = ContextVar("making", default=None)
 
 
 def begin() -> ReplyRecipe:
     """Start recording the dependencies of the current reply."""
     making = ReplyRecipe()
-    _making.set(making)
+    _current_entry.set(making)
     return making
 
 
 def note(holds: IsCurrent) -> None:
     """Record a dependency of the current reply."""
-    if (making := _making.get()) is not None:
+    if (making := _current_entry.get()) is not None:
         making.sources.append(holds)
 
 
@@ -53,7 +53,7 @@ def never() -> bool:
 
 def repeat_by(make: Make) -> None:
     """Rebuild the current reply with this function on each cache hit."""
-    if (making := _making.get()) is not None:
+    if (making := _current_entry.get()) is not None:
         making.make = make
 
 
@@ -86,4 +86,4 @@ class ResponseCache:
             self._bytes = 0
         rest = reply[2:]
         self._kept[message[2:]] = making.sources, making.make or (lambda id: id + rest), counter
-        self._bytes += len(message) + len(reply) + KEPT_BYTES
+        self._bytes += len(message) + len(reply) + ENTRY_OVERHEAD_BYTES

@@ -53,7 +53,7 @@ class Sharing:
     """Assigns external checks to agents. Servers get a check only if no client agent can run it."""
 
     def __init__(self, checkers: Iterable[Checker]) -> None:
-        self.checkers = tuple(one for one in checkers if CHECKS in one.offers)
+        self.checkers = tuple(checker for checker in checkers if CHECKS in checker.offers)
         self._able: dict[frozenset[str], list[tuple[int, str]]] = {}
         """By required capabilities: the eligible agents, each with its hash."""
         self._chosen: dict[tuple[str, frozenset[str]], str] = {}
@@ -62,15 +62,15 @@ class Sharing:
         """Return the agent that checks a node; empty if none has the required capabilities."""
         if (node, needs) not in self._chosen:
             if needs not in self._able:
-                self._able[needs] = self._able_agents(needs)
+                self._able[needs] = self._eligible_agents(needs)
             of_node = _hash(node)
             ranked = ((_mixed(of_node ^ of_agent), agent) for of_agent, agent in self._able[needs])
             self._chosen[node, needs] = max(ranked, default=(0, ""))[1]
         return self._chosen[node, needs]
 
-    def _able_agents(self, needs: frozenset[str]) -> list[tuple[int, str]]:
-        able = [one for one in self.checkers if needs <= one.offers]
-        chosen = [one.node for one in able if not one.is_server] or [one.node for one in able]
+    def _eligible_agents(self, needs: frozenset[str]) -> list[tuple[int, str]]:
+        able = [checker for checker in self.checkers if needs <= checker.offers]
+        chosen = [item.node for item in able if not item.is_server] or [item.node for item in able]
         return sorted((_hash(agent), agent) for agent in chosen)[:CHECKERS_MAX]
 
 

@@ -60,7 +60,7 @@ class RemoveInstance(Verb[bool], frozen=True):
     by: str = ""
 
 
-OF_AN_AGENT = frozenset({AskAssignedChecks.verb, TellResult.verb, RemoveInstance.verb})
+AGENT_VERBS = frozenset({AskAssignedChecks.verb, TellResult.verb, RemoveInstance.verb})
 """Verbs whose ``by`` field is the calling agent."""
 
 

@@ -26,9 +26,9 @@ def node_id(data_dir: Path) -> str:
         pass
     except ValueError:
         log.warning("%s does not contain a UUID: generating a new node id", path)
-    made = str(uuid.uuid4())
-    write_private(path, made.encode())
-    return made
+    built = str(uuid.uuid4())
+    write_private(path, built.encode())
+    return built
 
 
 class DataDirBusy(NodeError):

@@ -45,7 +45,7 @@ class Unwritable(NodeError, OSError):
         return self._message
 
 
-def read_kept(path: Path, kind: type[T]) -> T | None:
+def read_json_file(path: Path, kind: type[T]) -> T | None:
     """Return the content of one of this node's JSON files, or None if it does not exist.
 
     A file counts as damaged only if it was read and is invalid. Then it is logged and renamed to ``.damaged``, and

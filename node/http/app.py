@@ -10,7 +10,7 @@ from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.backend import Backend
 from node.http.acl.middleware import make_enforcer
-from node.http.context import CONTEXT, GIVEN, Context, Handler, HttpOptions
+from node.http.context import CONTEXT, REQUEST_CONTEXT, Context, Handler, HttpOptions
 from node.http.endpoints.plain_writes import PLAIN_WRITES
 from node.http.endpoints.table import all_routes, routes_by_name
 from node.http.front.guards import FrontOptions
@@ -52,7 +52,7 @@ def _bound(ctx: Context, handler: Handler) -> Callable[[web.Request], Awaitable[
         return await handler(ctx, request)
 
     async def handle_given(request: web.Request) -> web.StreamResponse:
-        return await handler(request.get(GIVEN, ctx), request)
+        return await handler(request.get(REQUEST_CONTEXT, ctx), request)
 
     return handle if ctx.access is None else handle_given
 

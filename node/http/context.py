@@ -56,11 +56,11 @@ class Rendered:
 
         Rows are replaced, never changed, so equal rows are mostly identical and quickly compared.
         """
-        held = self._held.pop(key, None)
-        if held is None or not (held[0] is raw or held[0] == raw):
+        existing = self._held.pop(key, None)
+        if existing is None or not (existing[0] is raw or existing[0] == raw):
             return None
-        self._held[key] = held
-        return held[1]
+        self._held[key] = existing
+        return existing[1]
 
     def put(self, key: str, raw: Any, body: bytes) -> None:
         """Cache a body that was made of these rows."""
@@ -117,7 +117,7 @@ Handler = Callable[[Context, web.Request], Awaitable[web.StreamResponse]]
 CONTEXT: web.AppKey[Context] = web.AppKey("lictor", Context)
 REQUEST_BODY = web.RequestKey("lictor.body", bytes)
 """The JSON body that a handler has read, for the request log."""
-GIVEN = web.RequestKey("lictor.context", Context)
+REQUEST_CONTEXT = web.RequestKey("lictor.context", Context)
 """The filtered context for a request. If it is absent, the handler gets the application's context."""
 
 
@@ -136,7 +136,7 @@ class Access:
 
 
 OPEN = Access("open")
-OPEN_WHOLE = Access("open", whole=True)
+OPEN_UNFILTERED = Access("open", whole=True)
 """Open endpoints that do their own filtering, or return only information about the servers."""
 COMMAND = Access("command")
 """The permissions required by the command being written (`node.access.commands`)."""
@@ -243,9 +243,9 @@ class Routes:
 
         def register(handler: Handler) -> Handler:
             called = name or getattr(handler, "__name__", "")
-            said = summary or (handler.__doc__ or "").strip().partition("\n")[0].rstrip(".")
+            stated = summary or (handler.__doc__ or "").strip().partition("\n")[0].rstrip(".")
             usual = self._read if methods.startswith("GET") else self._write
-            described = called, said, access or usual, body, response, statuses, text, streams
+            described = called, stated, access or usual, body, response, statuses, text, streams
             self.table.append(Route(tuple(methods.split()), path, self._wrap(handler), self.family, *described))
             return handler
 

@@ -33,13 +33,13 @@ async def require_acceptable(ctx: Context, command: c.Batch, policies: Mapping[s
         (await ctx.whole.query("config.list", {"kind": INTENTIONS})).value,
         policies,
     )
-    changes = [one.command for one in command.changes]
+    changes = [change.command for change in command.changes]
     try:
         require_within_limits(store, command)
-        for one in changes:
-            if isinstance(one, c.SetConfigEntry):
-                stored = config_entries.get(store, one.kind, one.name).value
-                await require_loadable_cas(one.kind, one.name, one.entry, stored or {})
-        batch(Step(store, store.index + 1, ""), c.Batch(tuple(c.BatchChange(one, None) for one in changes)))
+        for change in changes:
+            if isinstance(change, c.SetConfigEntry):
+                stored = config_entries.get(store, change.kind, change.name).value
+                await require_loadable_cas(change.kind, change.name, change.entry, stored or {})
+        batch(Step(store, store.index + 1, ""), c.Batch(tuple(c.BatchChange(change, None) for change in changes)))
     except (Refused, BadEntry) as error:
         raise BadRequest(str(error)) from error

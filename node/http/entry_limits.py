@@ -16,8 +16,8 @@ from raftstate.state.commands import SetConfigEntry
 
 async def require_within_limits(ctx: Context, *changes: Any) -> None:
     """Reject entries that are above a limit and larger than the stored ones. Raises BadRequest."""
-    for one in changes:
-        if isinstance(one, SetConfigEntry) and limit_problem(one.kind, one.name, one.entry):
-            stored = (await ctx.whole.query("config.get", {"kind": one.kind, "name": one.name})).value
-            if problem := limit_problem(one.kind, one.name, one.entry, stored):
+    for change in changes:
+        if isinstance(change, SetConfigEntry) and limit_problem(change.kind, change.name, change.entry):
+            stored = (await ctx.whole.query("config.get", {"kind": change.kind, "name": change.name})).value
+            if problem := limit_problem(change.kind, change.name, change.entry, stored):
                 raise BadRequest(problem)

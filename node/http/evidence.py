@@ -36,8 +36,8 @@ async def evidence_of(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence:
     """Return the evidence. ``probe``: have the gateways' agents connect to the listeners. Raises NodeError."""
     proxies = proxies_of(mesh.traffic)
     gateways = gateway_names(mesh.entries, proxies)
-    unreported = needed_services(mesh.entries, proxies).keys() - {one.service for one in proxies}
-    probed = await asyncio.gather(*(_probe(ctx, one) for one in proxies if probe and one.kind and one.ready))
+    unreported = needed_services(mesh.entries, proxies).keys() - {proxy.service for proxy in proxies}
+    probed = await asyncio.gather(*(_probe(ctx, proxy) for proxy in proxies if probe and proxy.kind and proxy.ready))
     return Evidence(
         mesh,
         frozenset((await ctx.whole.query("catalog.services", {}, mode="stale")).raw),
@@ -54,14 +54,14 @@ async def _health(ctx: Context, query: str, names: Sequence[str]) -> dict[str, l
     for start in range(0, len(names), READS_AT_ONCE):
         part = names[start : start + READS_AT_ONCE]
         results = await asyncio.gather(*(ctx.whole.query(query, {"service": name}, mode="stale") for name in part))
-        found |= {name: one.decode(list[InstanceHealth]) for name, one in zip(part, results, strict=True)}
+        found |= {name: item.decode(list[InstanceHealth]) for name, item in zip(part, results, strict=True)}
     return found
 
 
 async def _probe(ctx: Context, gateway: ProxyState) -> dict[ListenerKey, ProbeResult]:
     """Return the results of connecting to a gateway's listeners; none if its agent cannot be asked."""
     upstreams = gateway.dependencies.upstreams if gateway.dependencies is not None else ()
-    names = tuple(one.name for one in upstreams if is_listener(one.service))
+    names = tuple(upstream.name for upstream in upstreams if is_listener(upstream.service))
     if not names:
         return {}
     request = TrialRequest(gateway.node, gateway.service, gateway.instance, (), listeners=names)
@@ -74,4 +74,4 @@ async def _probe(ctx: Context, gateway: ProxyState) -> dict[ListenerKey, ProbeRe
                 tried = msgspec.convert(reply, TrialReply).tried
     except (NodeError, TimeoutError):
         return {}
-    return {(gateway.node, gateway.instance, name): one for name, one in zip(names, tried, strict=False)}
+    return {(gateway.node, gateway.instance, name): item for name, item in zip(names, tried, strict=False)}

@@ -15,15 +15,15 @@ from node.http.writing import request_id
 _NAMESPACE = uuid.UUID("8c5f2e1a-6c1d-4f6b-9a51-0f2b7d1f3c64")
 
 
-def uuid_of(given: str, what: str) -> str:
+def uuid_of(provided: str, what: str) -> str:
     """Return a UUID in lowercase. Raises BadRequest, naming ``what``, if it is invalid."""
     try:
-        return str(uuid.UUID(given))
+        return str(uuid.UUID(provided))
     except ValueError:
-        raise BadRequest(f"{what} {given[:80]!r}: it must be a UUID") from None
+        raise BadRequest(f"{what} {provided[:80]!r}: it must be a UUID") from None
 
 
 def new_id(request: web.Request, kind: str) -> str:
     """Return a UUID for an object of this kind: random, or derived from the client's request id."""
-    given = request_id(request)
-    return str(uuid.uuid4() if given is None else uuid.uuid5(_NAMESPACE, f"{kind}/{given}"))
+    provided = request_id(request)
+    return str(uuid.uuid4() if provided is None else uuid.uuid5(_NAMESPACE, f"{kind}/{provided}"))

@@ -79,9 +79,9 @@ def network_of(address: str) -> Network | None:
     import psutil  # imported late: few agents have a container_address
 
     for found in psutil.net_if_addrs().values():
-        for one in found:
-            if one.address.partition("%")[0] == address and one.netmask:
-                mask = one.netmask
+        for item in found:
+            if item.address.partition("%")[0] == address and item.netmask:
+                mask = item.netmask
                 length = bin(int(ipaddress.ip_address(mask))).count("1")
                 return ipaddress.ip_network(f"{address}/{length}", strict=False)
     return None

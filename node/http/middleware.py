@@ -113,7 +113,9 @@ async def _guarded(request: web.Request, handler: Next) -> web.StreamResponse:
         return plain_text(error.status, error.text, error.headers)
     except web.HTTPException as error:
         if isinstance(error, web.HTTPMethodNotAllowed):
-            allowed = {"Allow": ",".join(["OPTIONS", *(one for one in METHODS if one in error.allowed_methods)])}
+            allowed = {
+                "Allow": ",".join(["OPTIONS", *(method for method in METHODS if method in error.allowed_methods)])
+            }
             if request.method == "OPTIONS":
                 return empty(allowed)
             return plain_text(405, f"method {request.method} not allowed", allowed)

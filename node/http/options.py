@@ -47,41 +47,41 @@ def path_part(request: web.Request, name: str, what: str) -> str:
     return value
 
 
-def query_about(request: web.Request, part: str) -> dict[str, Any]:
+def subject_params(request: web.Request, part: str) -> dict[str, Any]:
     """Return the parameters of a query about the ``node`` or ``service`` that the path names. Raises BadRequest."""
     return {part: path_part(request, part, f"{part} name")}
 
 
-def about_instances(request: web.Request) -> dict[str, Any]:
-    """Like `query_about`, for the instances of a service that have every ``?tag=``."""
+def instance_params(request: web.Request) -> dict[str, Any]:
+    """Like `subject_params`, for the instances of a service that have every ``?tag=``."""
     tags = request.query.getall("tag", [])
-    return query_about(request, "service") | ({"tags": tags} if tags else {})
+    return subject_params(request, "service") | ({"tags": tags} if tags else {})
 
 
 def query_bool(request: web.Request, name: str) -> bool:
     """Return a boolean query parameter, or False if it is absent. Raises BadRequest."""
-    given = request.query.get(name, "false")
+    provided = request.query.get(name, "false")
     try:
-        return parse_bool(given)
+        return parse_bool(provided)
     except ValueError:
-        raise BadRequest(f"Invalid value for ?{name}: {given[:20]!r}") from None
+        raise BadRequest(f"Invalid value for ?{name}: {provided[:20]!r}") from None
 
 
 def query_uint(request: web.Request, name: str) -> int | None:
     """Return an unsigned integer query parameter, or None if it is absent. Raises BadRequest."""
-    given = request.query.get(name)
-    if given is None:
+    provided = request.query.get(name)
+    if provided is None:
         return None
     try:
-        return parse_uint(given)
+        return parse_uint(provided)
     except ValueError:
-        raise BadRequest(f"Invalid value for ?{name}: {given[:30]!r}") from None
+        raise BadRequest(f"Invalid value for ?{name}: {provided[:30]!r}") from None
 
 
 def cas_index(request: web.Request) -> int | None:
     """Return the ModifyIndex in ``?cas=``, or None if it is absent."""
-    given = query_uint(request, "cas")
-    return None if given is None else min(given, (1 << 63) - 1)  # no index is that high, so it never matches
+    provided = query_uint(request, "cas")
+    return None if provided is None else min(provided, (1 << 63) - 1)  # no index is that high, so it never matches
 
 
 @dataclass(frozen=True, slots=True)

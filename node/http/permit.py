@@ -33,9 +33,9 @@ def require_any_read(request: web.Request, *resources: str) -> None:
     bearer = request.get(BEARER)
     if bearer is None:
         return
-    lacking = [need for one in resources if first_lacking(bearer, (need := Need(one, READ, "", ANY),))]
-    if len(lacking) == len(resources):
-        raise Refused(lacks(bearer, lacking[0]), http_status=403)
+    unmet = [need for resource in resources if first_lacking(bearer, (need := Need(resource, READ, "", ANY),))]
+    if len(unmet) == len(resources):
+        raise Refused(lacks(bearer, unmet[0]), http_status=403)
 
 
 def permit(request: web.Request, *needs: Need) -> None:
@@ -46,7 +46,7 @@ def permit(request: web.Request, *needs: Need) -> None:
     bearer = request.get(BEARER)
     if bearer is None:
         return
-    if lacking := first_lacking(bearer, needs):
-        raise Refused(lacks(bearer, lacking), http_status=403)
+    if unmet := first_lacking(bearer, needs):
+        raise Refused(lacks(bearer, unmet), http_status=403)
     if needs:
         request[NEEDS] = (*request.get(NEEDS, ()), *needs)

@@ -38,12 +38,12 @@ async def require_http(ctx: Context, *changes: Any) -> None:
     entries = {(entry["Kind"], entry["Name"]): entry for entry in stored}
     rows = (await ctx.whole.query("intentions.list", {})).decode(list[Intention])
     l7_services = {row.id: row.destination_service or row.destination_name for row in rows if _is_l7(row)}
-    before, held = violations(entries, l7_services.values()), {WILDCARD, *l7_services.values()}
+    before, existing = violations(entries, l7_services.values()), {WILDCARD, *l7_services.values()}
     for change in changes:
         await _apply(ctx, change, entries, l7_services)
     new = violations(entries, l7_services.values()) - before
     for change in filter(_has_l7_rules, changes):
-        if change.name not in held and not _protocol(entries, change.name):
+        if change.name not in existing and not _protocol(entries, change.name):
             new.add(_no_requests(change.name, "tcp"))
     if new:
         raise BadRequest(min(new))
@@ -109,10 +109,10 @@ def _untestable(entries: Entries, name: str, entry: Mapping[str, Any]) -> set[st
         return {f"{kind} {name!r}: Callers: the clients of a gateway are not services: use Match instead"}
     mirrored = () if is_gateway else (name,)  # a gateway has its listeners' protocols
     return {
-        f"{kind} {name!r}: Mirrors need HTTP services, and {one!r} is not one: "
+        f"{kind} {name!r}: Mirrors need HTTP services, and {item!r} is not one: "
         "write its service-defaults with Protocol http, http2 or grpc first"
-        for one in ((*mirrored, *copied_to) if copied_to else ())
-        if _protocol(entries, one) not in HTTP_PROTOCOLS
+        for item in ((*mirrored, *copied_to) if copied_to else ())
+        if _protocol(entries, item) not in HTTP_PROTOCOLS
     }
 
 
@@ -150,15 +150,15 @@ def _has_l7_rules(change: Any) -> bool:
 def _protocol(entries: Entries, service: str) -> str:
     """Return the protocol from the service's defaults or else the global defaults; empty if neither declares one."""
     own = _field(entries.get((DEFAULTS, service)), "protocol")
-    said = own or _field(_field(entries.get((GLOBAL, "global")), "config"), "protocol")
-    return said.lower() if isinstance(said, str) else ""
+    stated = own or _field(_field(entries.get((GLOBAL, "global")), "config"), "protocol")
+    return stated.lower() if isinstance(stated, str) else ""
 
 
 def _listens(entries: Entries, name: str) -> set[str] | None:
     """Return the protocols of a gateway's listeners; None if the service is not a gateway."""
     for kind, usual in GATEWAYS.items():
         if (entry := entries.get((kind, name))) is not None:
-            return {(_field(one, "protocol") or usual).lower() for one in _field(entry, "listeners") or ()}
+            return {(_field(item, "protocol") or usual).lower() for item in _field(entry, "listeners") or ()}
     return None
 
 

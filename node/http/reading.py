@@ -150,17 +150,17 @@ def filter_of(options: ReadOptions, row: Any) -> Callable[[Any], bool] | None:
 def filtered(rows: list[Any], options: ReadOptions, row: Any) -> list[Any]:
     """Apply ``?filter=``. ``row``: the rows' type. Raises BadRequest."""
     keep = filter_of(options, row)
-    return rows if keep is None else [one for one in rows if keep(one)]
+    return rows if keep is None else [item for item in rows if keep(item)]
 
 
-async def near_place(ctx: Context, options: ReadOptions) -> Location | None:
+async def near_location(ctx: Context, options: ReadOptions) -> Location | None:
     """Return the location that ``?near=`` refers to."""
     return await location_near(ctx.backend, options.near, ctx.agent.node_row(), "") if options.near else None
 
 
-def nearest(rows: list[T], here: Location | None, there: Callable[[T], Location]) -> list[T]:
+def nearest(rows: list[T], here: Location | None, existing: Callable[[T], Location]) -> list[T]:
     """Apply ``?near=`` as a stable sort: that node's rows first, then its zone, its region, and the rest."""
-    return rows if here is None else sorted(rows, key=lambda row: distance(here, there(row)))
+    return rows if here is None else sorted(rows, key=lambda row: distance(here, existing(row)))
 
 
 def with_meta(rows: list[Any], options: ReadOptions, meta_of: Callable[[Any], dict[str, str]]) -> list[Any]:
@@ -194,7 +194,7 @@ async def rows_response(
     """
     keep = filter_of(reading.options, row)
     if change is not None:
-        return query_response(reading, await json_list([change(one) for one in rows()], shape, keep))
+        return query_response(reading, await json_list([change(item) for item in rows()], shape, keep))
     # Sorting by distance from another node also depends on that node's row, so it is not cached.
     cached = reading.options.near in ("", "_agent")
     if cached and reading.query is not None:

@@ -27,7 +27,7 @@ _BASE64_IN_PATH = re.compile(r"(?<=/)M[\w+/=\s-]{40,}")
 def without_private_keys(text: str) -> str:
     """Return the text with `REMOVED` in place of each private key, or part of one."""
     *tails, rest = _END.split(_FROM_BEGIN.sub(REMOVED, text))
-    text = "".join(one.rstrip(_BODY_CHARS) + REMOVED for one in tails) + rest
+    text = "".join(tail.rstrip(_BODY_CHARS) + REMOVED for tail in tails) + rest
     decoded = unquote(text)
     cleaned = _without_unarmored(decoded)
     return text if cleaned == decoded else cleaned

@@ -82,7 +82,7 @@ async def json_list(rows: Sequence[T], shape: Callable[[T], Any], keep: Callable
     async for part in in_parts(rows):
         shapes = [shape(row) for row in part]
         if keep is not None:
-            shapes = [one for one in shapes if keep(one)]
+            shapes = [item for item in shapes if keep(item)]
         if shapes:
             parts.append(to_json(shapes)[1:-1])
     return b"[" + b",".join(parts) + b"]"

@@ -26,8 +26,10 @@ def row_filter(expression: str, row: Any) -> Predicate:
 
     Raises BadFilter unless each comparison fits the type.
     """
-    keep = compile_filter(expression, tuple(filter(None, [_checked(one, row) for one in comparisons(expression)])))
-    return lambda one: keep(to_builtins(one))
+    keep = compile_filter(
+        expression, tuple(filter(None, [_checked(comparison, row) for comparison in comparisons(expression)]))
+    )
+    return lambda item: keep(to_builtins(item))
 
 
 def _checked(comparison: Comparison, row: Any) -> tuple[tuple[str, ...], str] | None:
@@ -69,7 +71,7 @@ def _plain(kind: Any) -> Any:
     if get_origin(kind) is NotRequired:
         kind = get_args(kind)[0]
     if get_origin(kind) in (Union, UnionType):
-        return next((one for one in get_args(kind) if one is not NoneType), Any)
+        return next((arg for arg in get_args(kind) if arg is not NoneType), Any)
     return kind
 
 

@@ -33,7 +33,7 @@ from raftstate.model.catalog import (
     ServiceInstance,
     ServiceProxy,
 )
-from raftstate.model.wire import made_from
+from raftstate.model.wire import from_fields_of
 
 _NOTHING: dict[str, Any] = {"mesh_gateway": {}, "expose": ExposeRow()}
 _NO_PROXY = ProxyRow(mode="", **_NOTHING)
@@ -62,8 +62,8 @@ def node_shape(node: Node) -> NodeRow:
 
 def proxy_shape(proxy: ServiceProxy) -> ProxyRow:
     """The Proxy part of a service."""
-    upstreams = tuple([made_from(UpstreamRow, one, mesh_gateway={}) for one in proxy.upstreams])
-    return made_from(ProxyRow, proxy, upstreams=upstreams, **_NOTHING)
+    upstreams = tuple([from_fields_of(UpstreamRow, upstream, mesh_gateway={}) for upstream in proxy.upstreams])
+    return from_fields_of(ProxyRow, proxy, upstreams=upstreams, **_NOTHING)
 
 
 def service_shape(row: ServiceInstance) -> ServiceRow:
@@ -102,7 +102,7 @@ def agent_health_check_row(row: Check) -> AgentHealthCheckRow:
     """Return a check as ``/v1/agent/health/service/…`` shows it."""
     left_out = {"type": "", "exposed_port": 0, "create_index": 0, "modify_index": 0}
     tags = row.service_tags or None
-    return made_from(AgentHealthCheckRow, row, service_tags=tags, definition=CheckDefinitionRow(), **left_out)
+    return from_fields_of(AgentHealthCheckRow, row, service_tags=tags, definition=CheckDefinitionRow(), **left_out)
 
 
 def health_shape(row: InstanceHealth) -> HealthRow:
@@ -116,7 +116,7 @@ def health_shape(row: InstanceHealth) -> HealthRow:
 
 def catalog_service_shape(row: CatalogService) -> CatalogServiceRow:
     """One entry of ``/v1/catalog/service/:name``."""
-    return made_from(
+    return from_fields_of(
         CatalogServiceRow,
         row,
         tagged_addresses=row.tagged_addresses or None,
@@ -131,4 +131,4 @@ def agent_service_shape(row: ServiceInstance, datacenter: str) -> AgentServiceRo
     """A service as ``/v1/agent/services`` shows it: without indexes, optional parts only where they are set."""
     proxy = proxy_shape(row.proxy) if row.proxy is not None else UNSET
     connect = _NATIVE if row.connect_native else UNSET
-    return made_from(AgentServiceRow, row, datacenter=datacenter, proxy=proxy, connect=connect)
+    return from_fields_of(AgentServiceRow, row, datacenter=datacenter, proxy=proxy, connect=connect)

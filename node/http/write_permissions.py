@@ -6,7 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
-from node.access.commands import Ask, needs_of, txn_needs
+from node.access.commands import RunQuery, needs_of, txn_needs
 from node.access.needs import Need, first_lacking, is_hidden, lacks
 from node.acl_tokens import Bearer
 from node.errors import Refused
@@ -26,7 +26,7 @@ async def permit_command(ctx: Context, request: web.Request, command: Any) -> No
         raise Refused("Permission denied: an open endpoint tried to write; please report this bug", http_status=403)
     if bearer.authorizer.everything or request.get(COVERED):
         return
-    permit(request, *await needs_of(command, _asker(ctx)))
+    permit(request, *await needs_of(command, _cached_queries(ctx)))
 
 
 async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.TxnOp, ...]) -> list[dict[str, Any]]:
@@ -34,23 +34,23 @@ async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.Txn
     bearer = request.get(BEARER)
     if bearer is None or bearer.authorizer.everything:
         return []
-    ask, errors = _asker(ctx), []
+    ask, errors = _cached_queries(ctx), []
     for number, op in enumerate(ops):
-        if lacking := first_lacking(bearer, await txn_needs(op, ask)):
-            errors.append({"OpIndex": number, "What": _denial(bearer, op, lacking)})
+        if unmet := first_lacking(bearer, await txn_needs(op, ask)):
+            errors.append({"OpIndex": number, "What": _denial(bearer, op, unmet)})
     request[COVERED] = not errors
     return errors
 
 
-def _denial(bearer: Bearer, op: c.TxnOp, lacking: Need) -> str:
+def _denial(bearer: Bearer, op: c.TxnOp, unmet: Need) -> str:
     """Return why an operation is denied. A row that the token may not read is reported as missing."""
-    given = lacking.hidden_as
-    if given is None or isinstance(op, c.TxnKV) or op.verb != "get" or not is_hidden(bearer, lacking):
-        return lacks(bearer, lacking)
-    return lacks(bearer, given) if first_lacking(bearer, (given,)) else f"{c.named_row(op)} doesn't exist"
+    provided = unmet.hidden_as
+    if provided is None or isinstance(op, c.TxnKV) or op.verb != "get" or not is_hidden(bearer, unmet):
+        return lacks(bearer, unmet)
+    return lacks(bearer, provided) if first_lacking(bearer, (provided,)) else f"{c.named_row(op)} doesn't exist"
 
 
-def _asker(ctx: Context) -> Ask:
+def _cached_queries(ctx: Context) -> RunQuery:
     """Return a function that runs queries, and caches their results for this request."""
     results: dict[str, Any] = {}
 

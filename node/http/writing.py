@@ -29,12 +29,12 @@ _CHARSET = re.compile(r"us-ascii|utf-?(?:16|32).*|iso-8859-[0-9]{1,2}|windows-12
 
 def request_id(request: web.Request) -> str | None:
     """Return the client's id of this write. Retries under the same id are applied once."""
-    given = request.headers.get(REQUEST_ID_HEADER)
-    if given is not None and not _REQUEST_ID.fullmatch(given):
+    provided = request.headers.get(REQUEST_ID_HEADER)
+    if provided is not None and not _REQUEST_ID.fullmatch(provided):
         raise BadRequest(
             f"Invalid {REQUEST_ID_HEADER}: must be 8 to 128 characters, using only letters, digits and . _ : -"
         )
-    return given
+    return provided
 
 
 async def write(ctx: Context, request: web.Request, command: Any) -> Any:
@@ -129,7 +129,7 @@ def decoded(data: bytes, header: str, limit: int) -> bytes:
     A name that is not a content coding is ignored with a warning: many Java clients put their charset there.
     Raises HttpError: 415 for an unsupported coding, 400 for a corrupt or truncated body, 413 above ``limit`` bytes.
     """
-    codings = [one.strip().lower() for one in header.split(",")]
+    codings = [item.strip().lower() for item in header.split(",")]
     if len(codings) > _CODINGS_MAX or not _UNSUPPORTED.isdisjoint(codings):
         raise HttpError(415, f"Content-Encoding {header[:40]!r} is not supported: send gzip, deflate, or none")
     for coding in reversed(codings):

@@ -36,14 +36,14 @@ from raftstate.model.clean import (
     clean_tagged_address,
     is_clean_host,
 )
-from raftstate.model.durations import given_duration_s
+from raftstate.model.durations import input_duration_s
 from raftstate.model.input_warnings import tolerated
 from raftstate.model.sidecar import GATEWAY_MODES
 from raftstate.model.similar import most_similar
 
 DURATION = "duration in seconds"
 Duration = Annotated[float, DURATION]
-"""A duration in seconds, which JSON may give as a Go duration string or as a number: see `given_duration_s`."""
+"""A duration in seconds, which JSON may give as a Go duration string or as a number: see `input_duration_s`."""
 
 _ONE_DATACENTER = "a Lictor mesh has a single datacenter"
 UNUSED_FIELDS: dict[str, str] = {
@@ -154,16 +154,16 @@ def without_blocks(value: Any, hint: Any) -> Any:
     """
     origin, arguments = get_origin(hint), get_args(hint)
     if origin in (types.UnionType, Union):
-        return without_blocks(value, next((one for one in arguments if one is not type(None)), Any))
+        return without_blocks(value, next((argument for argument in arguments if argument is not type(None)), Any))
     if origin in (list, tuple) and _is_struct(arguments[0]) and isinstance(value, list | dict):
-        return [without_blocks(one, arguments[0]) for one in (value if isinstance(value, list) else [value])]
+        return [without_blocks(item, arguments[0]) for item in (value if isinstance(value, list) else [value])]
     if (origin is dict or _is_struct(hint)) and isinstance(value, list) and len(value) == 1:
         value = value[0]
     if _is_struct(hint) and isinstance(value, dict):
         hints = {name: known[1] for name, known in _fields(hint).items()}
-        return {key: without_blocks(one, hints.get(_fold(str(key)), Any)) for key, one in value.items()}
+        return {key: without_blocks(item, hints.get(_fold(str(key)), Any)) for key, item in value.items()}
     if origin is dict and isinstance(value, dict):
-        return {key: without_blocks(one, arguments[1]) for key, one in value.items()}
+        return {key: without_blocks(item, arguments[1]) for key, item in value.items()}
     return value
 
 
@@ -218,14 +218,14 @@ def _conform(value: Any, hint: Any, depth: int, faults: list[str]) -> Any:
         raise BadJson("Request decode failed: nested too deeply")
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is Annotated:
-        return _given(value, hint.__metadata__)
+        return _normalize_value(value, hint.__metadata__)
     if origin in (types.UnionType, Union):
         inner = [argument for argument in arguments if argument not in (type(None), msgspec.UnsetType)]
         return value if value is None or len(inner) > 1 else _conform(value, inner[0], depth, faults)
     if _is_struct(hint):
         return _conform_struct(value, hint, depth, faults) if isinstance(value, dict) else value
     if origin in (list, tuple, set, frozenset) and isinstance(value, list):
-        return [_within(f"[{place}]", item, arguments[0], depth, faults) for place, item in enumerate(value)]
+        return [_within(f"[{position}]", item, arguments[0], depth, faults) for position, item in enumerate(value)]
     if origin is dict and isinstance(value, dict):
         return {
             key: _within(f"[{str(key)[:80]!r}]", item, arguments[1], depth, faults)
@@ -239,10 +239,10 @@ def _conform(value: Any, hint: Any, depth: int, faults: list[str]) -> Any:
     return value
 
 
-def _given(value: Any, means: tuple[Any, ...]) -> Any:
+def _normalize_value(value: Any, means: tuple[Any, ...]) -> Any:
     """Normalize the user's value for an annotated field. Raises ValueError."""
     if DURATION in means:
-        return given_duration_s(value) if isinstance(value, str | int | float) else value
+        return input_duration_s(value) if isinstance(value, str | int | float) else value
     clean = _CLEANERS.get(means[0])
     return value if clean is None else clean(value)
 

@@ -42,10 +42,10 @@ def stored_entry(body: Mapping[str, Any]) -> tuple[str, str, dict[str, Any]]:
 
 def _named(body: Mapping[str, Any], field: str) -> str:
     """Return the kind or the name, whose key may be spelt in any case."""
-    given = [value for key, value in body.items() if key.lower() == field]
-    if not all(isinstance(value, str) for value in given):
+    provided = [value for key, value in body.items() if key.lower() == field]
+    if not all(isinstance(value, str) for value in provided):
         raise ValueError(f"{field.capitalize()} must be a string")
-    texts = dict.fromkeys(value.strip() for value in given)
+    texts = dict.fromkeys(value.strip() for value in provided)
     if len(texts) > 1:
         raise ValueError(f"{field.capitalize()} is given twice: {' and '.join(texts)}"[:200])
     return next(iter(texts), "")

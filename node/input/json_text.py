@@ -45,7 +45,7 @@ def parse_json(text: str) -> Any:
             pairs = json.loads(text, object_pairs_hook=_Pairs, parse_constant=_refuse_constant, parse_float=_number)
         return _without_repeats(pairs, "")
     except json.JSONDecodeError as error:
-        at = _place(text, error)
+        at = _error_position(text, error)
         raise BadText(f"line {at.lineno}, column {at.colno}: {_cause(text, at)}") from None
     except RecursionError:
         raise BadText("it is nested too deeply") from None
@@ -110,9 +110,9 @@ def _without_repeats(value: Any, at: str) -> Any:
     """Return a value with dicts in place of its `_Pairs`. Raises BadText for a key with conflicting values."""
     if isinstance(value, _Pairs):
         found: dict[str, Any] = {}
-        for name, given in value:
+        for name, provided in value:
             path = f"{at}.{name[:80]}" if at else name[:80]
-            inner = _without_repeats(given, path)
+            inner = _without_repeats(provided, path)
             if found.get(name, inner) != inner:
                 if _METADATA.search(at):
                     warn(f"{path} is given twice; {LAST_WINS}")
@@ -121,11 +121,11 @@ def _without_repeats(value: Any, at: str) -> Any:
             found[name] = inner
         return found
     if isinstance(value, list):
-        return [_without_repeats(one, f"{at}[{place}]") for place, one in enumerate(value)]
+        return [_without_repeats(item, f"{at}[{position}]") for position, item in enumerate(value)]
     return value
 
 
-def _place(text: str, error: json.JSONDecodeError) -> json.JSONDecodeError:
+def _error_position(text: str, error: json.JSONDecodeError) -> json.JSONDecodeError:
     """Move a trailing comma error to the closing bracket; Python 3.13 and later report it at the comma."""
     after = text[error.pos + 1 :].lstrip()
     if text[error.pos : error.pos + 1] == "," and after[:1] in ("}", "]"):

@@ -41,7 +41,7 @@ class Found:
     founder: bool
 
 
-def founders_of(own: Card, known: Iterable[Card]) -> tuple[Card, ...]:
+def bootstrap_servers(own: Card, known: Iterable[Card]) -> tuple[Card, ...]:
     """Return the servers that would bootstrap the cluster: the first by name with the same ``bootstrap_expect``."""
     if not own.founders:
         return ()
@@ -56,20 +56,20 @@ def decide(own: Card, known: Mapping[str, Card], answers: Iterable[Greeting]) ->
     An existing cluster in any response takes precedence. Servers bootstrap only when all of them list the same
     initial servers, so two servers with different views never do.
     """
-    greetings = {answer.card.node: answer for answer in answers}
-    for answer in greetings.values():
-        if answer.servers:
-            return Found(answer.servers, any(card.node == own.node for card in answer.servers))
-    founders = founders_of(own, known.values())
-    names = tuple(card.node for card in founders)
+    greetings = {response.card.node: response for response in answers}
+    for response in greetings.values():
+        if response.servers:
+            return Found(response.servers, any(card.node == own.node for card in response.servers))
+    initial_servers = bootstrap_servers(own, known.values())
+    names = tuple(card.node for card in initial_servers)
     if own.node not in names:
         return None
     if all(name == own.node or (name in greetings and greetings[name].founders == names) for name in names):
-        return Found(founders, founder=True)
+        return Found(initial_servers, founder=True)
     return None
 
 
-def obstacle(own: Card, known: Mapping[str, Card]) -> str:
+def waiting_reason(own: Card, known: Mapping[str, Card]) -> str:
     """Return why this agent is still waiting, for the operator."""
     servers = {card.node: card for card in (*known.values(), own) if card.server}
     if not own.founders:

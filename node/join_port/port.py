@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import msgspec
 
 from node.errors import NodeError
-from node.join_port.discovery import Card, Found, Greeting, decide, founders_of, obstacle
+from node.join_port.discovery import Card, Found, Greeting, bootstrap_servers, decide, waiting_reason
 from node.join_port.secret import SharedSecret
 from raftstate.model.address import host_port
 
@@ -49,7 +49,7 @@ class JoinPort:
 
     async def start(self) -> None:
         """Listen. Raises OSError."""
-        self._server = await asyncio.start_server(self._answer, self._bind, self.own.join_port)
+        self._server = await asyncio.start_server(self._respond, self._bind, self.own.join_port)
 
     async def stop(self) -> None:
         """Stop listening."""
@@ -67,17 +67,17 @@ class JoinPort:
         loop = asyncio.get_running_loop()
         began = logged_at = loop.time()
         while True:
-            answers = await self._greet_all(addresses)
-            found = decide(self.own, self.known, answers)
+            responses = await self._greet_all(addresses)
+            found = decide(self.own, self.known, responses)
             if found is not None:
                 self.servers = found.servers
                 return found
             now = loop.time()
             if attempts_max and now - began > attempts_max * interval_s:
-                raise NodeError(f"cannot join: {obstacle(self.own, self.known)}, at {', '.join(addresses)}")
+                raise NodeError(f"cannot join: {waiting_reason(self.own, self.known)}, at {', '.join(addresses)}")
             if now - logged_at > LOG_EVERY_S:
                 logged_at = now
-                log.warning("join: %s is waiting: %s", self.own.node, obstacle(self.own, self.known))
+                log.warning("join: %s is waiting: %s", self.own.node, waiting_reason(self.own, self.known))
             await asyncio.sleep(PAUSE_S)
 
     async def reaches(self, address: str) -> bool:
@@ -88,8 +88,8 @@ class JoinPort:
         targets = dict.fromkeys(split(address, self.own.join_port) for address in addresses)
         targets |= dict.fromkeys((card.address, card.join_port) for card in self.known.values() if card.server)
         targets.pop((self.own.address, self.own.join_port), None)
-        answers = await asyncio.gather(*(self._greet(*target) for target in targets))
-        return [answer for answer in answers if answer is not None and answer.card.node != self.own.node]
+        responses = await asyncio.gather(*(self._greet(*target) for target in targets))
+        return [response for response in responses if response is not None and response.card.node != self.own.node]
 
     async def _greet(self, host: str, port: int) -> Greeting | None:
         try:
@@ -103,7 +103,7 @@ class JoinPort:
             log.debug("join: %s does not respond: %s", host_port(host, port), error or type(error).__name__)
             return None
 
-    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _respond(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._open += 1
         try:
             if self._open > CONNECTIONS_MAX:
@@ -127,8 +127,8 @@ class JoinPort:
             writer.close()
 
     def _greeting(self) -> Greeting:
-        founders = tuple(card.node for card in founders_of(self.own, self.known.values()))
-        return Greeting(self.own, tuple(self.known.values()), founders, self.servers)
+        initial_servers = tuple(card.node for card in bootstrap_servers(self.own, self.known.values()))
+        return Greeting(self.own, tuple(self.known.values()), initial_servers, self.servers)
 
     def _learn(self, greeting: Greeting) -> Greeting:
         for card in (*greeting.known, greeting.card):
@@ -163,7 +163,7 @@ class JoinPort:
 
 def split(address: str, port: int) -> tuple[str, int]:
     """Return host and port of ``HOST``, ``HOST:PORT`` or an IPv6 address with or without brackets."""
-    host, colon, given = address.rpartition(":")
-    if colon and given.isdigit() and (":" not in host or host.startswith("[")):
-        return host.strip("[]"), int(given)
+    host, colon, provided = address.rpartition(":")
+    if colon and provided.isdigit() and (":" not in host or host.startswith("[")):
+        return host.strip("[]"), int(provided)
     return address.strip("[]"), port

@@ -33,7 +33,7 @@ class WaitingApi:
         if not self._node.http_port:
             return
         own = (self._node.http_address, *self._node.http_more_addresses)
-        for address in [one for one in own if is_loopback(one)] or ["127.0.0.1"]:
+        for address in [item for item in own if is_loopback(item)] or ["127.0.0.1"]:
             await web.SockSite(self._runner, LISTENERS.tcp("http", address, self._node.http_port)).start()
         log.warning("join: %s knows no server and is waiting for: lictor join ADDRESS", self._node.name)
 

@@ -105,10 +105,13 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
     known_names = blank(method.config)
     try:
         if rule.selector:
-            for one in comparisons(rule.selector):
-                names_of = len(one.path) == 1 and one.operator in ("contains", "empty")  # "team" in value
-                if one.path[0] not in ("value", "list") or not (names_of or len(one.path) == 2):
-                    raise BadFilter(f"{'.'.join(one.path)[:80]!r} is neither value.NAME nor list.NAME")
+            for comparison in comparisons(rule.selector):
+                names_of = len(comparison.path) == 1 and comparison.operator in (
+                    "contains",
+                    "empty",
+                )  # "team" in value
+                if comparison.path[0] not in ("value", "list") or not (names_of or len(comparison.path) == 2):
+                    raise BadFilter(f"{'.'.join(comparison.path)[:80]!r} is neither value.NAME nor list.NAME")
             compile_filter(rule.selector)(known_names.selectable())
     except BadFilter as error:
         raise BadRequest(f"invalid Binding Rule: Selector is invalid: {error}") from None

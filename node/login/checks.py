@@ -13,7 +13,7 @@ from node.errors import BadRequest, Refused
 from node.login.fetch import checked_url, trusting
 from node.login.verify import SIGNED_BY, pem_key
 from raftstate.model.auth_method import GLOBAL, JWT, LOCAL, OIDC, TYPES, AuthMethod, MethodConfig
-from raftstate.model.durations import format_duration, given_duration_s
+from raftstate.model.durations import format_duration, input_duration_s
 
 TTL_MIN_S, TTL_MAX_S = 60.0, 24 * 3600.0
 """Consul's range for a token's TTL."""
@@ -48,16 +48,16 @@ def _check(method: AuthMethod, *, has_secret: bool) -> None:
     if method.max_token_ttl_s and not TTL_MIN_S <= method.max_token_ttl_s <= TTL_MAX_S:
         raise ValueError(f"MaxTokenTTL {format_duration(method.max_token_ttl_s)} must be between 1m and 24h")
     config = method.config
-    given: dict[str, Any] = msgspec.to_builtins(config) | ({"OIDCClientSecret": True} if has_secret else {})
+    provided: dict[str, Any] = msgspec.to_builtins(config) | ({"OIDCClientSecret": True} if has_secret else {})
     for name in _JWT_ONLY if method.type == OIDC else _OIDC_ONLY:
-        if name in given:
+        if name in provided:
             raise ValueError(f"{name!r} must not be set for type {method.type!r}")
     if method.type == JWT:
-        if sum(name in given for name in _SOURCES) != 1:
+        if sum(name in provided for name in _SOURCES) != 1:
             raise ValueError(f"exactly one of {', '.join(_SOURCES)} must be set for type {JWT!r}")
     else:
         for name in ("OIDCDiscoveryURL", "OIDCClientID", "OIDCClientSecret", "AllowedRedirectURIs"):
-            if name not in given:
+            if name not in provided:
                 raise ValueError(f"{name!r} must be set for type {OIDC!r}")
     _check_values(config)
 
@@ -83,7 +83,7 @@ def _check_values(config: MethodConfig) -> None:
         if algorithm not in SIGNED_BY:
             raise ValueError(f"Invalid supported algorithm: {algorithm[:40]!r}: choose from {', '.join(SIGNED_BY)}")
     for leeway in (config.expiration_leeway, config.not_before_leeway, config.clock_skew_leeway):
-        given_duration_s(leeway)
+        input_duration_s(leeway)
     for what, names in (
         ("ClaimMappings", config.claim_mappings),
         ("ListClaimMappings", config.list_claim_mappings),

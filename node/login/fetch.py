@@ -23,7 +23,7 @@ log = logging.getLogger("lictor.acl")
 
 TIMEOUT_S = 10.0
 BYTES_MAX = 1024 * 1024
-KEPT_S = 600.0
+CACHE_TTL_S = 600.0
 """How long a document is cached, and so the longest that a revoked key stays valid."""
 RETRY_S = 10.0
 """How long an expired document stays in use after its source was unreachable."""
@@ -80,28 +80,28 @@ async def fetch_json(
     ``client``: the ID and secret of an OAuth client, encoded as in RFC 6749, section 2.3.1.
     """
     where = str(url.with_query(None))
-    given = _HEADERS | dict(headers or {})
+    provided = _HEADERS | dict(headers or {})
     if client is not None:
         pair = ":".join(map(quote_plus, client)).encode()
-        given["Authorization"] = f"Basic {base64.b64encode(pair).decode()}"
+        provided["Authorization"] = f"Basic {base64.b64encode(pair).decode()}"
     data = bytearray()
     try:
         async with (
             asyncio.timeout(timeout_s),
             aiohttp.ClientSession(
                 auto_decompress=False,
-                headers=given,
+                headers=provided,
                 timeout=aiohttp.ClientTimeout(total=timeout_s, sock_connect=connect_timeout_s or None),
             ) as session,
             session.request(
                 "GET" if form is None else "POST", url, data=form, ssl=tls, allow_redirects=False
-            ) as answer,
+            ) as response,
         ):
-            async for chunk in answer.content.iter_any():
+            async for chunk in response.content.iter_any():
                 data += chunk
                 if len(data) > bytes_max:
                     raise Refused(f"{where} responded with more than {bytes_max} bytes", http_status=502)
-            status = answer.status
+            status = response.status
     except TimeoutError:
         raise Refused(f"{where} did not respond within {timeout_s:g} s", http_status=502) from None
     except (aiohttp.ClientError, OSError, ValueError) as error:
@@ -139,7 +139,7 @@ class Allowance:
 
 
 class Document:
-    """A document that is cached for `KEPT_S`. While its source is unreachable, the cached copy stays in use."""
+    """A document that is cached for `CACHE_TTL_S`. While its source is unreachable, the cached copy stays in use."""
 
     def __init__(self, url: URL, tls: ssl.SSLContext, clock: Callable[[], float] = time.monotonic) -> None:
         self.url, self._tls, self._clock = url, tls, clock
@@ -159,7 +159,7 @@ class Document:
                 return self._held
             try:
                 self._held = await fetch_json(self.url, self._tls)
-                self._expires_s = self._clock() + KEPT_S
+                self._expires_s = self._clock() + CACHE_TTL_S
             except Refused as error:
                 if self._held is None:
                     raise

@@ -54,19 +54,19 @@ class Provider:
             key_id(token)
             return verified(token, self._pems, config, issuer=config.bound_issuer, now_s=time.time())
         document = await self._key_set()
-        held = await document.get()
+        existing = await document.get()
         try:
-            return await self._claims(token, held)
+            return await self._claims(token, existing)
         except UnknownKey:
-            newer = await document.get(held)  # the provider may have rotated its keys without changing their IDs
-            if newer is held:
+            newer = await document.get(existing)  # the provider may have rotated its keys without changing their IDs
+            if newer is existing:
                 raise
             return await self._claims(token, newer)
 
     async def _claims(self, token: str, key_set: dict[str, Any]) -> dict[str, Any]:
         config, kid = self._config, key_id(token)
         try:
-            chosen = [one.key for one in signing_keys(key_set) if not kid or one.id in ("", kid)]
+            chosen = [key.key for key in signing_keys(key_set) if not kid or key.id in ("", kid)]
         except BadKeySet:
             raise UnknownKey from None  # so that the set is fetched again
         if self._discovery is None:
@@ -76,7 +76,7 @@ class Provider:
             token,
             chosen,
             config,
-            algorithms=[str(one) for one in found.get(_ALGORITHMS) or ()],
+            algorithms=[str(item) for item in found.get(_ALGORITHMS) or ()],
             issuer=str(found["issuer"]),
             client_id=config.oidc_client_id,
             strict=False,
@@ -141,11 +141,11 @@ class Provider:
         form = {"grant_type": "authorization_code", "code": code, "redirect_uri": redirect_uri}
         if config.oidc_client_use_pkce is not False:
             form["code_verifier"] = verifier
-        answer = await self._exchanged(form, secret)
-        claims = await self.claims(str(answer.get("id_token") or ""))
+        response = await self._exchanged(form, secret)
+        claims = await self.claims(str(response.get("id_token") or ""))
         if claims.get("nonce") != nonce:
             raise BadToken("it was issued for another login (nonce mismatch)")
-        return claims | await self._more(str(answer.get("access_token") or ""), claims)
+        return claims | await self._more(str(response.get("access_token") or ""), claims)
 
     async def _exchanged(self, form: dict[str, str], secret: str) -> dict[str, Any]:
         """Exchange an authorization code for the provider's tokens. Raises Refused.

@@ -55,7 +55,7 @@ def pem_key(text: str) -> Any:
 def keys_of(document: dict[str, Any]) -> list[tuple[str, Any]]:
     """Return the ids and public keys of a JSON Web Key Set. Raises Refused if it has no signing key."""
     try:
-        return [(one.id, one.key) for one in signing_keys(document)]
+        return [(key.id, key.key) for key in signing_keys(document)]
     except BadKeySet as error:
         raise Refused(str(error), http_status=502) from None
 
@@ -87,7 +87,7 @@ def verified(
     ``strict``: without ``BoundAudiences`` a token that has an audience is rejected.
     """
     skew_s = _leeway_s(config.clock_skew_leeway, DEFAULT_SKEW_S)
-    allowed = config.jwt_supported_algs or [one for one in algorithms if one in _ANY] or _ANY
+    allowed = config.jwt_supported_algs or [algorithm for algorithm in algorithms if algorithm in _ANY] or _ANY
     bound = config.bound_audiences
     failure: jwt.PyJWTError | None = None
     for key in keys:
@@ -131,7 +131,7 @@ def _check_time(claims: dict[str, Any], config: MethodConfig, skew_s: float, now
         raise BadToken("it has no iat or nbf claim, and expires too far in the future (NotBeforeLeeway)")
 
 
-def _leeway_s(given: str | int, default_s: float) -> float:
+def _leeway_s(provided: str | int, default_s: float) -> float:
     """Return the leeway in seconds: 0 means the default, and a negative value means none. Raises ValueError."""
-    seconds = stored_duration_s(given)
+    seconds = stored_duration_s(provided)
     return default_s if seconds == 0 else max(seconds, 0.0)

@@ -16,20 +16,20 @@ _IN_BACKUPS = "was stored unencrypted, so older backups, exports and Raft logs s
 
 def exposed_keys(exposed: Sequence[ExposedKey], entries: Entries) -> Iterator[Advice]:
     """Yield advice for each private key that was stored in plain text and has not been replaced."""
-    for one in exposed:
-        if not one.public_keys:
+    for item in exposed:
+        if not item.public_keys:
             yield (
-                f"a private key in {one.kind} {one.name!r} {_IN_BACKUPS}",
-                f"replace the key wherever it is used; this warning ends with the next change to the {one.kind}",
+                f"a private key in {item.kind} {item.name!r} {_IN_BACKUPS}",
+                f"replace the key wherever it is used; this warning ends with the next change to the {item.kind}",
             )
-    public_keys = {key for one in exposed for key in one.public_keys}
+    public_keys = {key for item in exposed for key in item.public_keys}
     if not public_keys:
         return
     from node.tls import fingerprints  # imports `cryptography`, which client agents do not otherwise need
 
     for (kind, name), entry in sorted(entries.items()):
         texts = "\n".join(text for _, text in certificate_fields(kind, entry))
-        if public_keys.intersection(fingerprints.of_certificates(texts)):
+        if public_keys.intersection(fingerprints.certificate_fingerprints(texts)):
             yield (
                 f"the private key of a certificate in {kind} {name!r} {_IN_BACKUPS}",
                 "replace the key: write the entry with a certificate for a new key, and revoke the old certificate",

@@ -23,18 +23,18 @@ def learned_intentions(seen: Mapping[str, Any], held: Iterable[Intention], since
     it denies, if its permissions covered all calls, or if calls to its destination are not counted. A learned
     intention keeps the denials and JWT requirements of the intention that currently applies to its calls.
     """
-    stored = {intention_key(one): one for one in held}
+    stored = {intention_key(item): item for item in held}
     shared_jwts = _shared_jwts(stored.values())
     uncounted = set(seen.get("Uncounted", ()))
-    found = {key: one for key, one in stored.items() if _denies(one) or _covers(one.destination_name, uncounted)}
+    found = {key: item for key, item in stored.items() if _denies(item) or _covers(item.destination_name, uncounted)}
     for pair in seen["Pairs"]:
         source, destination = pair["Source"], pair["Destination"]
         key = ("", source, "", destination)
         if not source or not destination or key in found or not is_recent(pair, since):
             continue
-        there = stored.get(key)
-        if there is not None and there.permissions and pair["LastAudited"] < time_text(since):
-            found[key] = there
+        existing = stored.get(key)
+        if existing is not None and existing.permissions and pair["LastAudited"] < time_text(since):
+            found[key] = existing
             continue
         deciding = _deciding(stored, source, destination)
         permissions = _merged(deciding.permissions if deciding else (), pair, since)
@@ -42,26 +42,26 @@ def learned_intentions(seen: Mapping[str, Any], held: Iterable[Intention], since
         found[key] = Intention(
             source,
             destination,
-            description=there.description if there else "",
+            description=existing.description if existing else "",
             action="" if permissions else ALLOW,
             permissions=permissions,
-            meta=there.meta if there else {},
-            jwt=there.jwt if there else inherited,
+            meta=existing.meta if existing else {},
+            jwt=existing.jwt if existing else inherited,
         )
-    return sorted(found.values(), key=lambda one: (one.destination_name, one.source_name, one.source_service))
+    return sorted(found.values(), key=lambda item: (item.destination_name, item.source_name, item.source_service))
 
 
 def _deciding(stored: Mapping[IntentionKey, Intention], source: str, destination: str) -> Intention | None:
-    keys = (("", one, "", other) for other in (destination, WILDCARD) for one in (source, WILDCARD))
+    keys = (("", item, "", other) for other in (destination, WILDCARD) for item in (source, WILDCARD))
     return next((stored[key] for key in keys if key in stored), None)
 
 
 def _shared_jwts(intentions: Iterable[Intention]) -> dict[str, JwtRequirement | None]:
     """Return, by destination, the JWT requirement that all of its allowed sources share, if there is one."""
     required: dict[str, set[JwtRequirement | None]] = {}
-    for one in intentions:
-        if not _denies(one):
-            required.setdefault(one.destination_service or one.destination_name, set()).add(one.jwt)
+    for intention in intentions:
+        if not _denies(intention):
+            required.setdefault(intention.destination_service or intention.destination_name, set()).add(intention.jwt)
     return {service: jwts.pop() for service, jwts in required.items() if len(jwts) == 1}
 
 
@@ -71,9 +71,9 @@ def _merged(held: tuple[Permission, ...], pair: Mapping[str, Any], since: float)
     They are replaced only if all of them are plain allows and every request is known. Otherwise they stay first.
     """
     learned = _permissions(pair, since)
-    if not held or (learned and all(one.action == ALLOW and one.jwt is None for one in held)):
+    if not held or (learned and all(item.action == ALLOW and item.jwt is None for item in held)):
         return learned
-    added = [one for one in learned if one not in held] if pair["LastAudited"] >= time_text(since) else []
+    added = [item for item in learned if item not in held] if pair["LastAudited"] >= time_text(since) else []
     return (*held, *added)[:PERMISSIONS_MAX]
 
 

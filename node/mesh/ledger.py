@@ -24,7 +24,7 @@ from raftstate.model.traffic import (
     SidecarTraffic,
     joined_requests,
 )  # fmt: skip
-from raftstate.model.wire import made_from
+from raftstate.model.wire import from_fields_of
 
 WINDOW_S = 10.0
 """The window over which rates and latencies are computed."""
@@ -203,7 +203,7 @@ class Ledger:
 
     def _make_room(self) -> None:
         """Drop the 10% of pairs that have been idle longest."""
-        for key in sorted(self._pairs, key=lambda each: self._pairs[each].last)[: PAIRS_MAX // 10]:
+        for key in sorted(self._pairs, key=lambda item: self._pairs[item].last)[: PAIRS_MAX // 10]:
             del self._pairs[key]
 
     def end(self, sidecar_id: str) -> None:
@@ -212,7 +212,7 @@ class Ledger:
             known.live, known.reported_at = False, 0.0
             for part in known.parts.values():
                 part.samples.clear()
-        gone = [id for id, each in self._sidecars.items() if not each.live]
+        gone = [id for id, item in self._sidecars.items() if not item.live]
         for id in gone[: max(0, len(gone) - ENDED_MAX)]:
             del self._sidecars[id]
 
@@ -230,7 +230,7 @@ class Ledger:
         for key, pair in self._pairs.items():
             requests = pair.requests
             if len(requests) > max(room, 1):
-                requests = (SeenRequest(*UNRECORDED, max(one.last for one in requests)),)
+                requests = (SeenRequest(*UNRECORDED, max(request.last for request in requests)),)
             room -= len(requests)
             rows.append(_row(key, pair, live.get(key, ()), requests, pair.minutes.total(self._now)))
         return tuple(rows)
@@ -245,15 +245,15 @@ def _row(
 ) -> PairTraffic:
     rates = [part.rates() for part in parts]
     latencies = [latency for part in parts if (latency := part.latency())]
-    return made_from(
+    return from_fields_of(
         PairTraffic,
         pair,
         source=key[0],
         destination=key[1],
         active=sum(part.counts.active for part in parts),
-        calls_per_s=round(sum(each[0] for each in rates), 3),
-        errors_per_s=round(sum(each[1] for each in rates), 3),
-        refusals_per_s=round(sum(each[2] for each in rates), 3),
+        calls_per_s=round(sum(rate[0] for rate in rates), 3),
+        errors_per_s=round(sum(rate[1] for rate in rates), 3),
+        refusals_per_s=round(sum(rate[2] for rate in rates), 3),
         latency=tuple(map(sum, zip(*latencies, strict=True))),
         requests=requests,
         recent_calls=recent[0],

@@ -43,7 +43,7 @@ class _Key:
         """Return the total demand as a multiple of the limit. ``reported``: the time of each proxy's last report."""
         for proxy in [proxy for proxy, (_, at) in self.asked.items() if reported.get(proxy) != at]:
             del self.asked[proxy]
-        return sum(asked for asked, _ in self.asked.values())
+        return sum(requested for requested, _ in self.asked.values())
 
     def debt_s(self, now: float) -> float:
         """Return the admitted excess, in seconds of the limit. A negative value means there is room for a burst."""
@@ -89,8 +89,8 @@ class LimitShares:
                     continue
                 pace = PACE if debt_s > 0 else 1.0
                 spare = SPARE * total / count
-                asked = key.asked.get(proxy, (0.0, now))[0]
-                share = pace * (asked + spare) / (total + count * spare)
+                requested = key.asked.get(proxy, (0.0, now))[0]
+                share = pace * (requested + spare) / (total + count * spare)
                 found.append(LimitShare(limit, name, round(share, 4)))
         return tuple(found)
 

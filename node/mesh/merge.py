@@ -26,33 +26,33 @@ def traffic_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str
             pairs.setdefault((pair.source, pair.destination), []).append(pair)
         sidecars += [
             {
-                "Service": each.service,
-                "Instance": each.instance,
+                "Service": sidecar.service,
+                "Instance": sidecar.instance,
                 "Node": node,
-                "Kind": each.kind,
-                "Ready": each.ready,
-                "CertificateExpires": each.certificate_expires,
-                "Trouble": each.trouble,
-                "Intentions": each.mode,
-                "Configuration": each.configuration,
-                "Tested": each.tested,
-                "TestedBy": each.tested_by,
-                "Copied": msgspec.to_builtins(each.copied),
-                "Outside": [_outside(one) for one in each.outside],
-                "Observations": msgspec.to_builtins(each.observations),
-                "Dependencies": msgspec.to_builtins(each.dependencies),
-                "LeftOut": [{**msgspec.to_builtins(one), "Until": time_text(one.until)} for one in each.left_out],
+                "Kind": sidecar.kind,
+                "Ready": sidecar.ready,
+                "CertificateExpires": sidecar.certificate_expires,
+                "Trouble": sidecar.trouble,
+                "Intentions": sidecar.mode,
+                "Configuration": sidecar.configuration,
+                "Tested": sidecar.tested,
+                "TestedBy": sidecar.tested_by,
+                "Copied": msgspec.to_builtins(sidecar.copied),
+                "Outside": [_external_service_row(one) for one in sidecar.outside],
+                "Observations": msgspec.to_builtins(sidecar.observations),
+                "Dependencies": msgspec.to_builtins(sidecar.dependencies),
+                "LeftOut": [{**msgspec.to_builtins(one), "Until": time_text(one.until)} for one in sidecar.left_out],
             }
-            for each in report.sidecars
+            for sidecar in report.sidecars
         ]
     return {
         "Pairs": [_pair(rows) for _, rows in sorted(pairs.items())],
-        "Sidecars": sorted(sidecars, key=lambda each: (each["Service"], each["Instance"], each["Node"])),
+        "Sidecars": sorted(sidecars, key=lambda item: (item["Service"], item["Instance"], item["Node"])),
         "Silent": sorted(silent),
     }
 
 
-def _outside(one: ExternalState) -> dict[str, Any]:
+def _external_service_row(one: ExternalState) -> dict[str, Any]:
     return {
         "Service": one.service,
         "Places": list(one.endpoints),
@@ -70,7 +70,7 @@ def seen_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str]) 
     uncounted: set[str] = set()
     for node, report in reports:
         since[node] = time_text(report.since)
-        uncounted.update(each.service for each in report.sidecars if not each.counts)
+        uncounted.update(sidecar.service for sidecar in report.sidecars if not sidecar.counts)
         for pair in report.pairs:
             pairs.setdefault((pair.source, pair.destination), []).append(pair)
     return {
@@ -84,9 +84,12 @@ def seen_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str]) 
 def _seen(rows: Sequence[PairTraffic]) -> dict[str, Any]:
     whole = _pair(rows)
     names = ("Source", "Destination", "Protocol", "Calls", "Refusals", "Audited", "Active")
-    requests = sorted(joined_requests(row.requests for row in rows), key=lambda one: (one.path, one.method))
+    requests = sorted(joined_requests(row.requests for row in rows), key=lambda item: (item.path, item.method))
     return {name: whole[name] for name in (*names, "LastCall", "LastRefusal", "LastAudited")} | {
-        "Requests": [{"Method": one.method, "Path": one.path, "LastSeen": time_text(one.last)} for one in requests]
+        "Requests": [
+            {"Method": request.method, "Path": request.path, "LastSeen": time_text(request.last)}
+            for request in requests
+        ]
     }
 
 
@@ -96,7 +99,7 @@ def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
     failed = max(rows, key=lambda row: row.last_error)
     latencies = [row.latency for row in rows if row.latency]
     width = max(map(len, latencies), default=0)
-    latency = [sum(each) for each in zip(*(row for row in latencies if len(row) == width), strict=True)]
+    latency = [sum(item) for item in zip(*(row for row in latencies if len(row) == width), strict=True)]
     busiest = max(rows, key=lambda row: row.last_call)
     whole = {
         "Source": busiest.source,

@@ -49,7 +49,11 @@ def tests_entry(text: str) -> str:
 
 def older_sidecars(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
     """Yield the node and instance of each sidecar that does not report its configuration state."""
-    return ((one["Node"], one["Instance"]) for one in sidecars if one["Ready"] and one.get("Configuration") == "")
+    return (
+        (sidecar["Node"], sidecar["Instance"])
+        for sidecar in sidecars
+        if sidecar["Ready"] and sidecar.get("Configuration") == ""
+    )
 
 
 def unapplied_settings(sidecars: Iterable[Mapping[str, Any]], entries: Entries) -> Iterator[tuple[str, str, str]]:
@@ -58,14 +62,14 @@ def unapplied_settings(sidecars: Iterable[Mapping[str, Any]], entries: Entries) 
     Only agents of an older release fail to report their sidecars' configuration state. Newer agents report the
     settings that an older sidecar ignores.
     """
-    for one in sidecars:
-        is_older = one.get("Configuration") == "" and one["Ready"] and not one["Trouble"]
-        if is_older and (asked := " and ".join(_asked(one["Service"], entries))):
-            where = f"{one['Instance']} on {one['Node']}, which runs an older release of Lictor"
-            yield one["Service"], one["Node"], f"{asked}: not applied by {where}"
+    for sidecar in sidecars:
+        is_older = sidecar.get("Configuration") == "" and sidecar["Ready"] and not sidecar["Trouble"]
+        if is_older and (requested := " and ".join(_configured_kinds(sidecar["Service"], entries))):
+            where = f"{sidecar['Instance']} on {sidecar['Node']}, which runs an older release of Lictor"
+            yield sidecar["Service"], sidecar["Node"], f"{requested}: not applied by {where}"
 
 
-def _asked(service: str, entries: Entries) -> Iterator[str]:
+def _configured_kinds(service: str, entries: Entries) -> Iterator[str]:
     if entries.get(("service-defaults", service), {}).get("RateLimits"):
         yield f"RateLimits of service-defaults {service!r}"
     for kind in (REQUEST_LIMITS.name, REQUEST_TESTS.name):

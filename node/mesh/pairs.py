@@ -25,12 +25,12 @@ SETTLED_S_MAX = 8.0
 
 def errors_per_s(pair: Mapping[str, Any]) -> float:
     """Return the current rate of admitted calls that fail."""
-    return _unless_over(float(pair["ErrorsPerSecond"]), pair["LastError"], pair["LastCall"])
+    return _current_rate(float(pair["ErrorsPerSecond"]), pair["LastError"], pair["LastCall"])
 
 
 def refusals_per_s(pair: Mapping[str, Any]) -> float:
     """Return the current rate of rejected calls."""
-    return _unless_over(float(pair["RefusalsPerSecond"]), pair["LastRefusal"], pair["LastCall"])
+    return _current_rate(float(pair["RefusalsPerSecond"]), pair["LastRefusal"], pair["LastCall"])
 
 
 def failing_per_s(pair: Mapping[str, Any]) -> float:
@@ -49,7 +49,7 @@ def refusal_of(pair: Mapping[str, Any]) -> tuple[str, RefusalCause]:
     return (code, cause) if cause != NO_CAUSE else older.refusal(code, pair["RefusedBy"]["Text"])
 
 
-def _unless_over(rate: float, failure: str, call: str) -> float:
+def _current_rate(rate: float, failure: str, call: str) -> float:
     if not rate or not failure or not call:
         return rate
     since_s = (datetime.fromisoformat(call) - datetime.fromisoformat(failure)).total_seconds()

@@ -107,7 +107,7 @@ def token_reason(whose: str, node: str, error: str) -> Reason:
 
 def token_error(checks: Iterable[Check]) -> str:
     """Return why a sidecar's ACL token was rejected, according to its checks; empty if it was accepted."""
-    rejected = (one for one in checks if one.status == CRITICAL and one.check_id.endswith(TOKEN_CHECK_SUFFIX))
+    rejected = (check for check in checks if check.status == CRITICAL and check.check_id.endswith(TOKEN_CHECK_SUFFIX))
     return next(map(_output, rejected), "")
 
 
@@ -115,8 +115,8 @@ def health_problem(one: Party, service: str) -> Reason | None:
     """Return why an instance is unhealthy, according to its checks, or None."""
     if one.maintenance is not None:
         whose = "" if one.maintenance.check_id == NODE_MAINTENANCE else f" -service {one.id}"
-        why = " ".join(one.maintenance.notes.split()) or "no reason given"
-        text = f"{one.named} is in maintenance mode: {why}"
+        reason = " ".join(one.maintenance.notes.split()) or "no reason given"
+        text = f"{one.named} is in maintenance mode: {reason}"
         return Reason("unhealthy", text, f"when maintenance is finished, on {one.node}: lictor maint -disable{whose}")
     if one.failing:
         text = f"{one.named} is failing health check {one.failing}"

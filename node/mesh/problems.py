@@ -106,7 +106,7 @@ class Mesh:
 
 def find_problems(mesh: Mesh) -> list[Problem]:
     """Return the problems in the mesh, worst first."""
-    found = {**_of_nodes(mesh), **_of_services(mesh), **_of_gateways(mesh)}
+    found = {**_node_problems(mesh), **_failing_services(mesh), **_gateway_token_problems(mesh)}
     attribution = _Attribution(mesh, found)
     for pair in mesh.traffic["Pairs"]:
         attribution.add(pair)
@@ -115,12 +115,14 @@ def find_problems(mesh: Mesh) -> list[Problem]:
 
 def worst_first(problems: Iterable[Problem]) -> list[Problem]:
     """Sort problems by severity, and then by how many calls fail."""
-    return sorted(problems, key=lambda one: (one.level, one.cause != "quorum", -one.failing_per_second, one.text))
+    return sorted(
+        problems, key=lambda item: (item.level, item.cause != "quorum", -item.failing_per_second, item.text)
+    )
 
 
 def service_problems(mesh: Mesh) -> dict[str, Problem]:
     """Return, by service, the problems of its own instances."""
-    return {one.service: one for one in _of_services(mesh).values()}
+    return {service.service: service for service in _failing_services(mesh).values()}
 
 
 Key = tuple[str, ...]
@@ -132,7 +134,7 @@ def _start(mesh: Mesh, node: str) -> str:
     return "lictor cluster up" if mesh.is_local else f"on {node}: systemctl start lictor-agent"
 
 
-def _of_nodes(mesh: Mesh) -> dict[Key, Problem]:
+def _node_problems(mesh: Mesh) -> dict[Key, Problem]:
     found: dict[Key, Problem] = {}
     if mesh.lost_quorum:
         found["quorum",] = Problem(
@@ -160,7 +162,7 @@ def _of_nodes(mesh: Mesh) -> dict[Key, Problem]:
     return found
 
 
-def _of_services(mesh: Mesh) -> dict[Key, Problem]:
+def _failing_services(mesh: Mesh) -> dict[Key, Problem]:
     """Return the problems of services with failing instances. Those caused by an agent are later merged into its
     node's.
     """
@@ -175,15 +177,15 @@ def _of_services(mesh: Mesh) -> dict[Key, Problem]:
     for service, rows in apps.items():
         own = proxies.get(service, ())
         parties = [_party(row, own) for row in rows]
-        failing = [one for one in parties if one.agent or one.sidecar or one.failing]
+        failing = [party for party in parties if party.agent or party.sidecar or party.failing]
         if failing:
-            found["service", service] = _of_service(
+            found["service", service] = _service_problem(
                 service, failing, len(parties), any(row.service.port for row in rows)
             )
     return found
 
 
-def _of_gateways(mesh: Mesh) -> dict[Key, Problem]:
+def _gateway_token_problems(mesh: Mesh) -> dict[Key, Problem]:
     """Return the gateways whose ACL token was rejected."""
     kinds = {(row.node.node, row.service.id): row.service.kind for row in mesh.instances}
     found: dict[Key, Problem] = {}
@@ -207,8 +209,8 @@ def _party(app: InstanceHealth, proxies: Sequence[InstanceHealth]) -> Party:
     return found if has_sidecar else msgspec.structs.replace(found, sidecar="")  # it is not part of the mesh
 
 
-def _of_service(service: str, failing: Sequence[Party], count: int, has_port: bool) -> Problem:
-    first = min(failing, key=lambda one: (bool(one.agent), not one.failing, one.node, one.id))
+def _service_problem(service: str, failing: Sequence[Party], count: int, has_port: bool) -> Problem:
+    first = min(failing, key=lambda item: (bool(item.agent), not item.failing, item.node, item.id))
     reason = next(blockers(first, service), None)
     if first.agent:
         cause, why, remedy = "agent", f"the agent on {first.node} is not responding", reason.remedy if reason else ""
@@ -246,7 +248,7 @@ def _is_denied(pair: Mapping[str, Any]) -> bool:
     return pair["RefusedBy"]["Reason"] in ("denied", "")
 
 
-def _lacks_tokens(pair: Mapping[str, Any]) -> bool:
+def _is_missing_jwt(pair: Mapping[str, Any]) -> bool:
     return bool(pair["RefusedBy"]["Reason"] == "token")
 
 
@@ -261,7 +263,7 @@ class _Attribution:
 
     def __post_init__(self) -> None:
         sidecars = self.mesh.traffic["Sidecars"]
-        self._external = {one["Service"] for sidecar in sidecars for one in sidecar.get("Outside", ())}
+        self._external = {item["Service"] for sidecar in sidecars for item in sidecar.get("Outside", ())}
         self._from: dict[str, list[Mapping[str, Any]]] = {}
         for pair in self.mesh.traffic["Pairs"]:
             if failing_per_s(pair):
@@ -282,7 +284,7 @@ class _Attribution:
         """Whether calls are being rejected, or would be rejected if retried."""
         if _is_denied(pair) and (pair["Source"], pair["Destination"]) in self.mesh.allowed:
             return False
-        if _lacks_tokens(pair):  # an occasional expired JWT is normal, and so is any number from the internet
+        if _is_missing_jwt(pair):  # an occasional expired JWT is normal, and so is any number from the internet
             if any((kind, pair["Source"]) in self.mesh.entries for kind in GATEWAYS):
                 return False
             return bool(refusals_per_s(pair) > pair["CallsPerSecond"])
@@ -302,7 +304,7 @@ class _Attribution:
             text = text.rstrip(".")
             key: Key = ("limited", text)
             problem = Problem("limited", NOTED, text, limit_remedy(cause.entry), destination, source)
-        elif _lacks_tokens(pair):
+        elif _is_missing_jwt(pair):
             key = ("token", destination, source)
             problem = Problem("denied", REFUSED, text, look, destination, source)
         elif _is_denied(pair):
@@ -405,12 +407,12 @@ def _ejected(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
     """Yield the instances that callers have ejected, unless another problem already explains the failures."""
     callers: dict[tuple[str, str, str], set[str]] = {}
     for sidecar in mesh.traffic["Sidecars"]:
-        for one in sidecar["LeftOut"]:
-            service = one["Service"]
-            if datetime.fromisoformat(one["Until"]).timestamp() > mesh.now and not (
+        for item in sidecar["LeftOut"]:
+            service = item["Service"]
+            if datetime.fromisoformat(item["Until"]).timestamp() > mesh.now and not (
                 ("service", service) in found or ("errors", service) in found
             ):
-                callers.setdefault((service, one["Instance"], one["Reason"]), set()).add(sidecar["Service"])
+                callers.setdefault((service, item["Instance"], item["Reason"]), set()).add(sidecar["Service"])
     for (service, instance, reason), sources in callers.items():
         text = (
             f"{instance} {reason}: it is temporarily ejected by {named(sorted(sources))}, and calls go to the other "
@@ -436,17 +438,17 @@ def _notes(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
         if check.check_id.startswith(NODE_WARNING):
             remedy = CLOCK_REMEDY if check.check_id == f"{NODE_WARNING}clock" else f"on {check.node}: lictor check"
             yield Problem("warning", NOTED, f"{check.node}: {_words(check.output)}", remedy, node=check.node)
-    for why in sorted(set(mesh.unchecked.values())):
-        nodes = sorted(node for node, reason in mesh.unchecked.items() if reason == why)
+    for cause in sorted(set(mesh.unchecked.values())):
+        nodes = sorted(node for node, reason in mesh.unchecked.items() if reason == cause)
         remedy = 'set external_checks = "on" for an agent in cluster.toml, then on its host: lictor reload'
         yield Problem(
-            "warning", NOTED, f"no agent runs the health checks of {named(nodes)}: {why}", remedy, node=nodes[0]
+            "warning", NOTED, f"no agent runs the health checks of {named(nodes)}: {cause}", remedy, node=nodes[0]
         )
-    for one in mesh.traffic["Sidecars"]:
-        service, node, problem = one["Service"], one["Node"], _words(one["Trouble"])
-        if ("service", service) in found or ("node", node) in found or (one["Ready"] and not problem):
+    for sidecar in mesh.traffic["Sidecars"]:
+        service, node, problem = sidecar["Service"], sidecar["Node"], _words(sidecar["Trouble"])
+        if ("service", service) in found or ("node", node) in found or (sidecar["Ready"] and not problem):
             continue
-        text = f"the sidecar of {one['Instance']} on {node}: {problem or 'it is not ready'}"
+        text = f"the sidecar of {sidecar['Instance']} on {node}: {problem or 'it is not ready'}"
         yield Problem("sidecar", NOTED, text, f"check its log on {node}", service, node=node)
     for service, node, text in unapplied_settings(mesh.traffic["Sidecars"], mesh.entries):
         yield Problem("older", NOTED, text, "upgrade that host, and restart its sidecars", service, node=node)
@@ -469,12 +471,12 @@ def _external(mesh: Mesh) -> Iterator[Problem]:
     """Yield the external services that are unreachable or whose certificates expire soon."""
     gateways: dict[tuple[str, str, int], set[str]] = {}
     for sidecar in mesh.traffic["Sidecars"]:
-        for one in sidecar.get("Outside", ()):
-            text, level, ends = one["Trouble"], WEAKENED, one["CertificateExpires"]
+        for item in sidecar.get("Outside", ()):
+            text, level, ends = item["Trouble"], WEAKENED, item["CertificateExpires"]
             if not text and ends and datetime.fromisoformat(ends).timestamp() < mesh.now + SOON_S:
                 text, level = f"its certificate expires on {ends[:10]}", NOTED
             if text:
-                gateways.setdefault((one["Service"], text, level), set()).add(sidecar["Instance"])
+                gateways.setdefault((item["Service"], text, level), set()).add(sidecar["Instance"])
     for (service, text, level), names in gateways.items():
         remedy = (
             "check the external service and its settings in the terminating-gateway entry; see docs/tasks/egress.md"
@@ -491,15 +493,15 @@ def _external(mesh: Mesh) -> Iterator[Problem]:
 def _tested(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
     """Yield active fault injection and mirroring, with the results of the mirrored requests."""
     found: dict[str, tuple[str, str, list[MirrorCounts]]] = {}
-    for one in sidecars:
-        if tested := one.get("Tested", ""):
-            entry = one.get("TestedBy") or older.tests_entry(tested)  # a gateway applies its services' entries
-            copied = found.setdefault(one["Service"], (tested, entry, []))[2]
-            copied += msgspec.convert(one.get("Copied", ()), list[MirrorCounts])
+    for sidecar in sidecars:
+        if tested := sidecar.get("Tested", ""):
+            entry = sidecar.get("TestedBy") or older.tests_entry(tested)  # a gateway applies its services' entries
+            copied = found.setdefault(sidecar["Service"], (tested, entry, []))[2]
+            copied += msgspec.convert(sidecar.get("Copied", ()), list[MirrorCounts])
     for service, (tested, entry, copied) in sorted(found.items()):
         joined = merged_mirror_counts(copied)
-        text = "; ".join((f"{service}: {tested}", *(one.words for one in joined)))
-        unreachable = [one.service for one in joined if one.lost and not (one.same or one.other)]
+        text = "; ".join((f"{service}: {tested}", *(item.words for item in joined)))
+        unreachable = [item.service for item in joined if item.lost and not (item.same or item.other)]
         remedy = f"lictor why {service} {unreachable[0]}" if unreachable else tests_remedy(entry)
         yield Problem("tested", NOTED, text, remedy, service)
 

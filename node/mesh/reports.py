@@ -34,8 +34,8 @@ PAIRS_MAX = 5000
 """Maximum number of service pairs that one agent keeps and reports."""
 REQUESTS_MAX = 5000
 """Maximum number of distinct requests in one agent's report."""
-TROUBLE_MAX = 300
-LEFT_OUT_MAX = OUTSIDE_MAX = 100
+MESSAGE_CHARS_MAX = 300
+EJECTED_MAX = OUTSIDE_MAX = 100
 """Per-sidecar limits: characters in a message, and items in a list."""
 
 

@@ -35,8 +35,8 @@ class Effect(Wire, frozen=True):
 def changed(held: Iterable[Intention], put: Iterable[Intention], deleted: Iterable[str]) -> list[Intention]:
     """Return the intentions after a change. ``deleted``: ids."""
     gone = set(deleted)
-    after = {intention_key(one): one for one in held if one.id not in gone}
-    return list((after | {intention_key(one): one for one in put}).values())
+    after = {intention_key(item): item for item in held if item.id not in gone}
+    return list((after | {intention_key(item): item for item in put}).values())
 
 
 def simulated(
@@ -50,12 +50,12 @@ def simulated(
     """
     tokens = JwtVerifier(assumes_valid=True)
     old, new = compile_policy(*before, tokens), compile_policy(*after, tokens)
-    instances = _of_instances(before[0]) ^ _of_instances(after[0])
+    instances = _instance_intentions(before[0]) ^ _instance_intentions(after[0])
     found: list[Effect] = []
     for pair in pairs:
         if pair["Calls"] or pair["Refusals"] or pair["Active"]:
             found += (_row(pair, *effect) for effect in _effects(pair, old, new))
-            if any(_covers(one, pair) for one in instances):
+            if any(_covers(instance, pair) for instance in instances):
                 found.append(
                     _row(
                         pair,
@@ -66,11 +66,11 @@ def simulated(
     return found
 
 
-def _of_instances(intentions: Iterable[Intention]) -> set[tuple[IntentionKey, str, str]]:
+def _instance_intentions(intentions: Iterable[Intention]) -> set[tuple[IntentionKey, str, str]]:
     return {
-        (intention_key(one), one.action, repr(one.permissions))
-        for one in intentions
-        if one.source_service or one.destination_service
+        (intention_key(intention), intention.action, repr(intention.permissions))
+        for intention in intentions
+        if intention.source_service or intention.destination_service
     }
 
 
@@ -101,9 +101,9 @@ def _effects(pair: Mapping[str, Any], old: Policy, new: Policy) -> Iterator[tupl
         return
     known = [request for request in pair["Requests"] if request["Path"]]
     for request in known:
-        asked = Request(request["Method"], request["Path"])
-        first = old.decide_request(source, destination, "", asked)
-        then = new.decide_request(source, destination, "", asked)
+        requested = Request(request["Method"], request["Path"])
+        first = old.decide_request(source, destination, "", requested)
+        then = new.decide_request(source, destination, "", requested)
         if first.allowed != then.allowed:
             yield ALLOWED if then.allowed else CUT, _reason(then), request["Method"], request["Path"]
     if _has_headers(was) or _has_headers(will):

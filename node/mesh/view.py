@@ -9,12 +9,12 @@ from typing import Any
 from node.backend import Backend
 from node.mesh.reports import TRAFFIC
 
-ASK_EVERY_S = 1.0
-LOOKED_S = 12.0
+POLL_INTERVAL_S = 1.0
+WATCHED_S = 12.0
 """Sidecars keep reporting every two seconds for at least this long after a read."""
 FRESH_S = 3.0
 """Time until all sidecars have reported, after a long period without readers."""
-NEWS_S = 1.5
+FAILURE_DELAY_S = 1.5
 """Time until newly failing calls are reported, while there are readers."""
 
 
@@ -40,28 +40,28 @@ class MeshView:
         deadline = loop.time() + wait_s
         while True:
             async with self._asking:
-                if loop.time() >= self._asked_at + ASK_EVERY_S:
-                    await self._ask()
+                if loop.time() >= self._asked_at + POLL_INTERVAL_S:
+                    await self._refresh()
                     self._asked_at = loop.time()
             left_s = deadline - loop.time()
             if self._index > min_index or left_s <= 0:
                 return self._index, self._value
-            await asyncio.sleep(min(left_s, ASK_EVERY_S))
+            await asyncio.sleep(min(left_s, POLL_INTERVAL_S))
 
     @property
     def is_fresh(self) -> bool:
         """Whether sidecars are reporting every two seconds because of a recent read."""
-        return asyncio.get_running_loop().time() < self._asked_at + LOOKED_S
+        return asyncio.get_running_loop().time() < self._asked_at + WATCHED_S
 
     async def refresh(self) -> None:
         """Make all sidecars report, and wait until their traffic up to now has arrived. Raises NodeError."""
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + (NEWS_S if self.is_fresh else FRESH_S)
+        deadline = loop.time() + (FAILURE_DELAY_S if self.is_fresh else FRESH_S)
         index, _ = await self.read()
         while (left_s := deadline - loop.time()) > 0:
             index, _ = await self.read(index, left_s)
 
-    async def _ask(self) -> None:
+    async def _refresh(self) -> None:
         value = await self._backend.operator(TRAFFIC, {})
         if value != self._value or not self._index:
             self._value = value

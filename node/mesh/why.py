@@ -125,11 +125,11 @@ class Facts(Wire, frozen=True):
 
 def explain(facts: Facts) -> Reason:
     """Return the first problem that blocks the calls, on the path from the caller to the application."""
-    return next(_reasons(facts), Reason(NOTHING, _fine(facts)))
+    return next(_reasons(facts), Reason(NOTHING, _success_text(facts)))
 
 
-def _fine(facts: Facts) -> str:
-    tried = sum(one.tried is not None for one in facts.callees)
+def _success_text(facts: Facts) -> str:
+    tried = sum(callee.tried is not None for callee in facts.callees)
     proof = (
         f"{tried} of {len(facts.callees)} instances were probed" if tried else "no instance could be probed from here"
     )
@@ -209,14 +209,14 @@ def _unregistered(service: str, services: Sequence[str]) -> Reason:
 
 def _none_can_call(facts: Facts) -> Iterator[Reason]:
     """Yield the first caller's problem, if every caller has one."""
-    found = [next(blockers(one, facts.source), None) for one in facts.callers]
+    found = [next(blockers(caller, facts.source), None) for caller in facts.callers]
     yield from _counted([reason for reason in found if reason is not None] if None not in found else [])
 
 
 def _lost_share(facts: Facts) -> Iterator[Reason]:
     """Yield the problems of each failing part of a traffic split, such as a canary."""
     for share in facts.shares if len(facts.shares) > 1 else ():
-        callees = [one for one in facts.callees if (one.node, one.id) in share.callees]
+        callees = [callee for callee in facts.callees if (callee.node, callee.id) in share.callees]
         led = f"{share.percent:g} % of the calls to {facts.destination} are routed to {share.where}"
         if not callees:
             yield Reason("route", f"{led}, which has no instances", f"lictor config chain {facts.destination}")
@@ -257,9 +257,9 @@ def limit_remedy(entry: Sequence[str]) -> str:
 def _none_usable(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
     """Yield the first callee's problem, if every callee has one that prevents calls."""
     found = []
-    for one in callees:
-        reason = next(blockers(one, (facts.routed_to or (facts.destination,))[0]), None)
-        if reason is None and (reason := health_problem(one, facts.destination)) is not None:
+    for callee in callees:
+        reason = next(blockers(callee, (facts.routed_to or (facts.destination,))[0]), None)
+        if reason is None and (reason := health_problem(callee, facts.destination)) is not None:
             text = f"{facts.destination} has no healthy instance, so calls go to the unhealthy ones: {reason.text}"
             reason = msgspec.structs.replace(reason, text=text)
         if reason is None:
@@ -301,20 +301,23 @@ def _denied(facts: Facts) -> Reason:
 
 def _unchecked_tokens(facts: Facts) -> Iterator[Reason]:
     """Yield the first callee that cannot verify JWTs, if none of them can."""
-    if all(one.tokens for one in facts.callees):
-        asked = f"rejects requests because intention {facts.verdict.intention} requires a JWT"
+    if all(callee.tokens for callee in facts.callees):
+        requested = f"rejects requests because intention {facts.verdict.intention} requires a JWT"
         remedy = "upgrade Lictor on {}, and restart the sidecar"
         yield from _counted(
-            [Reason("denied", f"{one.named} {asked}: {one.tokens}", remedy.format(one.node)) for one in facts.callees]
+            [
+                Reason("denied", f"{callee.named} {requested}: {callee.tokens}", remedy.format(callee.node))
+                for callee in facts.callees
+            ]
         )
 
 
 def _failed_probes(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
     """Yield the first failed probe, if no probe of a usable instance succeeded."""
-    tried = [one for one in callees if one.tried is not None and not (one.failing or one.revoked)]
-    if not tried or any(one.tried is not None and not one.tried.cause for one in tried):
+    tried = [callee for callee in callees if callee.tried is not None and not (callee.failing or callee.revoked)]
+    if not tried or any(item.tried is not None and not item.tried.cause for item in tried):
         return
-    yield from _counted([_of_probe(facts, one, one.tried) for one in tried if one.tried is not None])
+    yield from _counted([_probe_reason(facts, item, item.tried) for item in tried if item.tried is not None])
 
 
 _CERTIFICATE = frozenset(
@@ -331,7 +334,7 @@ _EGRESS_REMEDY = "check the service's settings in the terminating-gateway entry;
 _PORT = frozenset(("refused", "timeout", "closed", "lost", "plain-text", "tls", "tls-version", "wrong-identity"))
 
 
-def _of_probe(facts: Facts, one: Party, tried: ProbeResult) -> Reason:
+def _probe_reason(facts: Facts, one: Party, tried: ProbeResult) -> Reason:
     clocks = next((side.clock for side in (*facts.callers, one) if side.clock), "")
     if tried.cause in _CERTIFICATE and clocks:
         return Reason("clock", f"{clocks} ({tried.text})", CLOCK_REMEDY)
@@ -387,9 +390,18 @@ def instance_problems(parties: Iterable[Party], cause: str) -> list[str]:
     ``cause`` has already been reported, so probes that failed for that cause are omitted.
     """
     found = []
-    for one in parties:
-        tried = one.tried.text if one.tried is not None and one.tried.cause not in ("", cause) else ""
-        known = (one.agent, one.sidecar, one.revoked, one.failing, one.tokens, tried, one.left_out, one.clock)
+    for party in parties:
+        tried = party.tried.text if party.tried is not None and party.tried.cause not in ("", cause) else ""
+        known = (
+            party.agent,
+            party.sidecar,
+            party.revoked,
+            party.failing,
+            party.tokens,
+            tried,
+            party.left_out,
+            party.clock,
+        )
         if text := next(filter(None, known), ""):
-            found.append(f"{one.named}: {text}")
+            found.append(f"{party.named}: {text}")
     return found

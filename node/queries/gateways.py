@@ -29,8 +29,8 @@ async def gateways_to(backend: Reads, datacenter: str, service: str, entries: En
         name
         for name in sorted({name for kind, name in entries if kind in GATEWAYS})
         if any(
-            one == service
-            for one, _, _ in services_behind(
+            item == service
+            for item, _, _ in services_behind(
                 name, entries, await wildcard_destinations(backend, datacenter, name, entries)
             )
         )

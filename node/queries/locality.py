@@ -40,11 +40,11 @@ def location_of_instance(row: InstanceHealth) -> Location:
     return location_of(row.node.node, row.node.meta, row.service.locality)
 
 
-def distance(here: Location, there: Location) -> int:
+def distance(here: Location, existing: Location) -> int:
     """Return one of :data:`SAME_NODE`, :data:`SAME_ZONE`, :data:`SAME_REGION`, :data:`ELSEWHERE`."""
-    if here.node == there.node:
+    if here.node == existing.node:
         return SAME_NODE
-    apart = here.region and there.region and here.region != there.region
-    if here.zone and here.zone == there.zone and not apart:  # two regions may have zones with the same name
+    apart = here.region and existing.region and here.region != existing.region
+    if here.zone and here.zone == existing.zone and not apart:  # two regions may have zones with the same name
         return SAME_ZONE
-    return SAME_REGION if here.region and here.region == there.region else ELSEWHERE
+    return SAME_REGION if here.region and here.region == existing.region else ELSEWHERE

@@ -45,13 +45,13 @@ async def instances(
     """Return the instances that match a query, unordered, and the query result that they come from."""
     name = "health.connect" if query.connect or connect else "health.service"
     found = await backend.query(name, {"service": query.service}, mode=mode)
-    return [row for row in found.decode(list[InstanceHealth]) if is_wanted(row, query)], found
+    return [row for row in found.decode(list[InstanceHealth]) if matches_query(row, query)], found
 
 
-def is_wanted(row: InstanceHealth, query: ServiceQuery) -> bool:
+def matches_query(row: InstanceHealth, query: ServiceQuery) -> bool:
     """Whether an instance is healthy enough, and has the required tags and metadata."""
     tags = {tag.lower() for tag in row.service.tags}
-    status = considered(row, query).status()
+    status = without_ignored_checks(row, query).status()
     return (
         status != CRITICAL
         and (status == PASSING or not query.only_passing)
@@ -61,11 +61,11 @@ def is_wanted(row: InstanceHealth, query: ServiceQuery) -> bool:
     )
 
 
-def considered(row: InstanceHealth, query: ServiceQuery) -> InstanceHealth:
+def without_ignored_checks(row: InstanceHealth, query: ServiceQuery) -> InstanceHealth:
     """Return an instance without the checks that the query ignores."""
     if not query.ignore_check_ids:
         return row
-    return replace(row, checks=tuple(one for one in row.checks if one.check_id not in query.ignore_check_ids))
+    return replace(row, checks=tuple(check for check in row.checks if check.check_id not in query.ignore_check_ids))
 
 
 def _has(meta: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
@@ -73,12 +73,12 @@ def _has(meta: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
 
 
 async def backend_for(
-    whole: Reads, access: AccessControl, query: PreparedQuery, asker: Bearer
+    whole: Reads, access: AccessControl, query: PreparedQuery, requester: Bearer
 ) -> tuple[Reads, Reader]:
     """Return the state as a query may read it: with its own token, or else the caller's. Raises Refused (403)."""
 
     async def resolve() -> Bearer:
-        return await access.tokens.resolve_hash(query.token_hash) if query.token_hash else asker
+        return await access.tokens.resolve_hash(query.token_hash) if query.token_hash else requester
 
     reader = Reader(await resolve(), resolve)
     return ReadableBackend(whole, reader), reader

@@ -42,7 +42,7 @@ class StoreReads:
         """Run a query for a client. Raises BadRequest."""
         if name.startswith("internal.") and name not in PUBLIC_INTERNAL:
             raise BadRequest(f"query {name!r} is internal to the servers")
-        return self.ask_internal(name, params)
+        return self.run_any_query(name, params)
 
     def mark(self) -> Mark:
         """Return a marker for the current state, for `changed`."""
@@ -52,7 +52,7 @@ class StoreReads:
         """Return what has changed since a marker; None if the query must be rerun."""
         return changed_instances(self._machine.store, name, params, mark)
 
-    def ask_internal(self, name: str, params: Mapping[str, Any]) -> Answer:
+    def run_any_query(self, name: str, params: Mapping[str, Any]) -> Answer:
         """Run any query. Raises BadRequest for an unknown name or a bad parameter."""
         try:
             return run_query(self._machine.store, name, params)

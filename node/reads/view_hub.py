@@ -300,9 +300,9 @@ class ViewHub:
 
     def _due(self, view: _View) -> None:
         self._stale.append(view)
-        self._go_on()
+        self._schedule_turn()
 
-    def _go_on(self) -> None:
+    def _schedule_turn(self) -> None:
         if not self._turning and not self._closed and (self._stale or self._owed):
             self._turning = True
             asyncio.get_running_loop().call_soon(self._turn)
@@ -317,7 +317,7 @@ class ViewHub:
                 self._serve(self._owed.popleft())
             if time.perf_counter() >= ends:
                 break
-        self._go_on()
+        self._schedule_turn()
 
     def _refresh(self, view: _View) -> None:
         if self._views.get(view.key) is not view:

@@ -22,41 +22,41 @@ from raftstate.model.plan import TABLES, Plan, without_tables
 
 Rows = dict[str, Any]
 SEPARATOR = "\x00"
-WHOLE = ""
+SINGLE_ROW_KEY = ""
 """The key of the single row of a view whose value is not a list."""
 
 
-def _of(*attributes: str) -> Callable[[Any], str]:
+def _keyed_by(*attributes: str) -> Callable[[Any], str]:
     """Return the key function for rows that are identified by these fields."""
     values = attrgetter(*attributes)
     return lambda row: SEPARATOR.join(values(row))
 
 
-_SERVICE = _of("node", "service_id")
-_CHECK = _of("node", "check_id")
-_INTENTION = _of("destination_service", "destination_name", "source_service", "source_name")
+_SERVICE = _keyed_by("node", "service_id")
+_CHECK = _keyed_by("node", "check_id")
+_INTENTION = _keyed_by("destination_service", "destination_name", "source_service", "source_name")
 ROW_KEYS: dict[str, Callable[[Any], str]] = {
     "catalog.nodes": attrgetter("node"),
     "catalog.service": _SERVICE,
     "catalog.connect": _SERVICE,
-    "catalog.node_rows": lambda row: row.id if isinstance(row, ServiceInstance) else WHOLE,
-    "catalog.services_by_port": _of("node", "id"),
-    "health.service": _of("service.node", "service.id"),
-    "health.connect": _of("service.node", "service.id"),
+    "catalog.node_rows": lambda row: row.id if isinstance(row, ServiceInstance) else SINGLE_ROW_KEY,
+    "catalog.services_by_port": _keyed_by("node", "id"),
+    "health.service": _keyed_by("service.node", "service.id"),
+    "health.connect": _keyed_by("service.node", "service.id"),
     "health.node": _CHECK,
     "health.checks": _CHECK,
     "health.state": _CHECK,
     "health.agents": _CHECK,
     "intentions.list": _INTENTION,
     "intentions.match": _INTENTION,
-    "connect.revocations": _of("kind", "service", "value"),
+    "connect.revocations": _keyed_by("kind", "service", "value"),
     "kv.list": attrgetter("key"),
     "session.list": attrgetter("id"),
     "session.node": attrgetter("id"),
     "config.list": lambda entry: SEPARATOR.join((entry["Kind"], entry["Name"])),
     "gateway.services": attrgetter("service"),
     "gateway.trust": attrgetter("service"),
-    "public_certificates.challenges": _of("host", "token"),
+    "public_certificates.challenges": _keyed_by("host", "token"),
 }
 
 VALUE_TYPES: dict[str, Any] = {
@@ -83,7 +83,7 @@ def rows_of(name: str, value: Any) -> Rows:
     """Split a query's value into rows by key.
 
     A list whose query has a known row key gives one row each; ``catalog.services`` gives one row per service; any
-    other value is a single row under :data:`WHOLE` (no row at all when it is None).
+    other value is a single row under :data:`SINGLE_ROW_KEY` (no row at all when it is None).
     """
     if value is None:
         return {}
@@ -94,12 +94,12 @@ def rows_of(name: str, value: Any) -> Rows:
         return dict(value)
     if name == "gateway.plan":
         return plan_rows(value)
-    return {WHOLE: value}
+    return {SINGLE_ROW_KEY: value}
 
 
 def plan_rows(plan: Plan) -> Rows:
-    """Split a plan into a row for each route, node, target and entrance, and one under :data:`WHOLE` for the rest."""
-    rows: Rows = {WHOLE: without_tables(plan)}
+    """Split a plan into a row for each route, node, target and entrance, and one for the rest."""
+    rows: Rows = {SINGLE_ROW_KEY: without_tables(plan)}
     for table in TABLES:
         prefix = table + SEPARATOR
         rows.update({prefix + key: value for key, value in getattr(plan, table).items()})

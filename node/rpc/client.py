@@ -74,9 +74,9 @@ class ClientConnection(FrameConnection):
         for stream in self._streams.values():
             if stream.resumed:
                 stream.items.put_nowait(Unreachable(f"leaving {self.peer.node}"))
-        self._close_if_left()
+        self._close_if_drained()
 
-    def _close_if_left(self) -> None:
+    def _close_if_drained(self) -> None:
         if self._leaving and not (self._waiting or self._callbacks or self._streams):
             self.close()
 
@@ -103,7 +103,7 @@ class ClientConnection(FrameConnection):
         finally:
             timer.cancel()
             self._waiting.pop(number, None)
-            self._close_if_left()
+            self._close_if_drained()
 
     def begin(self, method: str, body: bytes, timeout_s: float, on_answer: OnResponse) -> None:
         """Start a call without waiting: ``on_answer`` is called once, later, with the result or error of `call`.
@@ -123,7 +123,7 @@ class ClientConnection(FrameConnection):
         on_answer, timer = self._callbacks.pop(number)
         timer.cancel()
         on_answer(outcome)
-        self._close_if_left()
+        self._close_if_drained()
 
     async def stream(self, method: str, body: bytes, *, resumed: bool = False) -> AsyncIterator[bytes]:
         """Yield the items of a stream; closing the generator cancels the call.
@@ -147,7 +147,7 @@ class ClientConnection(FrameConnection):
             self._streams.pop(number, None)
             if not ended:
                 self.send(Cancel(number))
-            self._close_if_left()
+            self._close_if_drained()
 
     async def upload(self, method: str, body: bytes, pieces: AsyncIterator[bytes], timeout_s: float) -> bytes:
         """Make a call whose body is sent in chunks; return the response. Raises the same errors as `call`."""
@@ -173,7 +173,7 @@ class ClientConnection(FrameConnection):
             raise
         finally:
             self._waiting.pop(number, None)
-            self._close_if_left()
+            self._close_if_drained()
 
     def _open(self, method: str, body: bytes) -> int:
         if self.closed or self._leaving:

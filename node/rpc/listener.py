@@ -278,11 +278,11 @@ class Listener:
             return
         pending.joins = self.joining is not None and ALPN_JOIN in protocols
         lane = Lane.AGENT if {ALPN_RAFT, ALPN_PEER}.isdisjoint(protocols) else Lane.PEER
-        why = self._full() if lane is Lane.AGENT else ""
-        if why := why or self._queue.offer(pending, lane, asyncio.get_running_loop().time()):
+        reason = self._full() if lane is Lane.AGENT else ""
+        if reason := reason or self._queue.offer(pending, lane, asyncio.get_running_loop().time()):
             self._refused_at = asyncio.get_running_loop().time()
             self._send_alert(pending, ALERT_BUSY)
-            self._refuse(pending, why)
+            self._refuse(pending, reason)
         else:
             self._schedule()
 
@@ -385,8 +385,8 @@ class Listener:
         protocol = transport.get_extra_info("ssl_object").selected_alpn_protocol()
         if self._blocked(peer.node):
             transport.abort()
-        elif protocol == ALPN_RPC and peer.role != SERVER and (why := self._full()):
-            raise PkiError(why)
+        elif protocol == ALPN_RPC and peer.role != SERVER and (reason := self._full()):
+            raise PkiError(reason)
         elif protocol == ALPN_RPC:
             connection = ServerConnection(
                 peer,

@@ -260,7 +260,7 @@ class ServerConnection(FrameConnection):
             return
         work: Callable[[], Awaitable[None]]
         if (unary := self._methods.unary.get(request.method)) is not None:
-            work = partial(self._answer, request.call, unary, call)
+            work = partial(self._respond, request.call, unary, call)
         elif (streaming := self._methods.streaming.get(request.method)) is not None:
             work = partial(self._stream, request.call, streaming, call)
         else:
@@ -347,7 +347,7 @@ class ServerConnection(FrameConnection):
             if (upload := self._uploads.pop(number, None)) is not None:
                 upload.release()
 
-    async def _answer(self, number: int, method: Unary, call: Call) -> None:
+    async def _respond(self, number: int, method: Unary, call: Call) -> None:
         if call.deadline == float("inf"):
             body = await method(call)
         else:

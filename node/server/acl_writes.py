@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from node.access.commands import Ask, needs_of
+from node.access.commands import RunQuery, needs_of
 from node.access.needs import first_lacking, lacks
 from node.acl_tokens import Tokens, hash_of
 from node.backend import Applied, Backend
@@ -72,8 +72,8 @@ def _with_secret(command: AclCommand, secret: str, secrets: TokenSecrets) -> Acl
 def outcome(applied: Applied) -> Outcome:
     """Convert an outcome to a verb's result."""
     refusal = applied.refusal
-    shown = None if refusal is None else (refusal.code, refusal.message, refusal.http_status)
-    return {"index": applied.index, "value": applied.value, "refusal": shown}
+    rendered = None if refusal is None else (refusal.code, refusal.message, refusal.http_status)
+    return {"index": applied.index, "value": applied.value, "refusal": rendered}
 
 
 def value_of(reply: Outcome) -> Any:
@@ -93,7 +93,7 @@ class AclWrites:
         tokens: Tokens,
         secrets: TokenSecrets,
         data_dir: Path,
-        ask: Ask,
+        ask: RunQuery,
         check: Check | None = None,
     ) -> None:
         """``ask`` reads this server's state. ``check`` rejects auth methods and binding rules that cannot work."""
@@ -109,8 +109,8 @@ class AclWrites:
             command = c.BootstrapACL(command.token, reset_index)
         elif isinstance(command, c.UpsertPreparedQuery):
             bearer = await self._tokens.resolve(token)
-            if lacking := first_lacking(bearer, await needs_of(command, self._ask)):
-                raise Refused(lacks(bearer, lacking), http_status=403)
+            if unmet := first_lacking(bearer, await needs_of(command, self._ask)):
+                raise Refused(lacks(bearer, unmet), http_status=403)
         elif not await self._may_write(token):
             raise Refused("Permission denied: the token lacks permission 'acl:write'", http_status=403)
         if isinstance(command, c.UpsertAuthMethod | c.UpsertBindingRule) and self._check is not None:

@@ -36,7 +36,7 @@ class LaggingNodes:
         """Return the nodes that were reported within the quiet period."""
         return sorted(node for node, at in self._seen_at.items() if now - at < self._quiet_s)
 
-    def none_left(self, servers: Iterable[str], now: float) -> bool:
+    def no_lagging_nodes(self, servers: Iterable[str], now: float) -> bool:
         """Whether all of these servers have reported no lagging node for the whole quiet period."""
         return all(now - self._clean_since.get(server, now) >= self._quiet_s for server in servers)
 

@@ -59,12 +59,12 @@ def health(
     for member in status.members:
         leads, name = member.id == status.leader, names.get(member.id, member.id)
         lag = 0 if leads else status.lag.get(member.id, status.last_index)
-        held = max(0, status.last_index - lag)
+        existing = max(0, status.last_index - lag)
         silent_s = 0.0 if leads else status.silent_s.get(member.id, 0.0)
         heard = member.id not in status.cut_off and silent_s <= silent_s_max
-        well = leads or (alive(name) and heard and held > 0 and lag <= config.max_trailing_logs)
+        healthy = leads or (alive(name) and heard and existing > 0 and lag <= config.max_trailing_logs)
         voters += member.voter
-        well_voters += member.voter and well
+        well_voters += member.voter and healthy
         servers.append(
             {
                 "ID": member.id,
@@ -75,8 +75,8 @@ def health(
                 "Leader": leads,
                 "LastContact": "0s" if leads else f"{int(silent_s * 1000)}ms",
                 "LastTerm": status.term,
-                "LastIndex": held,
-                "Healthy": well,
+                "LastIndex": existing,
+                "Healthy": healthy,
                 "Voter": member.voter,
                 "StableSince": since.get(member.id, ""),
             }
@@ -127,12 +127,12 @@ def removable(
         return server == status.leader or status.lag.get(server, status.last_index) <= config.max_trailing_logs
 
     voters = [member for member in status.members if member.voter]
-    for member in sorted(status.members, key=lambda one: -dead_for_s.get(one.id, 0.0)):
+    for member in sorted(status.members, key=lambda item: -dead_for_s.get(item.id, 0.0)):
         if member.id == status.leader or dead_for_s.get(member.id, 0.0) < after_s:
             continue
-        left = [one for one in voters if one.id != member.id]
-        well = [one for one in left if one.id not in dead_for_s and follows(one.id)]
-        if member.voter and (len(left) < config.min_quorum or len(well) <= len(left) // 2):
+        left = [voter for voter in voters if voter.id != member.id]
+        healthy = [item for item in left if item.id not in dead_for_s and follows(item.id)]
+        if member.voter and (len(left) < config.min_quorum or len(healthy) <= len(left) // 2):
             continue
         return member.id
     return None

@@ -101,10 +101,10 @@ class ServerBackend:
 
     async def _read(self, name: str, params: Mapping[str, Any], mode: ReadMode) -> QueryResult:
         if mode == "stale":
-            return await self._read_here(name, params, mode, QUERY_TIMEOUT_S)
+            return await self._read_locally(name, params, mode, QUERY_TIMEOUT_S)
         if self.replica.is_leader:
             try:
-                return await self._read_here(name, params, mode, QUERY_TIMEOUT_S)
+                return await self._read_locally(name, params, mode, QUERY_TIMEOUT_S)
             except RaftError:
                 pass  # leadership is uncertain: use the slow path, which waits for it
         body = await self.query_leader(QueryRequest(name, dict(params), mode, forwarded=True), forwarded=False)
@@ -136,13 +136,15 @@ class ServerBackend:
         found = self.reads.ask(name, params)
         return QueryResult(found.index, stamp.known_leader, stamp.last_contact_ms, found.value, "stale", stamp.index)
 
-    async def _read_here(self, name: str, params: Mapping[str, Any], mode: ReadMode, left_s: float) -> QueryResult:
+    async def _read_locally(self, name: str, params: Mapping[str, Any], mode: ReadMode, left_s: float) -> QueryResult:
         """Read this server's state. Raises RaftError when it may not be read in this mode."""
         if mode == "stale":
             await self.catch_up(self._seen_index(name))
         stamp = await self.replica.reads.barrier(mode, left_s)
-        answer = self.reads.ask(name, params)
-        return QueryResult(answer.index, stamp.known_leader, stamp.last_contact_ms, answer.value, mode, stamp.index)
+        response = self.reads.ask(name, params)
+        return QueryResult(
+            response.index, stamp.known_leader, stamp.last_contact_ms, response.value, mode, stamp.index
+        )
 
     async def catch_up(self, index: int) -> None:
         """Wait until this server has applied `index`. Raises TimedOut."""
@@ -160,7 +162,7 @@ class ServerBackend:
         forward = encode(request)
 
         async def here(left_s: float) -> bytes:
-            return self.reply_of(await self._read_here(request.name, request.params, mode, left_s))
+            return self.reply_of(await self._read_locally(request.name, request.params, mode, left_s))
 
         return await self.route.run(
             here,

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from node.access.commands import Ask, needs_of
+from node.access.commands import RunQuery, needs_of
 from node.access.needs import first_lacking, lacks
 from node.acl_tokens import Tokens
 from node.backend import Applied, Backend
@@ -35,7 +35,7 @@ def decode_batch(asked: WriteBatch) -> c.Batch:
 class BatchWrites:
     """The verb ``batch.write`` of a server. ``tokens`` is None if ACLs are disabled."""
 
-    def __init__(self, apply: Callable[..., Awaitable[Applied]], tokens: Tokens | None, ask: Ask) -> None:
+    def __init__(self, apply: Callable[..., Awaitable[Applied]], tokens: Tokens | None, ask: RunQuery) -> None:
         self._apply, self._tokens, self._ask = apply, tokens, ask
 
     async def run(self, asked: WriteBatch) -> Outcome:
@@ -43,8 +43,8 @@ class BatchWrites:
         command = decode_batch(asked)
         if self._tokens is not None:
             bearer = await self._tokens.resolve(asked.token)
-            if lacking := first_lacking(bearer, await needs_of(command, self._ask)):
-                raise Refused(lacks(bearer, lacking), http_status=403)
+            if unmet := first_lacking(bearer, await needs_of(command, self._ask)):
+                raise Refused(lacks(bearer, unmet), http_status=403)
         elif any(isinstance(change.command, _ACL_CHANGES) for change in command.changes):
             raise Refused("policies and roles require ACLs, which are disabled in this cluster", http_status=401)
         return outcome(await self._apply(command, request_id=asked.request_id or None))

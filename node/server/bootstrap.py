@@ -74,8 +74,8 @@ def decide(
     `answers` and `failures` cover the other servers that were contacted: each one's status, or why it did not
     respond.
     """
-    states = {server: answer for server, answer in sorted(answers.items()) if answer.stage == MEMBER}
-    cluster_ids = {answer.cluster_id: server for server, answer in states.items() if answer.cluster_id}
+    states = {server: response for server, response in sorted(answers.items()) if response.stage == MEMBER}
+    cluster_ids = {response.cluster_id: server for server, response in states.items() if response.cluster_id}
     if own.stage == FOUNDED:
         cluster_ids.setdefault(own.cluster_id, name)
     if len(cluster_ids) > 1:
@@ -87,8 +87,8 @@ def decide(
         )
     if own.stage == FOUNDED and states:
         return Step("start", by=next(iter(states)))
-    for server, answer in states.items():
-        if answer.has_voter(name):
+    for server, response in states.items():
+        if response.has_voter(name):
             return Step("rejoin", f"{server} has the cluster's state and knows {name} as a voter", server)
     if states:
         server = next(iter(states))
@@ -115,14 +115,14 @@ def _found(
             f"{_listed(missing)}. If a server will never come back, remove it from every server's cluster file",
         )
     for server in others:
-        answer = answers[server]
-        if answer.stage == JOINING:
+        response = answers[server]
+        if response.stage == JOINING:
             return Step("wait", f"{server} has lost its disk and is waiting for the other servers: see its log")
-        if frozenset(answer.founders) != founders:
+        if frozenset(response.founders) != founders:
             return Step(
                 "wait",
                 f"the cluster file of {server} lists different initial servers "
-                f"({', '.join(sorted(answer.founders))}) than this server's ({', '.join(sorted(founders))}): make "
+                f"({', '.join(sorted(response.founders))}) than this server's ({', '.join(sorted(founders))}): make "
                 "them the same",
             )
     founded = [server for server in others if answers[server].stage == FOUNDED]
@@ -139,5 +139,5 @@ def _found(
 
 def _listed(failures: Mapping[str, str]) -> str:
     return "; ".join(
-        why if why.startswith(server) else f"{server} ({why})" for server, why in sorted(failures.items())
+        reason if reason.startswith(server) else f"{server} ({reason})" for server, reason in sorted(failures.items())
     )

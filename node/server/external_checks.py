@@ -40,7 +40,7 @@ from node.external.verbs import (
 )
 from node.server_names import SERVER_SERVICE
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, STATUSES, Check, Node
-from raftstate.model.wire import made_from
+from raftstate.model.wire import from_fields_of
 from raftstate.state.commands import DeregisterService, Txn, TxnCheck
 from raftstate.state.store import Store
 
@@ -94,9 +94,9 @@ class ExternalChecks:
         """Return the checks assigned to an agent."""
         if not (version := self.version(asked.by)):
             return AssignedChecks()
-        made = ((one.node.address, check) for one in self._nodes.values() for check in one.checks.values())
+        built = ((node.node.address, check) for node in self._nodes.values() for check in node.checks.values())
         return AssignedChecks(
-            version, tuple([AssignedCheck(address, one.check) for address, one in made if one.by == asked.by])
+            version, tuple([AssignedCheck(address, item.check) for address, item in built if item.by == asked.by])
         )
 
     async def result(self, asked: TellResult) -> bool:
@@ -125,18 +125,18 @@ class ExternalChecks:
         """Return all external nodes."""
         self._refresh()
         return [
-            ExternalNode(name, one.node.address, tuple(map(_shown, one.checks.values())))
-            for name, one in sorted(self._nodes.items())
+            ExternalNode(name, item.node.address, tuple(map(_external_check, item.checks.values())))
+            for name, item in sorted(self._nodes.items())
         ]
 
     def _assigned_to(self, node: str, check_id: str, by: str) -> Check:
         """Return the current state of a check. Raises Refused if it is assigned to another agent."""
         self._refresh()
-        made = self._nodes[node].checks.get(check_id) if node in self._nodes else None
-        if made is None or not by or made.by != by:
+        built = self._nodes[node].checks.get(check_id) if node in self._nodes else None
+        if built is None or not by or built.by != by:
             raise Refused(f"check {check_id!r} of {node!r} is not assigned to {by!r}", http_status=403)
-        held: Check | None = self._store().checks.rows.get((node, check_id))
-        return held or made.check
+        existing: Check | None = self._store().checks.rows.get((node, check_id))
+        return existing or built.check
 
     # -- reading the catalog ---------------------------------------------------------------------------------------
 
@@ -148,7 +148,7 @@ class ExternalChecks:
         if now < self._again_at or read == self._read:
             return
         self._read = read
-        self._nodes = {one.node.node: one for one in self._shared_out(store)}
+        self._nodes = {item.node.node: item for item in self._shared_out(store)}
         self._versions = _versions(self._nodes.values())
         self._again_at = time.monotonic() + min(PAUSE_S_MAX, PAUSE_FACTOR * (time.monotonic() - now))
 
@@ -166,9 +166,9 @@ class ExternalChecks:
         if self._sharing.checkers != checkers:
             self._sharing = Sharing(checkers)
         for node in external:
-            held = store.checks.by_node.get(node.node, {}).values()
-            shared = _shared(node, {check.check_id: check for check in held}, self._sharing, monitor)
-            yield _NodeChecks(node, {one.check.check_id: one for one in shared})
+            existing = store.checks.by_node.get(node.node, {}).values()
+            shared = _shared(node, {check.check_id: check for check in existing}, self._sharing, monitor)
+            yield _NodeChecks(node, {item.check.check_id: item for item in shared})
 
 
 def _shared(node: Node, held: dict[str, Check], sharing: Sharing, monitor: str) -> Iterator[_Assignment]:
@@ -214,12 +214,14 @@ def _versions(nodes: Iterable[_NodeChecks]) -> dict[str, str]:
     """Return a version of each agent's assignment. Versions differ by server, so an agent refetches after a move."""
     totals: dict[str, int] = {}
     for node, checks in nodes:
-        for check_id, one in checks.items():
-            if one.by:
-                state = hash((node.node, check_id, node.modify_index, one.check.modify_index))
-                totals[one.by] = totals.get(one.by, 1) + state
+        for check_id, item in checks.items():
+            if item.by:
+                state = hash((node.node, check_id, node.modify_index, item.check.modify_index))
+                totals[item.by] = totals.get(item.by, 1) + state
     return {agent: f"{total & 0xFFFFFFFFFFFFFFFF:016x}" for agent, total in totals.items()}
 
 
-def _shown(one: _Assignment) -> ExternalCheck:
-    return made_from(ExternalCheck, one.check, service=one.check.service_name, checked_by=one.by, why=one.why_not)
+def _external_check(one: _Assignment) -> ExternalCheck:
+    return from_fields_of(
+        ExternalCheck, one.check, service=one.check.service_name, checked_by=one.by, why=one.why_not
+    )

@@ -28,7 +28,7 @@ from raftstate.state.store import Store
 log = logging.getLogger("lictor.server")
 
 CHECK_S = 1.0
-ASK_TIMEOUT_S = 2.0
+QUERY_TIMEOUT_S = 2.0
 
 
 class FeatureLevel:
@@ -71,7 +71,7 @@ class FeatureLevel:
         try:
             check_leader(needed, await self._operator(ReachLevel.verb, {"level": needed.level, "by": needed.by}))
         except BadRequest:  # the leader is older and does not know the verb
-            raise too_new(needed.by, _behind(await self._ask_all(), needed.level)) from None
+            raise too_new(needed.by, _describe_older_servers(await self._query_levels(), needed.level)) from None
 
     # -- older servers ---------------------------------------------------------------------------------------------
 
@@ -91,13 +91,13 @@ class FeatureLevel:
         checked too.
         """
         if self.reached and server != self._replica.id:
-            known = await self._ask(server, address)
-            if known is not None and (why := self.refusal(server, known)):
-                raise Refused(why, reason="level", http_status=409)
+            known = await self._query_level(server, address)
+            if known is not None and (reason := self.refusal(server, known)):
+                raise Refused(reason, reason="level", http_status=409)
 
     async def ready(self) -> list[str]:
         """Raise the level if all servers support the next one; describe those that do not. Runs on the leader."""
-        return _behind(await self._raise(), LEVEL) if self.reached < LEVEL else []
+        return _describe_older_servers(await self._raise(), LEVEL) if self.reached < LEVEL else []
 
     def admit_backup(self, store: Store, behind: list[str]) -> None:
         """Reject a backup from a level that this cluster has not reached. Raises Refused.
@@ -134,19 +134,19 @@ class FeatureLevel:
 
     async def reach(self, asked: ReachLevel) -> int:
         """Raise the level now if the other servers support it, and return this server's own. Raises Refused."""
-        if self.reached < asked.level and (behind := _behind(await self._raise(), asked.level)):
+        if self.reached < asked.level and (behind := _describe_older_servers(await self._raise(), asked.level)):
             raise too_new(asked.by, behind)
         return LEVEL
 
     async def _raise(self) -> dict[str, int | None]:
         """Raise the level to the highest that all servers support; return the other servers' responses."""
-        answers = await self._ask_all()
-        level = min([LEVEL, *(known or 0 for known in answers.values())])
+        responses = await self._query_levels()
+        level = min([LEVEL, *(known or 0 for known in responses.values())])
         if level > self.reached:
             row = self._store.kv.rows.get(KEY)
             await self._apply(KVCas(KEY, str(level).encode(), row.modify_index if row is not None else 0))
             log.info("server: raised the cluster to feature level %d, which all servers support", level)
-        return answers
+        return responses
 
     # -- supported levels ------------------------------------------------------------------------------------------
 
@@ -154,25 +154,25 @@ class FeatureLevel:
         """Return the level that this server supports."""
         return LEVEL
 
-    async def _ask_all(self) -> dict[str, int | None]:
+    async def _query_levels(self) -> dict[str, int | None]:
         """Return the levels that the other servers support, by name."""
         others = [member for member in self._replica.members() if member.id != self._replica.id]
-        answers = await asyncio.gather(*(self._ask(member.id, member.address) for member in others))
-        return {member.id: known for member, known in zip(others, answers, strict=True)}
+        responses = await asyncio.gather(*(self._query_level(member.id, member.address) for member in others))
+        return {member.id: known for member, known in zip(others, responses, strict=True)}
 
-    async def _ask(self, server: str, address: str) -> int | None:
+    async def _query_level(self, server: str, address: str) -> int | None:
         """Return the level that a server supports: 0 for an older release, None if it does not respond."""
         try:
             connection = await self._peers.get(server, address)
-            answer = await connection.call(OPERATOR, encode(OperatorRequest(AskLevel.verb)), ASK_TIMEOUT_S)
-            return msgspec.msgpack.decode(answer, type=int)
+            response = await connection.call(OPERATOR, encode(OperatorRequest(AskLevel.verb)), QUERY_TIMEOUT_S)
+            return msgspec.msgpack.decode(response, type=int)
         except BadRequest:
             return 0
         except NodeError:
             return None
 
 
-def _behind(answers: dict[str, int | None], level: int) -> list[str]:
+def _describe_older_servers(answers: dict[str, int | None], level: int) -> list[str]:
     """Describe the servers that do not support a level."""
     return [
         f"{server} {'does not answer' if known is None else 'runs an older release'}"

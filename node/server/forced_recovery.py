@@ -109,9 +109,10 @@ def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> 
 
 def _by_ids(members: Members, stored: Members) -> Members:
     """Return the members by Raft ID, which stays the same when a server is renamed in the file."""
-    ids, at = {one.id for one in stored.all}, {one.address: one.id for one in stored.all}
+    ids, at = {item.id for item in stored.all}, {item.address: item.id for item in stored.all}
     return Members.of(
-        one if one.id in ids else msgspec.structs.replace(one, id=at.get(one.address, one.id)) for one in members.all
+        item if item.id in ids else msgspec.structs.replace(item, id=at.get(item.address, item.id))
+        for item in members.all
     )
 
 

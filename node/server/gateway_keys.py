@@ -67,7 +67,7 @@ class GatewayKeys:
         if row is None or entries.readable(row)[CERTIFICATE_FIELD] != certificate:
             return False
         stored = str(row.entry.get(KEY_FIELD, ""))
-        sealed = [one if one.startswith(SEALED) else self.sealed(row.kind, name, one) for one in (stored, key)]
+        sealed = [item if item.startswith(SEALED) else self.sealed(row.kind, name, item) for item in (stored, key)]
         return sealed[0] == sealed[1]
 
     def opened(self, bound: str, key: str) -> str:
@@ -92,10 +92,10 @@ class GatewayKeys:
             raise Refused(f"there is no gateway {gateway!r} on {node}", http_status=403)
         row = store.config_entries.rows.get((API_GATEWAY.name, gateway))
         form = msgspec.convert(row.entry, GatewayEntry) if row is not None else GatewayEntry()
-        refs = {one for listener in form.listeners if listener.tls is not None for one in listener.tls.certificates}
+        refs = {item for listener in form.listeners if listener.tls is not None for item in listener.tls.certificates}
         if names := set(asked.names):
-            refs = {one for one in refs if one.name in names}
-        stored = {name: (certificate, key) for one in refs for name, certificate, key in _stored(store, one)}
+            refs = {ref for ref in refs if ref.name in names}
+        stored = {name: (certificate, key) for ref in refs for name, certificate, key in _stored(store, ref)}
         opened = self._secrets.open({name: key for name, (_, key) in stored.items()})
         return {stored[name][0]: key for name, key in opened.items()}
 

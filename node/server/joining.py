@@ -24,9 +24,9 @@ from raftstate.replica.replica import Replica
 
 log = logging.getLogger("lictor.server")
 
-PATIENCE_S = 3.0
+LEADER_WAIT_S = 3.0
 """A member hears from the leader within this time, if there is one."""
-ASK_TIMEOUT_S = 5.0
+QUERY_TIMEOUT_S = 5.0
 ADD_TIMEOUT_S = 60.0
 REMOVE_TIMEOUT_S = 4.0
 VOTE_WAIT_S = 30.0
@@ -66,7 +66,7 @@ async def leave_first(node: NodeConfig, others: Sequence[NodeConfig], peers: Pee
         await asyncio.sleep(PAUSE_S * random.uniform(0.5, 1.5))
 
 
-async def ask_members(
+async def query_members(
     node: NodeConfig, others: Sequence[NodeConfig], peers: PeerConnections
 ) -> tuple[list[dict[str, Any]], list[str]]:
     """Return the membership as confirmed by a quorum, and the errors from the servers tried before that."""
@@ -81,7 +81,7 @@ async def ask_members(
 
 async def _members(connection: ClientConnection) -> list[dict[str, Any]]:
     request = OperatorRequest("raft.configuration", {"consistent": True})  # a lease can briefly outlive its quorum
-    body = await connection.call(OPERATOR, encode(request), ASK_TIMEOUT_S)
+    body = await connection.call(OPERATOR, encode(request), QUERY_TIMEOUT_S)
     servers: list[dict[str, Any]] = msgspec.msgpack.decode(body)["Servers"]
     return servers
 
@@ -92,7 +92,7 @@ async def join_if_unknown(
     replica: Replica,
     peers: PeerConnections,
     *,
-    patience_s: float = PATIENCE_S,
+    patience_s: float = LEADER_WAIT_S,
 ) -> None:
     """Return once this server has heard from a leader.
 
@@ -103,15 +103,17 @@ async def join_if_unknown(
             await replica.membership.wait_leader(patience_s)
             return
         except RaftError:
-            patience_s = PATIENCE_S
+            patience_s = LEADER_WAIT_S
         for other in random.sample(others, len(others)):
             try:
                 connection = await peers.get(other.name, other.rpc_endpoint)
                 addresses = {server["ID"]: server["Address"] for server in await _members(connection)}
                 if (known := addresses.get(node.name)) == node.rpc_endpoint:
                     break  # the leader will connect to this server
-                why = f"has moved from {known} to {node.rpc_endpoint}" if known else "is not a member of the cluster"
-                log.warning("server: %s %s: asking %s to add it", node.name, why, other.name)
+                reason = (
+                    f"has moved from {known} to {node.rpc_endpoint}" if known else "is not a member of the cluster"
+                )
+                log.warning("server: %s %s: asking %s to add it", node.name, reason, other.name)
                 request = OperatorRequest("raft.add_peer", {"id": node.name, "address": node.rpc_endpoint})
                 await connection.call(OPERATOR, encode(request), ADD_TIMEOUT_S)
                 return
@@ -128,8 +130,11 @@ async def wait_vote(node: NodeConfig, others: Sequence[NodeConfig], replica: Rep
     """
     while True:
         if await replica.membership.wait_vote(VOTE_WAIT_S):
-            members, _ = await ask_members(node, others, peers)
-            if any(one["Voter"] and (one["ID"], one["Address"]) == (node.name, node.rpc_endpoint) for one in members):
+            members, _ = await query_members(node, others, peers)
+            if any(
+                member["Voter"] and (member["ID"], member["Address"]) == (node.name, node.rpc_endpoint)
+                for member in members
+            ):
                 return
             await asyncio.sleep(PAUSE_S * random.uniform(0.1, 0.5))
         else:

@@ -104,8 +104,8 @@ def _intention_changes(row: Intention) -> Iterator[c.BatchChange]:
 def _affected_certificates(row: ConfigEntry) -> tuple[str, ...]:
     """Return the fingerprints of the entry's certificates whose private keys it exposes."""
     texts = "\n".join(text for _, text in key_material.certificate_fields(row.kind, row.entry))
-    keys = set(fingerprints.of_private_keys(texts))
-    found = tuple(one for one in fingerprints.of_certificates(texts) if one in keys)
+    keys = set(fingerprints.private_key_fingerprints(texts))
+    found = tuple(fingerprint for fingerprint in fingerprints.certificate_fingerprints(texts) if fingerprint in keys)
     if not found and row.kind == INLINE_CERTIFICATE.name:  # the key is elsewhere in the entry, or has a passphrase
-        return tuple(fingerprints.of_certificates(row.entry[CERTIFICATE_FIELD]))[:1]
+        return tuple(fingerprints.certificate_fingerprints(row.entry[CERTIFICATE_FIELD]))[:1]
     return found

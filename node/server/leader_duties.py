@@ -214,17 +214,17 @@ class LeaderDuties:
         names = names_in(self._store, self._replica.members())
         for member in self._replica.members():
             check = self._store.checks.rows.get((names[member.id], SERF_HEALTH))
-            well = check is None or check.status != CRITICAL
-            held = self._servers.get(member.id)
-            if held is None or held[0] != well:
-                self._servers[member.id] = (well, now, rfc3339(utc_now()))
+            healthy = check is None or check.status != CRITICAL
+            existing = self._servers.get(member.id)
+            if existing is None or existing[0] != healthy:
+                self._servers[member.id] = (healthy, now, rfc3339(utc_now()))
 
     def stable_since(self) -> dict[str, str]:
         """Return when (RFC 3339) each server's health last changed, as seen by this leader."""
         return {server: since for server, (_, _, since) in self._servers.items()}
 
     async def _remove_dead_server(self, now: float) -> None:
-        dead_for_s = {server: now - at for server, (well, at, _) in self._servers.items() if not well}
+        dead_for_s = {server: now - at for server, (healthy, at, _) in self._servers.items() if not healthy}
         config = self._store.autopilot.rows.get("", DEFAULTS)
         after_s = self._liveness.remove_server_after_s
         gone = removable(self._replica.status(), dead_for_s, after_s=after_s, config=config)
@@ -264,7 +264,7 @@ class LeaderDuties:
         """Delete expired tokens. Each node already rejects them after their expiry, using its own clock."""
         now = utc_now()
         rows = self._store.tokens.rows.values()
-        for row in [one for one in rows if one.expiration_time and expired(one.expiration_time, now)]:
+        for row in [item for item in rows if item.expiration_time and expired(item.expiration_time, now)]:
             log.info("acl: deleting token %s, which expired at %s", row.accessor_id, row.expiration_time)
             await self._propose(DeleteToken(row.accessor_id))
 

@@ -25,9 +25,9 @@ NO_QUORUM_WAIT_S = 0.7
 """How long a request waits when too many servers are down to elect a leader."""
 
 T = TypeVar("T")
-Here = Callable[[float], Awaitable[T]]
+RunLocally = Callable[[float], Awaitable[T]]
 """Runs the request on this server, the leader, with a timeout in seconds."""
-There = Callable[[ClientConnection, float], Awaitable[T]]
+Forward = Callable[[ClientConnection, float], Awaitable[T]]
 """Sends the request to the leader over a connection."""
 
 
@@ -69,8 +69,8 @@ class LeaderRoute:
 
     async def run(
         self,
-        here: Here[T],
-        there: There[T],
+        here: RunLocally[T],
+        existing: Forward[T],
         *,
         timeout_s: float,
         write: bool,
@@ -93,7 +93,7 @@ class LeaderRoute:
             try:
                 if forwarded and not self._replica.is_leader:
                     raise NoLeader(leader=self._replica.leader)
-                return await self._attempt(here, there, left_s)
+                return await self._attempt(here, existing, left_s)
             except (RaftError, NodeError) as error:
                 failure = translate(error) if isinstance(error, RaftError) else error
             if isinstance(failure, Busy):
@@ -113,10 +113,10 @@ class LeaderRoute:
                 raise UnknownOutcome() if open_outcome else NoLeader(f"No cluster leader: {lost}", lost_quorum=True)
             failures += 1
             await self._pause(failures, deadline - loop.time())
-        why = self._replica.waits_for
-        raise UnknownOutcome() if open_outcome else NoLeader(f"No cluster leader: {why}" if why else "")
+        reason = self._replica.waits_for
+        raise UnknownOutcome() if open_outcome else NoLeader(f"No cluster leader: {reason}" if reason else "")
 
-    async def _attempt(self, here: Here[T], there: There[T], left_s: float) -> T:
+    async def _attempt(self, here: RunLocally[T], existing: Forward[T], left_s: float) -> T:
         """Run the request locally or forward it to the leader. Raises NoLeader if nothing was sent."""
         if self._replica.is_leader:
             return await here(left_s)
@@ -127,7 +127,7 @@ class LeaderRoute:
             connection = await self._peers.get(leader, address)
         except Unreachable as error:
             raise NoLeader(str(error), leader=leader) from None
-        return await there(connection, left_s)
+        return await existing(connection, left_s)
 
     def connection_now(self) -> ClientConnection | None:
         """Return the open connection to the leader, if the leader is known and is another server."""

@@ -13,7 +13,7 @@ from raftstate.model.request_limits import LimitShare
 EVERY_S = 0.5
 AGENTS_PER_S = 500
 """The total rate of reports; with more agents, each reports less often."""
-FORGETS_EVERY_S = 5.0
+EXPIRY_INTERVAL_S = 5.0
 
 
 class SharedLimits:
@@ -28,21 +28,21 @@ class SharedLimits:
     async def run(self, asked: ShareLimits) -> LimitAllocation:
         """Record an agent's report; return the shares of its sidecars."""
         now = asyncio.get_running_loop().time()
-        if now >= self._forgot_at + FORGETS_EVERY_S:
+        if now >= self._forgot_at + EXPIRY_INTERVAL_S:
             self._forgot_at = now
             self._shares.forget(now)
-            self._agents = {node: at for node, at in self._agents.items() if at > now - 2 * FORGETS_EVERY_S}
+            self._agents = {node: at for node, at in self._agents.items() if at > now - 2 * EXPIRY_INTERVAL_S}
         self._agents[asked.node] = now
         workers = {
-            (sidecar, worker): [one for one in place.demands if one.worker == worker]
+            (sidecar, worker): [demand for demand in place.demands if demand.worker == worker]
             for sidecar, place in asked.places.items()
-            for worker in {one.worker for one in place.demands} or {0}
+            for worker in {demand.worker for demand in place.demands} or {0}
         }
         for (sidecar, worker), demands in workers.items():
             self._shares.take(f"{asked.node}/{sidecar}/{worker}", asked.places[sidecar].limits, demands, now)
         shares: dict[str, tuple[LimitShare, ...]] = {}
         for sidecar, worker in workers:
             found = self._shares.of(f"{asked.node}/{sidecar}/{worker}", asked.places[sidecar].limits, now)
-            own = (msgspec.structs.replace(one, worker=worker) for one in found)
+            own = (msgspec.structs.replace(item, worker=worker) for item in found)
             shares[sidecar] = (*shares.get(sidecar, ()), *own)
         return LimitAllocation(shares=shares, every_s=max(EVERY_S, len(self._agents) / AGENTS_PER_S))

@@ -68,9 +68,9 @@ class Logins:
             check_rule(command.rule, await self._method(command.rule.auth_method, http_status=400))
             return
         method = command.method
-        held = await self._backend.query("acl.auth_method", {"name": method.name})
+        existing = await self._backend.query("acl.auth_method", {"name": method.name})
         has_secret = bool(method.sealed_secret) or (
-            held.raw is not None and bool(held.decode(AuthMethod).sealed_secret)
+            existing.raw is not None and bool(existing.decode(AuthMethod).sealed_secret)
         )
         check_method(method, has_secret=has_secret and method.type == OIDC)
         try:
@@ -107,7 +107,7 @@ class Logins:
 
     async def callback(self, request: LoginCallback) -> NewToken:
         """Finish a browser login. Raises Refused (403)."""
-        state = self._opened(request.state)
+        state = self._decrypted(request.state)
         if state is None or state.until < time.time() or state.method != request.method:
             raise Refused(
                 "Provider login failed: Expired or missing OAuth state: start the login again", http_status=403
@@ -145,12 +145,12 @@ class Logins:
         return found.decode(AuthMethod)
 
     def _provider(self, method: AuthMethod) -> Provider:
-        held = self._providers.get(method.name)
-        if held is None or held.method != method:
-            held = self._providers[method.name] = Provider(method)
-        return held
+        existing = self._providers.get(method.name)
+        if existing is None or existing.method != method:
+            existing = self._providers[method.name] = Provider(method)
+        return existing
 
-    def _opened(self, state: str) -> _State | None:
+    def _decrypted(self, state: str) -> _State | None:
         try:
             data = base64.urlsafe_b64decode(state + "=" * (-len(state) % 4))
             return msgspec.json.decode(self._secrets.opened(_STATE, data), type=_State)

@@ -43,24 +43,24 @@ class Probes:
         if len(self._asked) >= IN_FLIGHT_MAX:
             return TrialReply()
         request = msgspec.structs.replace(request, id=uuid.uuid4().hex)
-        answer: asyncio.Future[TrialReply] = asyncio.get_running_loop().create_future()
-        self._asked[request.id] = answer
+        response: asyncio.Future[TrialReply] = asyncio.get_running_loop().create_future()
+        self._asked[request.id] = response
         self._due.setdefault(request.node, []).append(request)
         self._notify(request.node)
         try:
             async with asyncio.timeout(WAIT_S):
-                return await answer
+                return await response
         except TimeoutError:
             return TrialReply()
         finally:
             del self._asked[request.id]
-            left = [one for one in self._due.pop(request.node, ()) if one is not request]
+            left = [item for item in self._due.pop(request.node, ()) if item is not request]
             if left:
                 self._due[request.node] = left
 
     async def take(self, params: dict[str, Any]) -> None:
         """Record an agent's probe result."""
         reply = read(params.get("reply"), TrialReply)
-        answer = self._asked.get(reply.id)
-        if answer is not None and not answer.done():
-            answer.set_result(reply)
+        response = self._asked.get(reply.id)
+        if response is not None and not response.done():
+            response.set_result(reply)

@@ -15,7 +15,7 @@ from node.errors import Busy
 from node.mesh.reports import CALLS_MAX
 from raftstate.model.traffic import Tap, TappedCall, matches
 
-LASTS_S = 10.0
+TAP_TTL_S = 10.0
 """How long a tap stays active after the last poll."""
 TAPS_MAX = 100
 
@@ -39,31 +39,31 @@ class Taps:
 
     def wanted(self) -> tuple[Tap, ...]:
         """Return all taps."""
-        return tuple(held.tap for held in self._held.values())
+        return tuple(stored.tap for stored in self._held.values())
 
     def take(self, calls: Sequence[TappedCall]) -> None:
         """Buffer calls for the taps that requested them."""
-        for held in self._held.values():
+        for stored in self._held.values():
             for call in calls:
-                if matches(held.tap, call):
-                    held.calls.append(call)
-                    held.last += 1
+                if matches(stored.tap, call):
+                    stored.calls.append(call)
+                    stored.last += 1
 
     def read(self, tap: Tap, after: int) -> tuple[tuple[TappedCall, ...], int]:
         """Return the calls after a sequence number, and the last number. Starts or renews the tap. Raises Busy."""
-        held = self._held.get(tap.id)
-        expiry = asyncio.get_running_loop().call_later(LASTS_S, self._end, tap.id)
-        if held is None:
+        existing = self._held.get(tap.id)
+        expiry = asyncio.get_running_loop().call_later(TAP_TTL_S, self._end, tap.id)
+        if existing is None:
             if len(self._held) >= TAPS_MAX:
                 expiry.cancel()
                 raise Busy(f"{TAPS_MAX} taps are already active: stop one of them")
             self._held[tap.id] = _Held(tap, expiry)
             self._changed()
             return (), 0
-        held.expiry.cancel()
-        held.expiry = expiry
-        fresh = min(held.last - after, len(held.calls)) if after <= held.last else len(held.calls)
-        return tuple(held.calls)[len(held.calls) - fresh :], held.last
+        existing.expiry.cancel()
+        existing.expiry = expiry
+        fresh = min(existing.last - after, len(existing.calls)) if after <= existing.last else len(existing.calls)
+        return tuple(existing.calls)[len(existing.calls) - fresh :], existing.last
 
     def _end(self, id: str) -> None:
         del self._held[id]
@@ -71,6 +71,6 @@ class Taps:
 
     def close(self) -> None:
         """End all taps."""
-        for held in self._held.values():
-            held.expiry.cancel()
+        for stored in self._held.values():
+            stored.expiry.cancel()
         self._held.clear()

@@ -43,7 +43,7 @@ LOOKED_AT_S, UNSEEN_S = 2.0, 15.0
 """An agent's report interval while a client is watching, and otherwise."""
 AGENTS_PER_S = 500
 """The total rate of reports; with more agents, each reports less often."""
-LOOKS_S = 15.0
+WATCHER_TTL_S = 15.0
 """How long a client counts as watching after its last request."""
 SILENT_S = 3 * UNSEEN_S
 """An agent that has not reported for this long counts as silent, and its sidecars are no longer shown."""
@@ -60,7 +60,7 @@ T = TypeVar("T")
 
 
 @dataclass(slots=True)
-class _Held:
+class _LastReport:
     """An agent's last report, with its event loop time."""
 
     at: float
@@ -90,7 +90,7 @@ class MeshTraffic:
         ``servers``: names and addresses of the other servers; ``agents``: the nodes that run an agent.
         """
         self._node, self._ask_server, self._servers, self._agents = node, ask, servers, agents
-        self._reports: dict[str, _Held] = {}
+        self._reports: dict[str, _LastReport] = {}
         self._looked_until = 0.0
         self._waiting: dict[str, asyncio.Event] = {}
         """By node: set to release the held response to its report."""
@@ -113,7 +113,7 @@ class MeshTraffic:
         node = str(params.get("node") or self._node)
         if node not in self._reports and len(self._reports) >= AGENTS_MAX:
             raise BadRequest(f"this server already holds the reports of {AGENTS_MAX} agents")
-        self._reports[node] = _Held(self._now(), read_report(params.get("report")))
+        self._reports[node] = _LastReport(self._now(), read_report(params.get("report")))
         news = self._waiting[node] = asyncio.Event()
         try:
             if not self.probes.due(node):
@@ -144,7 +144,7 @@ class MeshTraffic:
     async def traffic(self, params: dict[str, Any]) -> Any:
         """Return the traffic of the mesh; with ``own`` set, what this server's agents have reported."""
         begins = self._now() >= self._looked_until
-        self._looked_until = self._now() + LOOKS_S
+        self._looked_until = self._now() + WATCHER_TTL_S
         if begins:
             self._release_all()
         if params.get("own") is True:
@@ -162,13 +162,15 @@ class MeshTraffic:
 
     def _own(self) -> list[_Row]:
         now = self._now()
-        for node in [node for node, held in self._reports.items() if held.at < now - KEEP_S]:
+        for node in [node for node, stored in self._reports.items() if stored.at < now - KEEP_S]:
             del self._reports[node]
-        return [_Row(node, now - held.at, held.report) for node, held in self._reports.items()]
+        return [_Row(node, now - stored.at, stored.report) for node, stored in self._reports.items()]
 
     async def _gather(self) -> dict[str, Any]:
-        asked = [self._ask(*server, TRAFFIC, {"own": True}, list[_Row]) for server in self._other_servers()]
-        found = await asyncio.gather(*asked)
+        requests = [
+            self._query_server(*server, TRAFFIC, {"own": True}, list[_Row]) for server in self._other_servers()
+        ]
+        found = await asyncio.gather(*requests)
         began = self._now()
         latest: dict[str, _Row] = {}
         for row in (*self._own(), *(row for rows in found for row in rows or ())):
@@ -194,8 +196,10 @@ class MeshTraffic:
         after = {self._node: last}
         if not request.own:
             body = to_msgpack(msgspec.structs.replace(request, own=True))
-            asked = [self._ask(*server, TAP, {"request": body}, TapReply) for server in self._other_servers()]
-            for reply in await asyncio.gather(*asked):
+            requests = [
+                self._query_server(*server, TAP, {"request": body}, TapReply) for server in self._other_servers()
+            ]
+            for reply in await asyncio.gather(*requests):
                 calls += reply.calls if reply is not None else ()
                 after |= reply.after if reply is not None else {}
         # If a server is briefly unreachable, its position in the tap is kept.
@@ -206,30 +210,32 @@ class MeshTraffic:
     async def probe(self, params: dict[str, Any]) -> TrialReply:
         """Ask the agent of any node to send probes. The reply is empty if no server can reach it."""
         request = read(params.get("request"), TrialRequest)
-        held = self._reports.get(request.node)
-        asked: list[asyncio.Task[TrialReply | None]] = []
-        if held is not None and self._now() - held.at < SILENT_S:
-            asked.append(self._tasks.spawn(self.probes.run(request)))
+        existing = self._reports.get(request.node)
+        requests: list[asyncio.Task[TrialReply | None]] = []
+        if existing is not None and self._now() - existing.at < SILENT_S:
+            requests.append(self._tasks.spawn(self.probes.run(request)))
         if not request.own:
             # An agent that has moved to another server is remembered here for a while.
             body = to_msgpack(msgspec.structs.replace(request, own=True))
-            asked += [
-                self._tasks.spawn(self._ask(*server, TRY, {"request": body}, TrialReply, WAIT_S + PEER_TIMEOUT_S))
+            requests += [
+                self._tasks.spawn(
+                    self._query_server(*server, TRY, {"request": body}, TrialReply, WAIT_S + PEER_TIMEOUT_S)
+                )
                 for server in self._other_servers()
             ]
         try:
-            for answered in asyncio.as_completed(asked):
+            for answered in asyncio.as_completed(requests):
                 if (reply := await answered) is not None and reply.tried:
                     return reply
             return TrialReply()
         finally:
-            for one in asked:
-                one.cancel()
+            for item in requests:
+                item.cancel()
 
     def _other_servers(self) -> list[tuple[str, str]]:
         return [server for server in self._servers() if server[0] != self._node]
 
-    async def _ask(
+    async def _query_server(
         self,
         node: str,
         address: str,

@@ -272,7 +272,7 @@ class ServerNode:
             trust_domain=self.config.trust_domain,
             cluster_key=cluster_key,
             leaf_ttl_s=self.config.leaf_ttl_s,
-            ask=self.backend.reads.ask_internal,
+            ask=self.backend.reads.run_any_query,
             instance_of=lambda host, instance: self.nodes.store.services.rows.get((host, instance)),
             apply=self.backend.apply,
             domains=(self.config.dns_domain, self.config.dns.alt_domain),
@@ -294,7 +294,7 @@ class ServerNode:
         return level
 
     def _make_mesh(self, verbs: OperatorVerbs) -> MeshTraffic:
-        mesh = MeshTraffic(self.node.name, self._ask_server, self.nodes.other_servers, self.nodes.agents)
+        mesh = MeshTraffic(self.node.name, self._run_on_server, self.nodes.other_servers, self.nodes.agents)
         verbs.add_raw(REPORT, mesh.report)
         verbs.add_raw(TRAFFIC, mesh.traffic)
         verbs.add_raw(SEEN, mesh.seen)
@@ -316,11 +316,11 @@ class ServerNode:
         """Add the verbs for ACL-protected writes. Return the authorizer for agents' calls, if ACLs are enabled."""
         config, apply = self.config, self.backend.apply
         tokens = tokens_of(config, self.backend) if config.acl_enabled else None
-        verbs.add(WriteBatch, BatchWrites(apply, tokens, self._ask).run)
+        verbs.add(WriteBatch, BatchWrites(apply, tokens, self._query_locally).run)
         if tokens is None:
             return None
         logins = Logins(self.backend, secrets, config.datacenter)
-        writes = AclWrites(apply, tokens, secrets, self.node.data_dir, self._ask, logins.check)
+        writes = AclWrites(apply, tokens, secrets, self.node.data_dir, self._query_locally, logins.check)
         verbs.add(WriteAcl, writes.run)
         verbs.add(OpenSecrets, writes.secrets)
         verbs.add(Login, logins.login)
@@ -328,7 +328,7 @@ class ServerNode:
         verbs.add(LoginUrl, logins.url)
         verbs.add(LoginCallback, logins.callback)
         self.tokens_required = TokenRequirement(lambda: self.nodes.store, apply)
-        return AgentCalls(tokens, self._ask, tokens_required=self.tokens_required.holds)
+        return AgentCalls(tokens, self._query_locally, tokens_required=self.tokens_required.holds)
 
     def _make_orders(self, secrets: TokenSecrets, keys: GatewayKeys) -> CertificateOrders:
         return CertificateOrders(
@@ -410,8 +410,8 @@ class ServerNode:
         return peer.node if peer.role == SERVER else None
 
     def _accept_raft(self, peer: Peer, protocol: str) -> Receiver:
-        if why := self.level.refusal(peer.node, level_spoken(protocol)):
-            raise OlderRelease(why)
+        if reason := self.level.refusal(peer.node, level_spoken(protocol)):
+            raise OlderRelease(reason)
         return self.transport.incoming(peer.node, protocol)
 
     def _deliver(self, peer: str, frame: bytes) -> None:
@@ -465,7 +465,7 @@ class ServerNode:
 
     # -- liveness --------------------------------------------------------------------------------------------------
 
-    async def _ask_server(self, name: str, address: str, request: bytes, timeout_s: float) -> bytes:
+    async def _run_on_server(self, name: str, address: str, request: bytes, timeout_s: float) -> bytes:
         """Run a verb on another server."""
         connection = await self.peers.get(name, address)
         return await connection.call(OPERATOR, request, timeout_s)
@@ -476,7 +476,7 @@ class ServerNode:
             await self.peers.warm(self.nodes.other_servers())
             await asyncio.sleep(WARM_EVERY_S * random.uniform(0.8, 1.2))
 
-    async def _ask(self, query: str, params: dict[str, Any]) -> Any:
+    async def _query_locally(self, query: str, params: dict[str, Any]) -> Any:
         """Read this server's state, as builtins, without waiting."""
         found = self.backend.reads.ask(query, params)
         return msgspec.to_builtins(found.value, builtin_types=(bytes,))

@@ -229,7 +229,7 @@ class NodeCertificates:
         if ca is None or not ca.rotating or self._row is None:
             return
         self._behind = behind.names(now)
-        if not behind.none_left(servers, now):
+        if not behind.no_lagging_nodes(servers, now):
             return
         moment, until = utc_now(), self._old_trusted_until(ca)
         if until is not None and moment < until:

@@ -204,8 +204,13 @@ class OperatorVerbs:
             "failure": status.failure or "",
             "cluster_id": status.cluster_id,
             "members": [
-                {"id": one.id, "address": one.address, "voter": one.voter, "node": names.get(one.id, one.id)}
-                for one in status.members
+                {
+                    "id": member.id,
+                    "address": member.address,
+                    "voter": member.voter,
+                    "node": names.get(member.id, member.id),
+                }
+                for member in status.members
             ],
         }
 
@@ -229,7 +234,8 @@ class OperatorVerbs:
         names = self._names()
         return {
             "Servers": [
-                {"Node": names.get(one.id, one.id), "Address": one.address} for one in self._replica.members()
+                {"Node": names.get(member.id, member.id), "Address": member.address}
+                for member in self._replica.members()
             ],
             "Connected": self._replica.id,
         }

@@ -49,9 +49,9 @@ class PeerConnections:
 
     async def get(self, node: str, address: str) -> ClientConnection:
         """Return the connection to `node` at ``host:port``. Raises Unreachable."""
-        held = self.held(node, address)
-        if held is not None:
-            return held
+        existing = self.held(node, address)
+        if existing is not None:
+            return existing
         if self._closed:
             raise Unreachable("this node is stopping")
         key = (node, address)
@@ -65,8 +65,8 @@ class PeerConnections:
 
     def held(self, node: str, address: str) -> ClientConnection | None:
         """Return the connection to `node` at ``host:port`` if there is one."""
-        held = self._open.get(node)
-        return held[1] if held is not None and held[0] == address and not held[1].closed else None
+        existing = self._open.get(node)
+        return existing[1] if existing is not None and existing[0] == address and not existing[1].closed else None
 
     async def _dial(self, node: str, address: str) -> ClientConnection:
         try:
@@ -76,9 +76,9 @@ class PeerConnections:
             if configured == address:
                 raise
             connection = await self._dial_at(node, configured)
-        held = self._open.pop(node, None)
-        if held is not None:
-            held[1].close()
+        existing = self._open.pop(node, None)
+        if existing is not None:
+            existing[1].close()
         self._open[node] = (address, connection)
         return connection
 

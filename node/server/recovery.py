@@ -10,7 +10,7 @@ import msgspec
 
 from node.config import ClusterConfig, NodeConfig
 from node.errors import NodeError, Refused
-from node.server.joining import ask_members
+from node.server.joining import query_members
 from node.server.peers import PeerConnections
 from node.server.rejoin import RejoinMarker
 from node.state_ownership import certified_name, open_data_dir
@@ -54,7 +54,7 @@ async def _require_quorum_without(config: ClusterConfig, node: NodeConfig, *, ow
     peers = PeerConnections(context, config.datacenter, by_address=True)
     try:
         random.shuffle(others)
-        members, failures = await ask_members(node, others, peers)
+        members, failures = await query_members(node, others, peers)
     finally:
         peers.drop_all_but("")
         await peers.close()

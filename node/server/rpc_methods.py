@@ -16,7 +16,7 @@ from node.access.agent_calls import AgentCalls
 from node.backend import READ_MODES, QueryResult, ReadMode
 from node.config import SERVER
 from node.errors import BadRequest, NodeError, Refused
-from node.external.verbs import OF_AN_AGENT
+from node.external.verbs import AGENT_VERBS
 from node.mesh.reports import REPORT, TAP
 from node.protocol import (
     QUERIES_SERVERS_ONLY,
@@ -94,7 +94,7 @@ class ServerRpc:
             self.methods.add(name, unary)
         self.methods.add_immediate(protocol.HEARTBEAT, self.heartbeat)
         self.methods.add_immediate(protocol.HEARTBEATS, self.heartbeats)
-        self.methods.add_immediate(protocol.CROWDED, self.crowded_server)
+        self.methods.add_immediate(protocol.SERVER_OVERLOADED, self.note_overloaded_server)
         self.methods.add_immediate(protocol.AGENTS, self.agents_report)
         self.methods.add_direct(protocol.APPLY, self.apply_directly)
         self.methods.add_stream(protocol.SUBSCRIBE, self.subscribe)
@@ -222,7 +222,7 @@ class ServerRpc:
         spoken = request.verb == ShareLimits.verb and call.peer.role != SERVER  # servers forward it to the leader
         if spoken or request.verb in (REPORT, OpenKeys.verb):  # an agent may act only for itself
             request = msgspec.structs.replace(request, params={**request.params, "node": call.peer.node})
-        if request.verb in OF_AN_AGENT:
+        if request.verb in AGENT_VERBS:
             request = msgspec.structs.replace(request, params={**request.params, "by": call.peer.node})
         return await self._verbs.run(request)
 
@@ -279,7 +279,7 @@ class ServerRpc:
         self._duties.beats(decode(call.body, list[str]))
         return encode(time.time())
 
-    def crowded_server(self, call: Call) -> bytes:
+    def note_overloaded_server(self, call: Call) -> bytes:
         """Record that another server is overloaded."""
         if call.peer.role != SERVER:
             raise BadRequest("only a server may report that it is overloaded")
@@ -327,7 +327,7 @@ class ServerRpc:
                 if isinstance(leader_s, float):  # a leader of an older release responds with `true`
                     self.clock.compare(leader_s, sent_s, time.time())
                 if crowded:
-                    await connection.call(protocol.CROWDED, encode(True), 1.0)
+                    await connection.call(protocol.SERVER_OVERLOADED, encode(True), 1.0)
                 if report is not None:
                     await connection.call(protocol.AGENTS, encode(report), 1.0)
             except (NodeError, RaftError):

@@ -26,7 +26,7 @@ from raftstate.storage.snapshots import SnapshotStore
 
 log = logging.getLogger("lictor.server")
 
-ASK_TIMEOUT_S = 2.0
+QUERY_TIMEOUT_S = 2.0
 POLL_S, POLL_SLOWLY_S = 0.05, 0.5
 """The status polling interval during the first seconds, and afterwards."""
 QUICK_FOR_S = 5.0
@@ -54,7 +54,7 @@ class RaftStartup:
         self._on_failure = on_failure
         self._others = [server for server in config.servers() if server.name != node.name]
         self._founders = [server for server in config.servers() if not server.join]
-        self._standing = BootstrapStatus(JOINING)
+        self._status = BootstrapStatus(JOINING)
 
     async def begin(self, marker: Marker | None, journal: Journal, snapshots: SnapshotStore) -> None:
         """Start raft if the disk has cluster state, or if this is the only server. Raises RaftError."""
@@ -63,10 +63,10 @@ class RaftStartup:
             return
         founded = bootstrap_entries(journal)
         if founded is not None:
-            self._stand(FOUNDED, *founded)
+            self._set_status(FOUNDED, *founded)
         elif predates_elections(journal) and await asyncio.to_thread(snapshots.latest) is None:
             journal.clear()
-            self._stand(EMPTY)
+            self._set_status(EMPTY)
             if not self._others:
                 await self._found()
         else:
@@ -88,17 +88,17 @@ class RaftStartup:
     async def answer(self, _: AskBootstrapStatus) -> BootstrapStatus:
         """Return this server's bootstrap status."""
         if not self._replica.started:
-            return self._standing
+            return self._status
         status = self._replica.status()
         stage = MEMBER if status.members else JOINING
-        return BootstrapStatus(stage, status.cluster_id, status.members, self._standing.founders)
+        return BootstrapStatus(stage, status.cluster_id, status.members, self._status.founders)
 
     # -- a disk without cluster state ------------------------------------------------------------------------------
 
     async def _settle(self) -> None:
         loop = asyncio.get_running_loop()
         began, logged_at, logged = loop.time(), 0.0, ""
-        while self._standing.stage in (EMPTY, FOUNDED):
+        while self._status.stage in (EMPTY, FOUNDED):
             step = await self._next_step(loop.time() - began)
             self._replica.waits_for = step.why
             if step.action == "wait":
@@ -117,46 +117,46 @@ class RaftStartup:
                     step.why,
                 )
                 await asyncio.to_thread(self._marker.write, Marker(LEAVE if step.action == "rejoin" else JOIN))
-                self._standing = BootstrapStatus(JOINING)
+                self._status = BootstrapStatus(JOINING)
         await self._join_cluster()
 
     async def _next_step(self, waited_s: float) -> Step:
-        answers, failures = await self._ask_all()
-        founders = frozenset(server.name for server in self._founders)
-        step = decide(self._node.name, self._standing, answers, failures, founders)
+        responses, failures = await self._query_statuses()
+        initial_servers = frozenset(server.name for server in self._founders)
+        step = decide(self._node.name, self._status, responses, failures, initial_servers)
         if step.action == "found":
-            silent = sorted(failures.keys() - founders)
+            silent = sorted(failures.keys() - initial_servers)
             if silent and waited_s < OTHERS_WAIT_S:
                 return Step("wait", f"{', '.join(silent)} may have cluster state and does not respond")
             await self._found()
         elif step.action == "adopt":
-            await self._adopt(answers[step.by])
+            await self._adopt(responses[step.by])
         return step
 
-    async def _ask_all(self) -> tuple[dict[str, BootstrapStatus], dict[str, str]]:
+    async def _query_statuses(self) -> tuple[dict[str, BootstrapStatus], dict[str, str]]:
         """Return the other servers' bootstrap status, and the errors from those that did not respond."""
-        replies = await asyncio.gather(*map(self._ask, self._others), return_exceptions=True)
-        answers: dict[str, BootstrapStatus] = {}
+        replies = await asyncio.gather(*map(self._query_status, self._others), return_exceptions=True)
+        responses: dict[str, BootstrapStatus] = {}
         failures: dict[str, str] = {}
         for server, reply in zip(self._others, replies, strict=True):
             if isinstance(reply, BootstrapStatus):
-                answers[server.name] = reply
+                responses[server.name] = reply
             elif isinstance(reply, NodeError):
                 failures[server.name] = str(reply)
             else:
                 raise reply
-        return answers, failures
+        return responses, failures
 
-    async def _ask(self, server: NodeConfig) -> BootstrapStatus:
+    async def _query_status(self, server: NodeConfig) -> BootstrapStatus:
         connection = await self._peers.get(server.name, server.rpc_endpoint)
         try:
             return decode(
-                await connection.call(OPERATOR, encode(OperatorRequest(AskBootstrapStatus.verb)), ASK_TIMEOUT_S),
+                await connection.call(OPERATOR, encode(OperatorRequest(AskBootstrapStatus.verb)), QUERY_TIMEOUT_S),
                 BootstrapStatus,
             )
         except BadRequest:
             # Version 0.1.0 does not know the verb. Such a server always has cluster state, from its first start.
-            body = await connection.call(OPERATOR, encode(OperatorRequest(AskStatus.verb)), ASK_TIMEOUT_S)
+            body = await connection.call(OPERATOR, encode(OperatorRequest(AskStatus.verb)), QUERY_TIMEOUT_S)
             rows = msgspec.msgpack.decode(body)["members"]
             return BootstrapStatus(
                 MEMBER, members=tuple(Member(row["id"], row["address"], row["voter"]) for row in rows)
@@ -166,13 +166,13 @@ class RaftStartup:
         members = Members.of(Member(server.name, server.rpc_endpoint) for server in self._founders)
         cluster_id = str(uuid.uuid4())
         await self._replica.bootstrap(members, cluster_id)
-        self._stand(FOUNDED, members, cluster_id)
+        self._set_status(FOUNDED, members, cluster_id)
         log.info("server: bootstrapped the cluster %s with %s", cluster_id, ", ".join(members.voters))
 
     async def _adopt(self, founder: BootstrapStatus) -> None:
         members = Members.of(founder.members)
         await self._replica.bootstrap(members, founder.cluster_id)
-        self._stand(FOUNDED, members, founder.cluster_id)
+        self._set_status(FOUNDED, members, founder.cluster_id)
 
     async def _join_cluster(self) -> None:
         """Join the cluster. If this server may have voted there, ask to be removed first."""
@@ -186,9 +186,9 @@ class RaftStartup:
         await wait_vote(self._node, self._others, self._replica, self._peers)
         log.warning("server: %s has caught up with the cluster and is now a voter", self._node.name)
 
-    def _stand(self, stage: str, members: Members | None = None, cluster_id: str = "") -> None:
-        founders = tuple(sorted(server.name for server in self._founders))
-        self._standing = BootstrapStatus(stage, cluster_id, members.all if members else (), founders)
+    def _set_status(self, stage: str, members: Members | None = None, cluster_id: str = "") -> None:
+        initial_servers = tuple(sorted(server.name for server in self._founders))
+        self._status = BootstrapStatus(stage, cluster_id, members.all if members else (), initial_servers)
 
 
 def predates_elections(journal: Journal) -> bool:

@@ -40,7 +40,7 @@ class TokenRequirement:
         """Require tokens if no agent of an older release is left. The leader calls it. Raises NodeError."""
         if KEY in self._store().kv.rows:
             return
-        if old_agents.none_left(servers, now):
+        if old_agents.no_lagging_nodes(servers, now):
             await self._apply(KVCas(KEY, b"", 0))
             log.info("acl: the servers require tokens from all agents")
         elif (names := old_agents.names(now)) and now - self._warned_at > WARN_EVERY_S:

@@ -13,7 +13,7 @@ from node.protocol import OPERATOR, OperatorRequest, encode
 from node.server.bootstrap import AskBootstrapStatus
 from node.server.operator_verbs import OperatorVerbs
 from node.server.peers import PeerConnections
-from node.server.startup import ASK_TIMEOUT_S
+from node.server.startup import QUERY_TIMEOUT_S
 from raftstate.errors import RaftError
 from raftstate.replica.replica import Replica
 
@@ -27,7 +27,7 @@ async def keep_address_current(node: NodeConfig, replica: Replica, verbs: Operat
     while True:
         await asyncio.sleep(CHECK_S * random.uniform(0.5, 1.5))
         try:
-            member = next((one for one in replica.members() if one.id == node.name), None)
+            member = next((item for item in replica.members() if item.id == node.name), None)
             if replica.leader is None or member is None or member.address == node.rpc_endpoint:
                 continue
             log.info("server: %s has moved from %s to %s", node.name, member.address, node.rpc_endpoint)
@@ -49,7 +49,7 @@ async def give_cluster_id(replica: Replica, peers: PeerConnections) -> None:
             for member in replica.members():
                 if member.id != replica.id:
                     connection = await peers.get(member.id, member.address)
-                    await connection.call(OPERATOR, encode(OperatorRequest(AskBootstrapStatus.verb)), ASK_TIMEOUT_S)
+                    await connection.call(OPERATOR, encode(OperatorRequest(AskBootstrapStatus.verb)), QUERY_TIMEOUT_S)
             cluster_id = str(uuid.uuid4())
             await replica.set_cluster_id(cluster_id)
             log.info("server: assigned the cluster id %s", cluster_id)

@@ -114,7 +114,7 @@ class ServerWrites:
         request = ApplyRequest(request_id, raw)
 
         async def here(left_s: float) -> Applied:
-            return _owned(await self._apply_here(request, left_s))
+            return _owned(await self._apply_locally(request, left_s))
 
         async def there(leader: ClientConnection, left_s: float) -> Applied:
             return as_applied(decode(await self._forward(request, leader, left_s), ApplyReply))
@@ -129,19 +129,19 @@ class ServerWrites:
         if type(command) not in _GRANTING_NOTHING:
             self.newest_grant_index = max(self.newest_grant_index, index)
 
-    def _lacking(self, command: Command | msgspec.Raw) -> Needed | None:
+    def _missing_level(self, command: Command | msgspec.Raw) -> Needed | None:
         return None if self.level is None else self.level.lacking(command)
 
     async def _require_level(self, command: Command | msgspec.Raw) -> None:
-        if self.level is not None and (lacking := self.level.lacking(command)) is not None:
-            await self.level.require(lacking)
+        if self.level is not None and (unmet := self.level.lacking(command)) is not None:
+            await self.level.require(unmet)
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
         """See Backend.submit. If the first attempt fails, it is retried as in `apply`, with the same request ID."""
-        if self._lacking(command) or needs_admission(_name(command)):
+        if self._missing_level(command) or needs_admission(_name(command)):
             return False  # `apply` asks the leader to raise the level, or reports why it cannot
         if not self._replica.is_leader:
-            return self._submit_there(command, on_applied)
+            return self._submit_to_leader(command, on_applied)
         request_id = self._new_request_id()
         deadline = self._loop.time() + APPLY_TIMEOUT_S
 
@@ -151,7 +151,7 @@ class ServerWrites:
                 self._note(command, outcome.index)
                 on_applied(outcome)
             else:
-                self._go_on(command, request_id, deadline, on_applied)
+                self._finish_in_background(command, request_id, deadline, on_applied)
 
         try:
             self._replica.submit(
@@ -161,20 +161,20 @@ class ServerWrites:
             return False  # nothing was proposed: `apply` waits and retries, or reports the error
         return True
 
-    def _submit_there(self, command: Command, on_applied: OnApplied) -> bool:
+    def _submit_to_leader(self, command: Command, on_applied: OnApplied) -> bool:
         leader = self._route.connection_now()
         if leader is None:
             return False
         request_id = self._new_request_id()
         deadline = self._loop.time() + APPLY_TIMEOUT_S
 
-        def answered(answer: bytes | NodeError) -> None:
+        def answered(response: bytes | NodeError) -> None:
             try:
-                if isinstance(answer, NodeError):
-                    raise answer
-                outcome = as_applied(decode(answer, ApplyReply))
+                if isinstance(response, NodeError):
+                    raise response
+                outcome = as_applied(decode(response, ApplyReply))
             except NodeError:
-                self._go_on(command, request_id, deadline, on_applied)
+                self._finish_in_background(command, request_id, deadline, on_applied)
             else:
                 self._note(command, outcome.index)
                 on_applied(outcome)
@@ -186,7 +186,9 @@ class ServerWrites:
             return False  # nothing was sent
         return True
 
-    def _go_on(self, command: Command, request_id: str, deadline: float, on_applied: OnApplied) -> None:
+    def _finish_in_background(
+        self, command: Command, request_id: str, deadline: float, on_applied: OnApplied
+    ) -> None:
         attempt = partial(self._apply, command, request_id, begun=True)
         self._tasks.spawn(self._finish(attempt, deadline, on_applied))
 
@@ -205,7 +207,7 @@ class ServerWrites:
         self, request: ApplyRequest, timeout_s: float, on_applied: Callable[[bytes | NodeError], None]
     ) -> bool:
         """Like `submit`, for `apply_raw`: ``on_applied`` gets an encoded ApplyReply. False: nothing was started."""
-        if self._lacking(request.command) or needs_admission(_name(request.command)):
+        if self._missing_level(request.command) or needs_admission(_name(request.command)):
             return False
         deadline = self._loop.time() + timeout_s
 
@@ -233,7 +235,7 @@ class ServerWrites:
         await self._require_level(request.command)
 
         async def here(left_s: float) -> bytes:
-            return encode(await self._apply_here(request, left_s))
+            return encode(await self._apply_locally(request, left_s))
 
         async def there(leader: ClientConnection, left_s: float) -> bytes:
             return await self._forward(request, leader, left_s)
@@ -242,7 +244,7 @@ class ServerWrites:
             here, there, timeout_s=timeout_s, write=True, forwarded=request.forwarded, begun=begun
         )
 
-    async def _apply_here(self, request: ApplyRequest, left_s: float) -> ApplyReply:
+    async def _apply_locally(self, request: ApplyRequest, left_s: float) -> ApplyReply:
         if not needs_admission(_name(request.command)):
             return await self._replicate(request, left_s)
         deadline = self._loop.time() + left_s

@@ -181,8 +181,8 @@ def issue_named_cert(ca: Path, ca_key: Path, subject: str, names: Sequence[str],
     key = ec.generate_private_key(ec.SECP256R1())
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     every = [_general_name(name) for name in dict.fromkeys(names)]
-    made = _sign(authority, secret, key.public_key(), subject, every, utc_now(), usages, days)
-    return certificate_pem(made), key_pem(key)
+    built = _sign(authority, secret, key.public_key(), subject, every, utc_now(), usages, days)
+    return certificate_pem(built), key_pem(key)
 
 
 def _subject(name: str) -> x509.Name:

@@ -14,14 +14,14 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat,
 from raftstate.model import pem
 
 
-def of_certificates(text: str) -> Iterator[str]:
+def certificate_fingerprints(text: str) -> Iterator[str]:
     """Yield the fingerprint of each readable certificate in a PEM text."""
     for block in pem.blocks(text):
         with suppress(ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
             yield _fingerprint(x509.load_pem_x509_certificate(block.text.encode()).public_key())
 
 
-def of_private_keys(text: str) -> Iterator[str]:
+def private_key_fingerprints(text: str) -> Iterator[str]:
     """Yield the fingerprint of each readable private key in a PEM text."""
     for block in pem.blocks(text):
         with suppress(ValueError, TypeError, UnsupportedAlgorithm):

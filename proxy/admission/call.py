@@ -112,12 +112,12 @@ class Call:
         assert isinstance(early, Early)
         assert isinstance(app_early, Early)
         counters = service.traffic.requests_of(self.identity)
-        client = AppClient(self.downstream, counters, self.identity, self._connect_again, self.end)
+        client = AppClient(self.downstream, counters, self.identity, self._reconnect, self.end)
         client.certificate_sha256, client.on_bad_response = self.certificate_sha256, service.traffic.bad_response
         service.http.serve(client, app, app_early)
         early.release(self.downstream.peer)
 
-    async def _connect_again(self, peer: Channel) -> Channel:
+    async def _reconnect(self, peer: Channel) -> Channel:
         async with asyncio.timeout(self._service.connect_timeout_s):
             app = self.app = await self._service.connect(self._service.cluster, self.stats, peer)
         return app

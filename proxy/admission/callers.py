@@ -90,44 +90,46 @@ class Callers:
 
     def refused_connection(self, source: str, decision: Decision, now: float) -> None:
         """Count a rejected connection. ``now`` is Unix time."""
-        if (errors := self._of(source)) is not None:
+        if (errors := self._counts_for(source)) is not None:
             errors.refusals += 1
             errors.last_refusal, errors.decision, errors.request = now, decision, ""
             errors.limited_by = None
 
     def refused_request(self, source: str, decision: Decision, request: Request, now: float) -> None:
         """Record why a request was denied. :class:`HttpCounters` counts it."""
-        if (errors := self._of(source)) is not None:
+        if (errors := self._counts_for(source)) is not None:
             errors.last_refusal, errors.decision, errors.limited_by = now, decision, None
             per_request = decision.permissions or decision.jwt_error
             errors.request = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if per_request else ""
 
     def limited_request(self, source: str, destination: str, reply: LocalReply, now: float) -> None:
         """Record the rate limit that rejected a request. :class:`HttpCounters` counts it."""
-        if (errors := self._of(source)) is not None:
+        if (errors := self._counts_for(source)) is not None:
             text = f"{source} makes too many requests to {destination}: the limit is {reply.message}."
             errors.last_refusal, errors.limited_by = now, Refusal("limited", "", text)
             errors.limit_entry = reply.entry
 
     def audited(self, source: str, destination: str, decision: Decision, request: Request | None, now: float) -> str:
         """Count a call that only audit mode allowed, and return why it would be denied."""
-        asked = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if request is not None else ""
-        by = refusal_of(decision, asked if decision.permissions or decision.jwt_error else "", source, destination)
+        requested = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if request is not None else ""
+        by = refusal_of(
+            decision, requested if decision.permissions or decision.jwt_error else "", source, destination
+        )
         if request is None and decision.intention is not None and decision.intention.permissions:
             text = f"The intention for {source} has HTTP permissions, but {destination} has no declared protocol."
             by = Refusal(by.reason, by.intention_id, text)
-        if (errors := self._of(source)) is not None:
+        if (errors := self._counts_for(source)) is not None:
             errors.audited += 1
             errors.last_audited, errors.audited_by = now, by
         return by.text
 
     def failed_connection(self, source: str, reason: str = "") -> None:
         """Count a failed connection to the app."""
-        if (errors := self._of(source)) is not None:
+        if (errors := self._counts_for(source)) is not None:
             errors.failures += 1
             errors.failure = reason
 
-    def _of(self, source: str) -> _CallerErrors | None:
+    def _counts_for(self, source: str) -> _CallerErrors | None:
         found = self._errors.get(source)
         if found is None and len(self._errors) < CALLERS_MAX:
             found = self._errors[source] = _CallerErrors()
@@ -171,7 +173,7 @@ class Callers:
         unanswered: int,
         now: float,
     ) -> CallerCounts:
-        errors, before = self._errors.get(source) or _CallerErrors(), self._before(source)
+        errors, before = self._errors.get(source) or _CallerErrors(), self._last_reported(source)
         calls, refusals = pair.total if pair is not None else 0, errors.refusals
         if http is not None:
             denied = sum(count for (_, _, origin), count in http.requests.items() if origin in REFUSED)
@@ -199,14 +201,14 @@ class Callers:
             requests=self.seen.of(source),
         )
 
-    def _before(self, source: str) -> CallerCounts:
+    def _last_reported(self, source: str) -> CallerCounts:
         return self._reported.get(source) or CallerCounts(source)
 
     def _with_failures(
         self, counts: CallerCounts, failed: Counter[_Failure], instance: str, now: float
     ) -> CallerCounts:
         """Add the failed calls to ``counts``, with the most common failure since the last report."""
-        before, known = self._before(counts.source), self._failed.get(counts.source, Counter())
+        before, known = self._last_reported(counts.source), self._failed.get(counts.source, Counter())
         self._failed[counts.source] = failed
         counts = msgspec.structs.replace(counts, errors=failed.total())
         if new := (failed - known).most_common(1):
@@ -285,4 +287,4 @@ def _sum(one: CallerCounts, other: CallerCounts) -> CallerCounts:
 
 def ended(counts: Iterable[CallerCounts]) -> tuple[CallerCounts, ...]:
     """Return the counts that remain valid after their process has exited."""
-    return tuple(msgspec.structs.replace(each, active=0) for each in counts)
+    return tuple(msgspec.structs.replace(count, active=0) for count in counts)

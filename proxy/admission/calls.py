@@ -22,7 +22,7 @@ from proxy.config.configuration import LAST_CALLS_S, Configuration
 from proxy.logs.limited_log import LimitedLog
 from proxy.mux import frames
 from proxy.mux.core import MuxStream
-from proxy.mux.probes import ANSWER_S, probed_service
+from proxy.mux.probes import APP_ACCEPT_S, probed_service
 from proxy.mux.session import MuxSession
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.identity import Identity
@@ -122,7 +122,7 @@ class InboundCalls:
             stream.refuse(*refusal[:2])
             return
         try:
-            async with asyncio.timeout(min(service.connect_timeout_s, ANSWER_S)):
+            async with asyncio.timeout(min(service.connect_timeout_s, APP_ACCEPT_S)):
                 await service.cluster.probe()
         except OSError as error:  # includes timeouts
             stream.refuse(frames.APP_DOWN, error.strerror or str(error) or "connection timed out")
@@ -174,9 +174,9 @@ class InboundCalls:
             return frames.WRONG_SERVICE, f"{me.service_id} {text}", None
         if unavailable := self.service.cluster.unavailable():
             return frames.APP_DOWN, unavailable, None
-        most = min(CALLS_MAX, self.service.setting("max_inbound_connections", CALLS_MAX))
-        if len(self.live.all) >= most:
-            return frames.TOO_MANY, f"the limit of {most:g} active calls is reached", None
+        limit = min(CALLS_MAX, self.service.setting("max_inbound_connections", CALLS_MAX))
+        if len(self.live.all) >= limit:
+            return frames.TOO_MANY, f"the limit of {limit:g} active calls is reached", None
         decision = self.service.authorizer.authorize(identity)
         return None if decision.allowed else (frames.DENIED, decision.reason, decision)
 

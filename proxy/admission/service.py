@@ -31,7 +31,7 @@ from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.traffic import CallerCounts
 
 APP_CONNECT_TIMEOUT_S: Final = 5.0
-GIVEN_UP_S: Final = 1.0
+ABANDONED_S: Final = 1.0
 """Age at which a request without a response counts as failed if its caller has closed its side."""
 
 
@@ -166,7 +166,7 @@ class AppService:
     def report(self) -> tuple[CallerCounts, ...]:
         """Return the counts of calls by calling service."""
         abandoned: dict[str, int] = {}
-        since = time.monotonic() - GIVEN_UP_S  # some callers half-close right after sending a request
+        since = time.monotonic() - ABANDONED_S  # some callers half-close right after sending a request
         for app in self.apps:
             if app.passing is not None and (count := app.unanswered(since)):
                 abandoned[app.passing.source] = abandoned.get(app.passing.source, 0) + count

@@ -37,8 +37,8 @@ def as_header(value: Any) -> bytes:
     """Format a claim as a header value; empty if it is missing or not valid in a header."""
     if value is None:
         return b""
-    if isinstance(value, list) and not any(isinstance(one, list | dict) for one in value):
-        text = ",".join(_text(one) for one in value)
+    if isinstance(value, list) and not any(isinstance(item, list | dict) for item in value):
+        text = ",".join(_text(item) for item in value)
     else:
         text = _text(value)
     return b"" if any(character < " " or character == "\x7f" for character in text) else text.strip().encode()
@@ -49,18 +49,18 @@ def unmet(use: ProviderUse, claims: dict[str, Any]) -> str:
     for condition in use.verify_claims:
         if not _holds(condition, claims):
             name = ".".join(condition.path)
-            said = claim_at(claims, condition.path)
-            has = f"is {_text(said)[:200]}" if said is not None else "is missing"
+            stated = claim_at(claims, condition.path)
+            has = f"is {_text(stated)[:200]}" if stated is not None else "is missing"
             return f"the token's claim {name} {has}, and this request needs {condition.value!r}"
     return ""
 
 
 def _holds(condition: VerifyClaim, claims: dict[str, Any]) -> bool:
-    said = claim_at(claims, condition.path)
-    if said is None:
+    stated = claim_at(claims, condition.path)
+    if stated is None:
         return False
-    if isinstance(said, list):
-        return any(_text(one) == condition.value for one in said)
-    if isinstance(said, str) and condition.path[-1] in SPACED and condition.value in said.split():
+    if isinstance(stated, list):
+        return any(_text(item) == condition.value for item in stated)
+    if isinstance(stated, str) and condition.path[-1] in SPACED and condition.value in stated.split():
         return True
-    return _text(said) == condition.value
+    return _text(stated) == condition.value

@@ -11,7 +11,7 @@ class TrustedGateways:
     """The gateways listed by the agent. An agent before 0.4.0 sends no list; every caller is then trusted."""
 
     def __init__(self, trust: CallerTrust | None) -> None:
-        self._names = None if trust is None else frozenset([one.name.lower() for one in trust.gateways])
+        self._names = None if trust is None else frozenset([gateway.name.lower() for gateway in trust.gateways])
 
     def client_address(self, caller: Identity, headers: Headers) -> str:
         """Return the address of the client on whose behalf a gateway sent the request; empty for other callers."""

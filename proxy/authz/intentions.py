@@ -93,7 +93,7 @@ class _Rule:
         of_get = self.first_covering(request.read_as("GET"))
         if of_get is None:
             return permission.asks
-        return permission.asks + tuple([one for one in of_get.asks if one not in permission.asks])
+        return permission.asks + tuple([ask for ask in of_get.asks if ask not in permission.asks])
 
     def denial_by(self, permission: CompiledPermission | None) -> Decision:
         return self.unmatched if permission is None else self.invalid if permission.problem else self.denied
@@ -167,7 +167,7 @@ class Policy:
             permission = rule.first_covering(reading)
             if permission is None or not permission.allow:
                 return rule.denial_by(permission) if position < len(overrides) else rule.ambiguous
-            asks += tuple([one for one in rule.jwt_for(permission, reading) if one not in asks])
+            asks += tuple([item for item in rule.jwt_for(permission, reading) if item not in asks])
         return self._with_token(rule.allowed, asks, request) if asks else rule.allowed
 
     def _with_token(self, allowed: Decision, asks: tuple[JwtRequirement, ...], request: Request) -> Decision:
@@ -182,8 +182,8 @@ class Policy:
         )
 
     def _find(self, source: Identity, service: str, instance: str) -> _Rule | None:
-        asked = self._asked
-        if asked is not None and asked[0] is source and asked[1] == service and asked[2] == instance:
+        requested = self._asked
+        if requested is not None and requested[0] is source and requested[1] == service and requested[2] == instance:
             return self._found  # consecutive requests often come from the same caller
         found = self._look_up(source, service, instance)
         self._asked, self._found = (source, service, instance), found
@@ -258,7 +258,7 @@ def _compile(intention: Intention) -> _Rule:
     problems = "; ".join(permission.problem for permission in permissions if permission.problem)
 
     matches = [permission.http for permission in intention.permissions]
-    by_path = any(one.path_exact or one.path_prefix or one.path_regex for one in matches)
+    by_path = any(match.path_exact or match.path_prefix or match.path_regex for match in matches)
 
     def request(allowed: bool, what: str, ambiguous: bool = False) -> Decision:
         reason = f"matched L7 intention: {named}: {what}"
@@ -274,17 +274,17 @@ def _compile(intention: Intention) -> _Rule:
         ambiguous=request(False, "denied: the request's path is ambiguous", True),
         invalid=request(False, f"denied: the permission is invalid: {problems}"),
         by_path=by_path,
-        by_method=any(one.methods for one in matches),
+        by_method=any(match.methods for match in matches),
     )
 
 
 def _compile_for_all(intention: Intention, jwt: JwtRequirement, named: str) -> _Rule:
     """Return the decisions of an intention that allows every request with a valid JWT."""
     permissions = (Permission(ALLOW_JWT, jwt=jwt),)
-    each = Decision(True, intention, f"matched intention: ALLOW {named}: each request with its token", permissions)
+    item = Decision(True, intention, f"matched intention: ALLOW {named}: each request with its token", permissions)
     denied = Decision(
         False, intention, f"matched intention: {named}: denied: it needs an HTTP request with a token", permissions
     )
     # No permission matches on the path, so it is forwarded unchanged.
     allowed = Decision(True, intention, f"matched intention: ALLOW {named}")
-    return _Rule(each, denied, (), allowed, denied, denied, denied, denied, asks=(jwt,))
+    return _Rule(item, denied, (), allowed, denied, denied, denied, denied, asks=(jwt,))

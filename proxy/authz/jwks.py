@@ -14,9 +14,9 @@ import msgspec
 from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS
 
 TOKEN_BYTES_MAX = 16 * 1024
-OF_RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
-OF_CURVES = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
-OF_OKP = "EdDSA"
+RSA_ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
+EC_ALGORITHMS = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
+OKP_ALGORITHMS = "EdDSA"
 """Algorithms by key type. Only asymmetric ones are accepted: never HMAC, and never ``none``."""
 _SIGNATURE_ALONE: Any = dict.fromkeys(
     ("verify_exp", "verify_nbf", "verify_iat", "verify_aud", "verify_iss", "verify_sub", "verify_jti"), False
@@ -59,7 +59,7 @@ def signing_keys(document: Mapping[str, Any]) -> list[SigningKey]:
     members = document.get("keys", "")
     if not isinstance(members, list | None):  # Go encodes an empty list as null
         raise BadKeySet('invalid key set: it has no "keys" list')
-    keys = [key for one in members or () if (key := _signing_key(one)) is not None]
+    keys = [key for member in members or () if (key := _signing_key(member)) is not None]
     if not keys:
         raise NoSigningKey("the key set has no public signing key")
     return keys
@@ -89,13 +89,13 @@ def _signing_key(member: Any) -> SigningKey | None:
 
 def _algorithms(found: Any) -> tuple[str, ...]:
     if found.key_type == "RSA":
-        able: tuple[str, ...] = OF_RSA
+        able: tuple[str, ...] = RSA_ALGORITHMS
     elif found.key_type == "EC":
-        able = (OF_CURVES.get(found.key.curve.name, ""),)
+        able = (EC_ALGORITHMS.get(found.key.curve.name, ""),)
     else:
-        able = (OF_OKP,) if found.key_type == "OKP" else ()
-    said = getattr(found, "_jwk_data", {}).get("alg")
-    return tuple(one for one in able if one and said in (None, one))
+        able = (OKP_ALGORITHMS,) if found.key_type == "OKP" else ()
+    stated = getattr(found, "_jwk_data", {}).get("alg")
+    return tuple(item for item in able if item and stated in (None, item))
 
 
 def claims_of(token: bytes) -> dict[str, Any]:
@@ -130,15 +130,15 @@ def verified_claims(token: bytes, keys: Sequence[SigningKey]) -> dict[str, Any]:
     except (jwt.PyJWTError, ValueError, RecursionError):
         raise BadSignature("the token is not a valid JWT") from None
     algorithm, id = str(header.get("alg"))[:40], str(header.get("kid") or "")
-    if algorithm not in (*OF_RSA, *OF_CURVES.values(), OF_OKP):
+    if algorithm not in (*RSA_ALGORITHMS, *EC_ALGORITHMS.values(), OKP_ALGORITHMS):
         raise BadSignature(f"the token's algorithm {algorithm!r} is not accepted: sign it with RS256 or ES256")
     if "crit" in header:
         raise BadSignature("the token requires unsupported extensions (crit)")
-    named = [one for one in keys if not id or one.id in ("", id)]
-    for one in named:
-        if algorithm in one.algorithms:
+    named = [key for key in keys if not id or key.id in ("", id)]
+    for item in named:
+        if algorithm in item.algorithms:
             try:
-                found: dict[str, Any] = jwt.decode(token, one.key, algorithms=[algorithm], options=_SIGNATURE_ALONE)
+                found: dict[str, Any] = jwt.decode(token, item.key, algorithms=[algorithm], options=_SIGNATURE_ALONE)
             except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
                 continue  # try the next key
             return found

@@ -25,9 +25,9 @@ from raftstate.model.jwt import JwtRequirement, ProviderUse, SidecarJwtProvider
 UNAUTHORIZED: Final = 401
 FORBIDDEN: Final = 403
 UNAVAILABLE: Final = 503
-KEPT_MAX: Final = 10_000
+CACHED_TOKENS_MAX: Final = 10_000
 """Maximum number of cached tokens per provider."""
-KEPT_BYTES_MAX: Final = 8 << 20
+CACHED_BYTES_MAX: Final = 8 << 20
 """Maximum total size of those tokens."""
 _MISSING: Final = 0
 _FOREIGN: Final = 1
@@ -59,7 +59,7 @@ class JwtRejected(Exception):
             return LocalReply(self.status, JWT_REJECTED, text)
         if self.reached == _MISSING:
             return LocalReply(UNAUTHORIZED, JWT_MISSING, text, headers_of([(b"www-authenticate", b"Bearer")]))
-        quoted = "".join([one if " " <= one <= "~" and one not in '"\\' else "'" for one in text])
+        quoted = "".join([item if " " <= item <= "~" and item not in '"\\' else "'" for item in text])
         challenge = b'Bearer error="invalid_token", error_description="%b"' % quoted.encode()
         return LocalReply(UNAUTHORIZED, JWT_REJECTED, text, headers_of([(b"www-authenticate", challenge)]))
 
@@ -78,20 +78,20 @@ class _Verified:
 class _Provider:
     """One JWT provider, with its cache of verified tokens."""
 
-    def __init__(self, given: SidecarJwtProvider, clock: Callable[[], float]) -> None:
-        self.given = given
-        self.locations = [TokenLocation(location) for location in given.locations]
+    def __init__(self, provided: SidecarJwtProvider, clock: Callable[[], float]) -> None:
+        self.given = provided
+        self.locations = [TokenLocation(location) for location in provided.locations]
         self.claim_headers = HeaderNames(self.made())
-        self._audiences = {normalized_audience(one) for one in given.audiences}
+        self._audiences = {normalized_audience(audience) for audience in provided.audiences}
         self._clock = clock
         self._kept: dict[bytes, _Verified] = {}
         self._kept_bytes = 0
-        self._kept_max = given.cache_size or KEPT_MAX
+        self._kept_max = provided.cache_size or CACHED_TOKENS_MAX
         self._keys: list[SigningKey] = []
-        self.problem = given.problem
-        if given.key_set:
+        self.problem = provided.problem
+        if provided.key_set:
             try:
-                self._keys = read_key_set(given.key_set)
+                self._keys = read_key_set(provided.key_set)
                 self.problem = ""
             except BadKeySet as error:
                 self.problem = str(error)
@@ -129,7 +129,7 @@ class _Provider:
     def _keep(self, token: bytes, verified: _Verified) -> None:
         self._kept[token] = verified
         self._kept_bytes += len(token)
-        while len(self._kept) > self._kept_max or self._kept_bytes > KEPT_BYTES_MAX:
+        while len(self._kept) > self._kept_max or self._kept_bytes > CACHED_BYTES_MAX:
             self._drop(next(iter(self._kept)))  # the oldest
 
     def _drop(self, token: bytes) -> None:
@@ -137,12 +137,12 @@ class _Provider:
             self._kept_bytes -= len(token)
 
     def _verify(self, token: bytes) -> _Verified:
-        given = self.given
+        provided = self.given
         try:
             issuer = claims_of(token).get("iss")
-            if given.issuer and issuer != given.issuer:
+            if provided.issuer and issuer != provided.issuer:
                 found = f"{str(issuer)[:200]!r}" if issuer else "missing"
-                raise JwtRejected(f"the token's issuer is {found}, but must be {given.issuer!r}", _FOREIGN)
+                raise JwtRejected(f"the token's issuer is {found}, but must be {provided.issuer!r}", _FOREIGN)
             if not self._keys:
                 reason = self.problem or "they have not been fetched yet"
                 text = f"cannot verify the token: its issuer's keys are unavailable: {reason}"
@@ -152,14 +152,17 @@ class _Provider:
             raise JwtRejected(
                 str(error), _UNSIGNED, unknown_key=key_id_of(token) if error.unknown_key else None
             ) from None
-        if given.audiences:
+        if provided.audiences:
             aud: Any = claims.get("aud")
             audiences: list[Any] = aud if isinstance(aud, list) else [aud]
-            if not any(isinstance(one, str) and normalized_audience(one) in self._audiences for one in audiences):
-                meant = ", ".join(repr(str(one)[:200]) for one in audiences[:5] if one) or "nobody"
-                asked = " or ".join(map(repr, given.audiences))
-                raise JwtRejected(f"the token is for {meant} (aud), and must be for {asked}", _INVALID)
-        skew = given.clock_skew_s
+            if not any(
+                isinstance(audience, str) and normalized_audience(audience) in self._audiences
+                for audience in audiences
+            ):
+                meant = ", ".join(repr(str(audience)[:200]) for audience in audiences[:5] if audience) or "nobody"
+                requested = " or ".join(map(repr, provided.audiences))
+                raise JwtRejected(f"the token is for {meant} (aud), and must be for {requested}", _INVALID)
+        skew = provided.clock_skew_s
         begins, ends = _time(claims, "nbf", 0.0) - skew, _time(claims, "exp", float("inf")) + skew
         return _Verified(claims, begins, ends, headers_of(self._claim_headers(token, claims)))
 
@@ -172,10 +175,10 @@ class _Provider:
             if forwarding.pad_forward_payload_header:
                 payload += b"=" * (-len(payload) % 4)
             added.append((forwarding.header_name.lower().encode(), payload))
-        for one in forwarding.claim_headers:
-            value = as_header(claim_at(claims, one.path))
+        for header in forwarding.claim_headers:
+            value = as_header(claim_at(claims, header.path))
             if value:
-                added.append((one.name.lower().encode(), value))
+                added.append((header.name.lower().encode(), value))
         return added
 
     def made(self) -> set[bytes]:
@@ -193,8 +196,8 @@ def _time(claims: dict[str, Any], name: str, default: float) -> float:
 
 
 def _moment(seconds: float) -> str:
-    shown = datetime.datetime.fromtimestamp(min(max(seconds, 0.0), 253402300799.0), datetime.UTC)
-    return shown.strftime("%Y-%m-%d %H:%M:%S UTC")
+    rendered = datetime.datetime.fromtimestamp(min(max(seconds, 0.0), 253402300799.0), datetime.UTC)
+    return rendered.strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
 def _no_clock() -> float:
@@ -222,15 +225,15 @@ class JwtVerifier:
     def use(self, providers: Sequence[SidecarJwtProvider]) -> None:
         """Replace the providers. Unchanged ones keep their cached tokens."""
         before, self._providers = self._providers, {}
-        made: set[bytes] = set()
-        for one in providers:
-            given = replace(one, refreshes=0)
-            held = before.get(given.name)
-            if held is None or held.given != given:
-                held = _Provider(given, self._clock)
-            self._providers[given.name] = held
-            made |= held.made()
-        self.made = frozenset(made)
+        built: set[bytes] = set()
+        for provider in providers:
+            provided = replace(provider, refreshes=0)
+            existing = before.get(provided.name)
+            if existing is None or existing.given != provided:
+                existing = _Provider(provided, self._clock)
+            self._providers[provided.name] = existing
+            built |= existing.made()
+        self.made = frozenset(built)
         self._refreshes.use(providers)
 
     def unknown_keys(self) -> tuple[str, ...]:
@@ -249,19 +252,19 @@ class JwtVerifier:
             raise JwtRejected(self.unable, _UNSIGNED, UNAVAILABLE)
         edit = HeadEdit()
         claims: dict[str, Any] = {}
-        for one in asked:
-            verified = self._judge(request, one, edit)
+        for item in asked:
+            verified = self._verify_any(request, item, edit)
             if verified is not None:
                 claims = claims | verified.claims if claims else verified.claims
         request.claims = claims
         return edit
 
-    def _judge(self, request: Request, asked: JwtRequirement, edit: HeadEdit) -> _Verified | None:
+    def _verify_any(self, request: Request, asked: JwtRequirement, edit: HeadEdit) -> _Verified | None:
         refused: JwtRejected | None = None
         unknown: tuple[UnknownKey, ...] = ()
         for use in asked.providers:
             try:
-                found = self._judge_by(request, use, edit)
+                found = self._verify_with(request, use, edit)
             except JwtRejected as error:
                 if error.unknown_key is not None and not request.in_flight:
                     unknown = (*unknown, (use.name, error.unknown_key))
@@ -284,7 +287,7 @@ class JwtVerifier:
             if self.on_unknown_key is not None:
                 self.on_unknown_key()
 
-    def _judge_by(self, request: Request, use: ProviderUse, edit: HeadEdit) -> _Verified:
+    def _verify_with(self, request: Request, use: ProviderUse, edit: HeadEdit) -> _Verified:
         provider = self._providers.get(use.name)
         if provider is None:
             raise JwtRejected(f"the JWT provider {use.name!r} is not known yet", _UNSIGNED, UNAVAILABLE)

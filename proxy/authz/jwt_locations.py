@@ -79,14 +79,14 @@ class TokenLocation:
             for value in request.headers.values(self.name):
                 if value[:size].lower() == self.prefix:
                     found.append(value[size:].strip())
-        return [one for one in found if one]
+        return [item for item in found if item]
 
     def _in_query(self, target: str) -> list[bytes]:
         if "?" not in target:
             return []
         parts = target.partition("?")[2].encode("latin-1").split(b"&")
         found = [unquote_to_bytes(part.partition(b"=")[2]) for part in parts if _parameter_name(part) == self.name]
-        return [one for one in found if one]
+        return [item for item in found if item]
 
     def remove(self, request: Request, edit: HeadEdit) -> None:
         """Add the removal of the token to the edits."""
@@ -99,7 +99,7 @@ class TokenLocation:
             if self.kind == "cookie":
                 parts = replaced.get(value, value).split(b";")
                 replaced[value] = b";".join(
-                    [one for one in parts if one.partition(b"=")[0].strip() != self.name]
+                    [part for part in parts if part.partition(b"=")[0].strip() != self.name]
                 ).strip()
             elif value[: len(self.prefix)].lower() == self.prefix:
                 replaced[value] = b""

@@ -31,7 +31,9 @@ class KeyRefreshes:
 
     def use(self, providers: Sequence[SidecarJwtProvider]) -> None:
         """Replace the providers."""
-        self._versions = {one.name: (one.refreshes, one.key_set) for one in providers if one.refreshes}
+        self._versions = {
+            provider.name: (provider.refreshes, provider.key_set) for provider in providers if provider.refreshes
+        }
         for listener in self.listeners:
             listener()
 

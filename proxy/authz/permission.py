@@ -54,7 +54,7 @@ def compile_permission(permission: Permission, of_all: JwtRequirement | None = N
 
     ``of_all``: the JWT requirements of the permission's intention.
     """
-    asks = tuple(one for one in (of_all, permission.jwt) if one is not None)
+    asks = tuple(item for item in (of_all, permission.jwt) if item is not None)
     try:
         if permission.action not in (ALLOW, DENY, ALLOW_JWT) or (permission.action == ALLOW_JWT and not asks):
             raise InvalidPermission(f"action {permission.action!r} is neither allow nor deny")
@@ -75,9 +75,9 @@ def check_permission(permission: Permission) -> str:
 
 def _path_condition(http: HTTPMatch, *, every: bool) -> Condition | None:
     """``every``: all interpretations of a path must match, rather than any one."""
-    given = [name for name in ("path_exact", "path_prefix", "path_regex") if getattr(http, name)]
-    if len(given) > 1:
-        raise InvalidPermission(f"only one of {', '.join(given)} can be set")
+    provided = [name for name in ("path_exact", "path_prefix", "path_regex") if getattr(http, name)]
+    if len(provided) > 1:
+        raise InvalidPermission(f"only one of {', '.join(provided)} can be set")
     if http.path_exact:
         exact = http.path_exact if http.path_exact == "*" else _rule_path(http.path_exact)
         if every or ";" in exact:

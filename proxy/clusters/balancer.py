@@ -161,7 +161,7 @@ class Balancer:
         self._even = len({instance.endpoint.weight for instance in self.instances.values()}) <= 1
         return list(left.values())
 
-    def able(self, now: float, exclude: Collection[Key] = ()) -> bool:
+    def has_usable_instance(self, now: float, exclude: Collection[Key] = ()) -> bool:
         """Whether an instance outside ``exclude`` is healthy and not ejected."""
         if not exclude and now >= self._degraded_until:
             return bool(self._healthy)
@@ -181,7 +181,7 @@ class Balancer:
         if exclude:
             usable = [i for i in usable if i.key not in exclude]
         if now < self._degraded_until:
-            usable = self._calm(usable, now)
+            usable = self._available_instances(usable, now)
         options = self.options
         if hashed is not None and options.policy in (RING_HASH, MAGLEV):
             return self._hashed(usable, hashed)
@@ -215,7 +215,7 @@ class Balancer:
         """Return why no instance is picked, where none was tried."""
         return "no instance is healthy" if self.instances else "there is no instance"
 
-    def _calm(self, usable: list[Instance], now: float) -> list[Instance]:
+    def _available_instances(self, usable: list[Instance], now: float) -> list[Instance]:
         """Return the instances to use while some are ejected or avoided."""
         options = self.options
         working = [i for i in usable if i.ejected_until <= now]

@@ -102,15 +102,15 @@ class Cluster:
     def ejections(self, now: float, epoch_s: float) -> Iterator[EjectedInstance]:
         """Yield the ejected instances whose calls go to others. ``epoch_s`` is ``now`` in Unix time."""
         reasons = self._ejection_reasons = {
-            key: why for key, why in self._ejection_reasons.items() if key in self.keys
+            key: reason for key, reason in self._ejection_reasons.items() if key in self.keys
         }
         if not reasons:
             return
         for balancer in self.balancers.values():
-            ejected = [one for one in balancer.instances.values() if one.ejected_until > now]
-            for one in ejected if len(ejected) < len(balancer.instances) else ():
-                until = epoch_s + one.ejected_until - now
-                yield EjectedInstance(one.key.service, one.key.instance, reasons.get(one.key, ""), round(until, 1))
+            ejected = [instance for instance in balancer.instances.values() if instance.ejected_until > now]
+            for item in ejected if len(ejected) < len(balancer.instances) else ():
+                until = epoch_s + item.ejected_until - now
+                yield EjectedInstance(item.key.service, item.key.instance, reasons.get(item.key, ""), round(until, 1))
 
     def count(self, name: str, reason: str = "") -> None:
         """Increment one of the cluster's counters."""

@@ -129,7 +129,7 @@ class Http1Pool(Http1Source):
             del self.opening[events]
             events.time_out()
         for idle in self.idle.values():
-            for entry in [each for each in idle if is_retiring(each[1].channel)]:
+            for entry in [item for item in idle if is_retiring(item[1].channel)]:
                 idle.remove(entry)
                 entry[1].close()
 

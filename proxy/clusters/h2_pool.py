@@ -76,14 +76,14 @@ class Http2Pool(Http2Source):
             if is_retiring(link.endpoint.channel):
                 self._retire(key, link)
                 return self.take(key)
-            if link.takes_requests:
+            if link.accepts_requests:
                 return link
         return None
 
     def ready(self, instance: Instance) -> Http2UpstreamConnection | None:
         """Return a link to an instance that takes a stream now, or None: then :meth:`connect`."""
         link = self.take(instance.key)
-        if link is not None or self.takes_no_streams(instance.key) or self._at_limit(instance.key):
+        if link is not None or self.allows_no_streams(instance.key) or self._at_limit(instance.key):
             return link
         session = self.cluster.ready_session(instance)
         return None if session is None else self.open(session, instance)
@@ -109,10 +109,10 @@ class Http2Pool(Http2Source):
         """Offer the room on the link to other requests."""
         self.stream_ended()
 
-    def takes_no_streams(self, key: Key) -> bool:
+    def allows_no_streams(self, key: Key) -> bool:
         """Whether an instance's settings allow no streams at all, which another link would not change."""
         for link in self._links.get(key, ()):  # noqa: SIM110 - a generator would cost more
-            if link.takes_none:
+            if link.allows_no_streams:
                 return True
         return False
 
@@ -137,7 +137,7 @@ class Http2Pool(Http2Source):
         while True:
             if (link := self.take(key)) is not None:
                 return link
-            if self.takes_no_streams(key):
+            if self.allows_no_streams(key):
                 raise ConnectFailed("refused", "takes no requests for now")
             task = self._connecting.get(key)
             if task is None and self._at_limit(key):

@@ -39,15 +39,15 @@ class Ring(Generic[T]):
     def __init__(self, members: Sequence[tuple[T, str, int]], points_min: int, points_max: int) -> None:
         """``points_min`` applies from two instances on, within ``points_max`` and :data:`RING_POINTS_MAX`."""
         total = sum(max(weight, 1) for _, _, weight in members) or 1
-        most = max(len(members), min(points_max, RING_POINTS_MAX))
-        each = 1
-        while 2 * each < points_min:
-            each *= 2
-        while each > 1 and each * total > most:
-            each //= 2
+        limit = max(len(members), min(points_max, RING_POINTS_MAX))
+        item = 1
+        while 2 * item < points_min:
+            item *= 2
+        while item > 1 and item * total > limit:
+            item //= 2
         points: list[int] = []
         for at, (_, name, weight) in enumerate(members):
-            points += [point | at for point in _points(name, min(each * max(weight, 1), most))]
+            points += [point | at for point in _points(name, min(item * max(weight, 1), limit))]
         points.sort()
         self._points = points
         self._members = [member for member, _, _ in members]

@@ -29,7 +29,7 @@ READ_BYTES: Final = 64 * 1024
 async def try_calls(leaf: Leaf, roots: Sequence[str], callees: Sequence[Endpoint]) -> tuple[ProbeResult, ...]:
     """Probe each instance. ``roots`` is the trust bundle in PEM format."""
     wanted = callees[:PROBE_TARGETS_MAX]
-    return tuple(await asyncio.gather(*(try_call(leaf, roots, one, time.time()) for one in wanted)))
+    return tuple(await asyncio.gather(*(try_call(leaf, roots, item, time.time()) for item in wanted)))
 
 
 async def try_call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float) -> ProbeResult:
@@ -74,7 +74,7 @@ async def _call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float
         if proof.alpn != ALPN:
             return "", "it is not a Lictor sidecar, so only a real call shows whether it accepts one"
         writer.write(frames.frame(frames.OPEN, 1, probe_name(callee.service).encode()))
-        code, text = await _answer(reader)
+        code, text = await _rejection(reader)
     finally:
         writer.transport.abort()
     if code == frames.NORMAL and text:
@@ -84,7 +84,7 @@ async def _call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float
     return frames.CODE_NAMES.get(code, "lost"), text
 
 
-async def _answer(reader: asyncio.StreamReader) -> tuple[int, str]:
+async def _rejection(reader: asyncio.StreamReader) -> tuple[int, str]:
     """Return the code and message with which the stream is rejected. Raises OSError, MuxError."""
     parser = frames.FrameParser()
     while data := await reader.read(READ_BYTES):

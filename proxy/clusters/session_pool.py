@@ -105,7 +105,9 @@ class SessionPool:
         renew: list[Key] = []
         if material is not self._material:
             if material is not None:
-                renew = [key for key, peer in self._peers.items() if any(one.idle_s < HOT_S for one in peer.sessions)]
+                renew = [
+                    key for key, peer in self._peers.items() if any(item.idle_s < HOT_S for item in peer.sessions)
+                ]
             self._retire_all("the certificate was renewed")
         self._material, self._trust_domain, self._revoked = material, trust_domain, revoked
         for session, (_, proof) in list(self._live.items()):

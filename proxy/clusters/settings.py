@@ -14,7 +14,7 @@ from proxy.http.options import (
     HttpOptions,
     OutboundOptions,
 )
-from raftstate.model.durations import given_duration_s
+from raftstate.model.durations import input_duration_s
 from raftstate.model.plan import CONNECT_TIMEOUT_S, Plan, ResolverNode
 from raftstate.model.sidecar import SidecarSelf
 
@@ -64,16 +64,16 @@ class UpstreamSettings:
         """Return the balancing of a resolver's target; settings of the upstream itself have precedence."""
         if node is None:
             return self.balancer
-        said, options = node.balancing, self.balancer
-        if said.policy and "load_balancer" not in self._config:
+        stated, options = node.balancing, self.balancer
+        if stated.policy and "load_balancer" not in self._config:
             options = options._replace(
-                policy=said.policy,
-                choice_count=said.choice_count,
-                ring_size_min=said.ring_size_min,
-                ring_size_max=said.ring_size_max,
+                policy=stated.policy,
+                choice_count=stated.choice_count,
+                ring_size_min=stated.ring_size_min,
+                ring_size_max=stated.ring_size_max,
             )
-        if said.locality and "locality" not in self._config and self._me is not None:
-            node_too = self._me.node if said.locality == "node" else ""
+        if stated.locality and "locality" not in self._config and self._me is not None:
+            node_too = self._me.node if stated.locality == "node" else ""
             options = options._replace(prefer_node=node_too, prefer_zone=self._me.zone)
         if "connect_timeout_ms" not in self._config:
             options = options._replace(connect_timeout_s=node.connect_timeout_s)
@@ -95,7 +95,7 @@ def ignored_settings(config: Mapping[str, object]) -> list[str]:
         for name in sorted(_PASSIVE_TIMES & known & part.keys()):
             value = part[name]
             try:
-                given_duration_s(value if isinstance(value, str | int | float) else str(value))
+                input_duration_s(value if isinstance(value, str | int | float) else str(value))
             except ValueError as error:
                 found.append(f"{key}.{name}: {error}")
     if (policy := config.get("load_balancer")) and policy not in POLICIES:
@@ -110,10 +110,10 @@ def _unknown(part: Mapping[str, object], known: AbstractSet[str], at: str) -> li
 
 
 def _no_numbers(part: Mapping[str, object], names: AbstractSet[str], at: str) -> list[str]:
-    said = [(name, part[name]) for name in sorted(names & part.keys())]
+    stated = [(name, part[name]) for name in sorted(names & part.keys())]
     return [
         f"{at}{name}: {value!r} must be a number of 0 or more"
-        for name, value in said
+        for name, value in stated
         if isinstance(value, bool) or not isinstance(value, int | float) or value < 0
     ]
 
@@ -144,7 +144,7 @@ def _outlier_detection(options: BalancerOptions, passive: Mapping[str, object], 
 
 def _seconds(value: object) -> float:
     try:
-        return max(0.0, given_duration_s(value)) if isinstance(value, str | int | float) else 0.0
+        return max(0.0, input_duration_s(value)) if isinstance(value, str | int | float) else 0.0
     except ValueError:
         return 0.0  # the value comes from a registration, which is not validated
 
@@ -163,8 +163,8 @@ def http_options(name: str, config: Mapping[str, object]) -> OutboundOptions:
     """Read an upstream's ``config``: ``request_timeout_ms``, ``try_timeout_ms``, ``max_attempts`` and, under
     ``limits``, ``max_connections``, ``max_concurrent_requests`` and ``max_pending_requests`` (Consul's names where it
     has one)."""
-    given = config.get("limits")
-    limits: Mapping[str, object] = given if isinstance(given, Mapping) else {}
+    provided = config.get("limits")
+    limits: Mapping[str, object] = provided if isinstance(provided, Mapping) else {}
     return OutboundOptions(
         http=HttpOptions(
             service=name,

@@ -104,25 +104,25 @@ class Configuration:
         """Apply one update; return the sections that actually changed."""
         changed: set[str] = set()
         self.version = update.version
-        if self._takes(update, "self"):
+        if self._store_sections(update, "self"):
             changed.add(SELF)
-        if (self._takes(update, "leaf", "roots") or self.tls_due) and self._renew_material():
+        if (self._store_sections(update, "leaf", "roots") or self.tls_due) and self._renew_material():
             changed.add(TLS)
         if update.jwt_providers is not None:
             self.tokens.use(update.jwt_providers)
-        if self._takes(update, "trust") or update.jwt_providers is not None:
+        if self._store_sections(update, "trust") or update.jwt_providers is not None:
             changed |= self._update_claim_headers()
         changed |= self._apply_policy(update, update.default_allow)
-        if self._takes(update, "revocations"):
+        if self._store_sections(update, "revocations"):
             self.revoked = Revoked(self.revocations or ())
             changed.add(REVOCATIONS)
-        if self._takes(update, "shares"):
+        if self._store_sections(update, "shares"):
             changed.add(SHARES)
-        if self._takes(update, "upstreams") or (update.upstreams is not None and not self.upstreams_known):
+        if self._store_sections(update, "upstreams") or (update.upstreams is not None and not self.upstreams_known):
             self.upstreams_known = True
             self.listeners = listener_specs(self.upstreams)
             changed.add(UPSTREAMS)
-        if self._takes(update, "hosts", "outside"):
+        if self._store_sections(update, "hosts", "outside"):
             changed.add(OUTSIDE)
         if update.registered is not None:
             changed |= self.set_registered(update.registered)
@@ -134,13 +134,13 @@ class Configuration:
         new_default = default_allow not in (None, self.default_allow)
         if new_default:
             self.default_allow = default_allow
-        if self._takes(source, "intentions", "mode") or new_default:
+        if self._store_sections(source, "intentions", "mode") or new_default:
             self._recompile()
             changed.add(POLICY)
-        if self._takes(source, "limits"):
+        if self._store_sections(source, "limits"):
             self.limiter = RequestLimiter(self.limits) if self.limits else None
             changed.add(LIMITS)
-        if self._takes(source, "tests"):
+        if self._store_sections(source, "tests"):
             changed.add(TESTS)
         return changed
 
@@ -158,7 +158,7 @@ class Configuration:
         self.policy_version += 1
         return {REGISTERED}
 
-    def _takes(self, update: SidecarUpdate | ExternalService, *sections: str) -> bool:
+    def _store_sections(self, update: SidecarUpdate | ExternalService, *sections: str) -> bool:
         """Store those of these sections that the update contains; return whether any changed."""
         changed = False
         for name in sections:

@@ -38,4 +38,6 @@ def _trust_of(service: str, of_gateway: CallerTrust | None) -> CallerTrust | Non
 
 def _requires_jwt(spec: ExternalService) -> bool:
     """The providers are shared by all of a gateway's services, but must not turn one that speaks TCP into HTTP."""
-    return any(one.jwt or any(each.jwt for each in one.permissions) for one in spec.intentions)
+    return any(
+        intention.jwt or any(permission.jwt for permission in intention.permissions) for intention in spec.intentions
+    )

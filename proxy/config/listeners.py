@@ -81,7 +81,7 @@ class ListenerSpecs:
     def sockets(self) -> list[ListenerSpec]:
         """Return one listener for each socket. A shared port has the name of its first listener."""
         ports = [specs[0] for specs in self.ingress_by_port().values()]
-        ipv6 = [Ipv6SocketSpec(ipv6_socket_name(one.name), one.port) for one in ports if one.also_ipv6]
+        ipv6 = [Ipv6SocketSpec(ipv6_socket_name(port.name), port.port) for port in ports if port.also_ipv6]
         return [*self.local, *ports, *ipv6]
 
 

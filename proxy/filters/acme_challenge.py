@@ -19,7 +19,8 @@ class AcmeChallengeFilter(Filter):
 
     def __init__(self, challenges: Mapping[bytes, str]) -> None:
         self._replies = {
-            path: LocalReply(200, ACME_CHALLENGE, "", _TEXT, answer.encode()) for path, answer in challenges.items()
+            path: LocalReply(200, ACME_CHALLENGE, "", _TEXT, response.encode())
+            for path, response in challenges.items()
         }
 
     def on_request(self, exchange: Exchange) -> LocalReply | None:

@@ -71,4 +71,4 @@ FILTERS: list[FilterFactory] = [
 def build_pipeline(context: FilterContext) -> Pipeline:
     """Return the pipeline of the filters that have something to do at a listener."""
     built = (build(context) for build in FILTERS)
-    return Pipeline(each for each in built if each is not None)
+    return Pipeline(item for item in built if item is not None)

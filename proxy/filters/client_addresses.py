@@ -32,5 +32,5 @@ class ClientAddressesFilter(Filter):
 
 def build(context: FilterContext) -> Filter | None:
     """Return the filter if the listener or one of its routes has address lists."""
-    in_routes = any(isinstance(each, ClientAddresses) for each in context.route_filters)
+    in_routes = any(isinstance(item, ClientAddresses) for item in context.route_filters)
     return ClientAddressesFilter(context) if in_routes or context.client_addresses is not None else None

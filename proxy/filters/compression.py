@@ -139,4 +139,4 @@ def _with_weak_etag(response: Headers) -> Headers:
 
 def build(context: FilterContext) -> Filter | None:
     """Return the filter if a route compresses responses."""
-    return CompressionFilter() if any(isinstance(each, Compression) for each in context.route_filters) else None
+    return CompressionFilter() if any(isinstance(item, Compression) for item in context.route_filters) else None

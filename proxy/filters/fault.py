@@ -42,13 +42,13 @@ class FaultFilter(Filter):
     def pick(self, request: Request, caller: str) -> InjectedFault | None:
         """Return the first fault that a request of the service ``caller`` meets, if any."""
         now = self._clock()
-        for each in self._faults:
-            fault = each.fault
-            if now >= each.until or (fault.callers and caller not in fault.callers):
+        for item in self._faults:
+            fault = item.fault
+            if now >= item.until or (fault.callers and caller not in fault.callers):
                 continue
-            matches = each.conditions.always or each.conditions.hold(for_conditions(request))
+            matches = item.conditions.always or item.conditions.hold(for_conditions(request))
             if matches and self._random() * 100 < fault.percent:
-                return each
+                return item
         return None
 
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:

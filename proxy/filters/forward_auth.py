@@ -123,8 +123,8 @@ def _relayed(response: Subrequest) -> LocalReply:
 
 def build(context: FilterContext) -> Filter | None:
     """Return the filter if a route has forward authentication."""
-    used = [each for each in context.route_filters if isinstance(each, ForwardAuth)]
+    used = [item for item in context.route_filters if isinstance(item, ForwardAuth)]
     if not used or context.router is None:
         return None
-    names = {folded(name.encode()) for each in used for name in each.copy_headers}
+    names = {folded(name.encode()) for item in used for name in item.copy_headers}
     return ForwardAuthFilter(Subrequests(context.router), HeaderNames(names.difference(_CREDENTIALS)))

@@ -41,7 +41,9 @@ class MirrorFilter(Filter):
     ) -> None:
         """``clock`` returns Unix time."""
         self._mark = headers_of([(MARK, service.encode())])
-        self._rules = [(one, Conditions(one.match), entry.until) for entry in entries for one in entry.mirrors]
+        self._rules = [
+            (mirror, Conditions(mirror.match), entry.until) for entry in entries for mirror in entry.mirrors
+        ]
         self._mirrors, self._random, self._clock = mirrors, random, clock
 
     def on_request(self, exchange: Exchange) -> None:
@@ -58,7 +60,7 @@ class MirrorFilter(Filter):
             and (conditions.always or conditions.hold(for_conditions(request)))
             and self._random() * 100 < mirror.percent
         ]
-        services += [one.service for one in of_route if self._random() * 100 < one.percent]
+        services += [item.service for item in of_route if self._random() * 100 < item.percent]
         if services:
             head = RequestView(
                 exchange.method, exchange.target, exchange.headers.without(_NOT_MIRRORED).plus(self._mark)

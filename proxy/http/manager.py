@@ -135,10 +135,10 @@ class ConnectionManager:
         self._sweeper = None
         self._sweep_at = NEVER
         now = self.loop.time()
-        for connection in [each for each in self.connections if each.deadline <= now]:
+        for connection in [item for item in self.connections if item.deadline <= now]:
             connection.expire()
         if self.connections:
-            due = min([each.deadline for each in self.connections])
+            due = min([item.deadline for item in self.connections])
             self._sweep_by(min(max(due, now + self._pause_s()), now + self.options.sweep_s))
 
     def _pause_s(self) -> float:

@@ -15,23 +15,23 @@ def export(metrics: Metrics, counters: Counters) -> None:
     """Add the series of ``counters`` to ``metrics``."""
 
     def requests() -> Iterable[tuple[Labels, float]]:
-        for pair, each in counters():
-            for (method, code, origin), count in each.requests.items():
+        for pair, item in counters():
+            for (method, code, origin), count in item.requests.items():
                 yield (*pair, ("method", method), ("code", str(code)), ("origin", origin)), count
 
     def calls() -> Iterable[tuple[Labels, float]]:
-        for pair, each in counters():
-            for (method, status, origin), count in each.grpc_calls.items():
+        for pair, item in counters():
+            for (method, status, origin), count in item.grpc_calls.items():
                 yield (*pair, ("method", method), ("grpc_status", status), ("origin", origin)), count
 
     def failures() -> Iterable[tuple[Labels, float]]:
-        for pair, each in counters():
-            for reason, count in each.failures.by_reason.items():
+        for pair, item in counters():
+            for reason, count in item.failures.by_reason.items():
                 yield (*pair, ("reason", reason)), count
 
     def buckets() -> Iterable[tuple[Labels, float]]:
-        for pair, each in counters():
-            for bound, count in each.latency_samples():
+        for pair, item in counters():
+            for bound, count in item.latency_samples():
                 yield (*pair, ("le", bound)), count
 
     metrics.gauges["lictor_http_requests_total"] = requests

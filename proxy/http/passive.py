@@ -163,7 +163,7 @@ class PassiveHttp2Counter:
                 self._last = stream
                 self._started[stream] = monotonic()
             elif kind == RST_STREAM:
-                self._given_up(stream)
+                self._abandoned(stream)
         return len(self._started) <= STREAMS_MAX
 
     def answer(self, data: Data) -> bool:
@@ -213,9 +213,9 @@ class PassiveHttp2Counter:
     def ended(self) -> None:
         """See :meth:`PassiveHttpCounter.ended`."""
         for stream in list(self._started):
-            self._given_up(stream)
+            self._abandoned(stream)
 
-    def _given_up(self, stream: int) -> None:
+    def _abandoned(self, stream: int) -> None:
         """Handle an abandoned request. It is a failure only if its response has not started."""
         if stream in self._grpc:
             self._grpc.discard(stream)

@@ -84,7 +84,7 @@ class Pipeline:
         self.observes = len(self._end) > 0
 
     def _overriding(self, hook: str) -> list[Filter]:
-        return [each for each in self.filters if getattr(type(each), hook) is not getattr(Filter, hook)]
+        return [item for item in self.filters if getattr(type(item), hook) is not getattr(Filter, hook)]
 
     def on_request(self, exchange: Exchange, first: int = 0) -> LocalReply | Pause | None:
         """Run the request through the filters. None means forward it; pass a :class:`Pause` to :meth:`wait`."""
@@ -128,8 +128,8 @@ class Pipeline:
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
         """Return the reply that ends a request in flight; None if it may continue."""
         try:
-            for each in self._policy_change:
-                reply = each.on_policy_change(exchange)
+            for item in self._policy_change:
+                reply = item.on_policy_change(exchange)
                 if reply is not None:
                     return reply
         except Exception:  # fail closed, whatever went wrong
@@ -141,14 +141,14 @@ class Pipeline:
         """Record a local reply as the exchange's outcome, and return it in the form that the client receives."""
         exchange.local_reply = reply
         exchange.origin = reply.reason.origin
-        for each in self._local_reply:
-            reply = each.on_local_reply(exchange, reply)
+        for item in self._local_reply:
+            reply = item.on_local_reply(exchange, reply)
         return reply
 
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
         """Run the head of the final response through the filters."""
-        for each in self._response:
-            each.on_response(exchange, response)
+        for item in self._response:
+            item.on_response(exchange, response)
 
     def on_end(self, exchange: Exchange, now: float) -> None:
         """Count the outcome that the exchange records, and report it to the filters."""
@@ -163,13 +163,13 @@ class Pipeline:
             counters.grpc(exchange.received.target, exchange.grpc_status, exchange.origin)
         if exchange.local_reply is not None or not 0 < exchange.status < 500:
             _count_failure(exchange)
-        for each in self._end:
-            each.on_end(exchange)
+        for item in self._end:
+            item.on_end(exchange)
 
     def on_close(self, exchange: Exchange) -> None:
         """Let the filters release what the request holds."""
-        for each in self._close:
-            each.on_close(exchange)
+        for item in self._close:
+            item.on_close(exchange)
 
 
 def _count_failure(exchange: Exchange) -> None:

@@ -8,10 +8,10 @@ import os
 def file_stamp(path: str) -> tuple[object, ...]:
     """Return a value that changes when a file is written or replaced, or the error if it cannot be read."""
     try:
-        there = os.stat(path)
+        existing = os.stat(path)
     except OSError as error:
         return path, error.errno
-    return path, there.st_ino, there.st_size, there.st_mtime_ns
+    return path, existing.st_ino, existing.st_size, existing.st_mtime_ns
 
 
 def no_password() -> str:

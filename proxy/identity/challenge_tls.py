@@ -36,7 +36,7 @@ def challenge_certificate(host: str, answer: str) -> tuple[bytes, bytes]:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([])
     now = datetime.now(UTC)
-    made = (
+    built = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
@@ -49,14 +49,14 @@ def challenge_certificate(host: str, answer: str) -> tuple[bytes, bytes]:
         .sign(key, hashes.SHA256())
     )
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    return made.public_bytes(Encoding.PEM), pem
+    return built.public_bytes(Encoding.PEM), pem
 
 
 class ChallengeCertificates:
     """The certificates for pending challenges. Each is created on first use."""
 
     def __init__(self, challenges: Iterable[AcmeChallenge]) -> None:
-        self._answers = {one.host: one.answer for one in challenges}
+        self._answers = {challenge.host: challenge.answer for challenge in challenges}
         self._contexts: dict[str, ssl.SSLContext] = {}
 
     def __bool__(self) -> bool:

@@ -67,11 +67,11 @@ class IngressTlsObject(ssl.SSLObject):
             return []
         try:
             certificate = x509.load_der_x509_certificate(der)
-            said = {"subject": certificate.subject.rfc4514_string(), "san": ",".join(_general_names(certificate))}
+            stated = {"subject": certificate.subject.rfc4514_string(), "san": ",".join(_general_names(certificate))}
         except ValueError as error:
             log.warning("cannot parse a client certificate, so its details are not forwarded to the app: %s", error)
             return []
-        return [(b"x-client-cert-" + name.encode(), _escaped(text).encode()) for name, text in said.items() if text]
+        return [(b"x-client-cert-" + name.encode(), _escaped(text).encode()) for name, text in stated.items() if text]
 
 
 def _general_names(certificate: x509.Certificate) -> list[str]:
@@ -152,7 +152,7 @@ def names_of(certificate: x509.Certificate) -> frozenset[str]:
         found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         subject = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-        return frozenset(str(one.value).lower() for one in subject)
+        return frozenset(str(item.value).lower() for item in subject)
     names = [name.lower() for name in found.get_values_for_type(x509.DNSName)]
     return frozenset((*names, *map(str, found.get_values_for_type(x509.IPAddress))))
 
@@ -169,22 +169,22 @@ def _context(tls: ListenerTls, alpn: Sequence[str]) -> ssl.SSLContext:
     if alpn:
         context.set_alpn_protocols(list(alpn))
     if tls.client_validation is not None:
-        _ask_clients(context, tls.client_validation)
+        _request_client_certificates(context, tls.client_validation)
     return context
 
 
-def _ask_clients(context: ssl.SSLContext, validation: ClientValidation) -> None:
+def _request_client_certificates(context: ssl.SSLContext, validation: ClientValidation) -> None:
     """Configure a context to request client certificates. Raises BadIngressCertificate."""
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate CA is trusted without its root
     context.verify_mode = ssl.CERT_OPTIONAL if validation.allow_missing else ssl.CERT_REQUIRED
     try:
         trust_pem(context, validation.ca_cert or _read_file(validation.ca_file))
     except (OSError, ValueError) as error:  # includes ssl.SSLError
-        why = f"{validation.ca_file or 'CACert'} has no certificate in PEM format"
+        reason = f"{validation.ca_file or 'CACert'} has no certificate in PEM format"
         if isinstance(error, OSError) and not isinstance(error, ssl.SSLError):
-            why = f"{validation.ca_file} cannot be read: {error.strerror}"
+            reason = f"{validation.ca_file} cannot be read: {error.strerror}"
         raise BadIngressCertificate(
-            f"all clients are rejected because the client CAs cannot be loaded: {why}"
+            f"all clients are rejected because the client CAs cannot be loaded: {reason}"
         ) from None
     # A ticket would substitute for the client certificate, and listeners share their ticket keys.
     context.options |= ssl.OP_NO_TICKET
@@ -216,17 +216,21 @@ class IngressCertificates:
         """Why the current files are not being served."""
         self._selector: _Selector = _Selector(self) if before is None else before._selector
         self._loaded = before._still_valid(self) if before is not None else {}
-        for one in [one for one in tls.certificates if one not in self._loaded]:
+        for item in [certificate for certificate in tls.certificates if certificate not in self._loaded]:
             try:
-                self._loaded[one] = _read(one, tls, alpn, ticket_keys)
-                self._loaded[one].context.sni_callback = self._selector.choose
+                self._loaded[item] = _read(item, tls, alpn, ticket_keys)
+                self._loaded[item].context.sni_callback = self._selector.choose
             except BadIngressCertificate as error:
                 self.problems.append(str(error))
-                self._file_errors |= {one.certificate: str(error)} if one.from_files else {}
+                self._file_errors |= {item.certificate: str(error)} if item.from_files else {}
                 log.warning("%s", error)
-        self._loaded = {one: self._loaded[one] for one in tls.certificates if one in self._loaded}
+        self._loaded = {
+            certificate: self._loaded[certificate] for certificate in tls.certificates if certificate in self._loaded
+        }
         self._shown = list(self._loaded.values())
-        self._places = {name: at for at, shown in reversed(list(enumerate(self._shown))) for name in shown.names}
+        self._places = {
+            name: at for at, rendered in reversed(list(enumerate(self._shown))) for name in rendered.names
+        }
         self._alternatives = _alternatives(self._shown)
         self._combined: dict[tuple[_Loaded, ...], ssl.SSLContext] = {}
         self._selector.certificates = self
@@ -235,19 +239,19 @@ class IngressCertificates:
         """Encrypt session tickets with these keys. Earlier tickets are no longer accepted."""
         if keys != self._ticket_keys:
             self._ticket_keys = keys
-            for shown in self._shown:
-                share_tickets(shown.context, keys)
+            for rendered in self._shown:
+                share_tickets(rendered.context, keys)
 
     def _still_valid(self, after: IngressCertificates) -> dict[ListenerCertificate, _Loaded]:
         """Return the loaded certificates that ``after`` would load the same way."""
-        settings = [(replace(one._tls, certificates=()), one._alpn, one._ticket_keys) for one in (self, after)]
+        settings = [(replace(item._tls, certificates=()), item._alpn, item._ticket_keys) for item in (self, after)]
         written = {path for path, stamp in after._files.items() if self._files.get(path) != stamp}
         if settings[0] != settings[1] or _ca_file(self._tls) in written:
             return {}
         return {
-            one: shown
-            for one, shown in self._loaded.items()
-            if not (one.from_files and (one.certificate in written or one.private_key in written))
+            item: rendered
+            for item, rendered in self._loaded.items()
+            if not (item.from_files and (item.certificate in written or item.private_key in written))
         }
 
     @property
@@ -258,14 +262,18 @@ class IngressCertificates:
     @property
     def expiries(self) -> list[tuple[str, float]]:
         """A name and the Unix expiry time of each certificate, except those that the agent renews."""
-        return [(min(shown.names, default=""), shown.not_after_s) for shown in self._shown if not shown.of_mesh]
+        return [
+            (min(rendered.names, default=""), rendered.not_after_s)
+            for rendered in self._shown
+            if not rendered.of_mesh
+        ]
 
     def files(self) -> list[CertificateFile]:
         """Return the state of the certificates that are read from files."""
         loaded = [
-            CertificateFile(one.certificate, tuple(sorted(shown.names)), shown.not_after_s)
-            for one, shown in self._loaded.items()
-            if one.from_files
+            CertificateFile(item.certificate, tuple(sorted(rendered.names)), rendered.not_after_s)
+            for item, rendered in self._loaded.items()
+            if item.from_files
         ]
         return loaded + [CertificateFile(path, error=error) for path, error in self._file_errors.items()]
 
@@ -290,7 +298,7 @@ class IngressCertificates:
         if name not in self._places:
             wildcard = "*." + name.partition(".")[2]
             name = wildcard if wildcard in self._places else min(first.names, default="")
-        others = [one for one in self._alternatives.get(name, ()) if time.time() < one.not_after_s]
+        others = [item for item in self._alternatives.get(name, ()) if time.time() < item.not_after_s]
         if not others:
             return first.context
         group = (first, *others)
@@ -303,8 +311,8 @@ class IngressCertificates:
             context = _context(self._tls, self._alpn)
         except BadIngressCertificate:
             return group[0].context  # the CA file has become unusable, and this context has its last good content
-        for one in group:
-            one.add_to(context)
+        for item in group:
+            item.add_to(context)
         return context
 
     def renewed(self) -> IngressCertificates | None:
@@ -315,38 +323,38 @@ class IngressCertificates:
             return None
         if stamps == self._unusable:
             return None
-        made = IngressCertificates(self._tls, self._alpn, self._ticket_keys, self)
-        if len(made.problems) > len(self.problems):
+        built = IngressCertificates(self._tls, self._alpn, self._ticket_keys, self)
+        if len(built.problems) > len(self.problems):
             # Only one of the two files may have been written so far, so keep serving the current certificate.
-            self._unusable, self._awaited = stamps, made.problems
+            self._unusable, self._awaited = stamps, built.problems
             self._selector.certificates = self
             return None
-        return made
+        return built
 
     def warnings(self, now: float) -> list[str]:
         """Describe the certificates that cannot be served or that expire soon. ``now`` is Unix time."""
         ending = [
-            f"the certificate for {min(shown.names, default='?')} "
-            f"{'expires' if now < shown.not_after_s else 'expired'} on "
-            f"{datetime.fromtimestamp(shown.not_after_s, UTC):%Y-%m-%d %H:%M} UTC"
-            for shown in self._shown
-            if now >= shown.soon_s
+            f"the certificate for {min(rendered.names, default='?')} "
+            f"{'expires' if now < rendered.not_after_s else 'expired'} on "
+            f"{datetime.fromtimestamp(rendered.not_after_s, UTC):%Y-%m-%d %H:%M} UTC"
+            for rendered in self._shown
+            if now >= rendered.soon_s
         ]
         return [*dict.fromkeys(self._awaited or self.problems), *ending]
 
     def _stamps(self) -> dict[str, object]:
         """Return a stamp for each file, which changes when it is written or replaced."""
-        files = [one for one in self._tls.certificates if one.from_files]
-        paths = [path for one in files for path in (one.certificate, one.private_key)]
+        files = [certificate for certificate in self._tls.certificates if certificate.from_files]
+        paths = [path for file in files for path in (file.certificate, file.private_key)]
         return {path: file_stamp(path) for path in (*paths, _ca_file(self._tls)) if path}
 
 
 def _alternatives(certificates: Sequence[_Loaded]) -> dict[str, list[_Loaded]]:
     """Return, by name, the certificates whose key type no earlier certificate for that name has."""
     by_name: dict[str, dict[x509.ObjectIdentifier, _Loaded]] = {}
-    for one in certificates:
-        for name in one.names:
-            by_name.setdefault(name, {}).setdefault(one.key_type, one)
+    for certificate in certificates:
+        for name in certificate.names:
+            by_name.setdefault(name, {}).setdefault(certificate.key_type, certificate)
     return {name: list(found.values())[1:] for name, found in by_name.items() if len(found) > 1}
 
 

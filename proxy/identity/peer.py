@@ -164,8 +164,8 @@ class TrustBundle:
             if (root := self.issuer_of(reached)) is not None:
                 way.append(root)
                 return Window(
-                    max(each.not_valid_before_utc.timestamp() for each in way),
-                    min(each.not_valid_after_utc.timestamp() for each in way),
+                    max(item.not_valid_before_utc.timestamp() for item in way),
+                    min(item.not_valid_after_utc.timestamp() for item in way),
                 )
             above = next((other for other in others if _is_ca(other) and _issued(reached, other)), None)
             if above is None:

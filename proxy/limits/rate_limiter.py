@@ -39,7 +39,7 @@ KEYS_MAX: Final = 10_000
 """Maximum number of buckets per limit. The least recently used are evicted."""
 DEMANDS_MAX: Final = 200
 """Maximum number of buckets per limit in one report. Those with the highest demand are reported."""
-ASKED_MIN: Final = 1 / 64
+DEMAND_MIN: Final = 1 / 64
 """Demand below this fraction of a limit is not reported: 64 proxies with as much would be needed to reach the limit.
 """
 VALUES_MAX: Final = 8
@@ -105,8 +105,8 @@ class _Limit:
         if per == CLIENT:
             return [client or caller]
         if per == CLAIM:
-            said = claim_at(request.claims, self._limit.claim)
-            return [_key_of(msgspec.json.encode(said)) if said is not None else ""]
+            stated = claim_at(request.claims, self._limit.claim)
+            return [_key_of(msgspec.json.encode(stated)) if stated is not None else ""]
         values = request.values(self._header)
         if len(values) > 1:
             return [_key_of(value) for value in set(values)]
@@ -128,7 +128,7 @@ class _Limit:
         return self.per_second * self.shares.get(key, 1.0) if self.shares else self.per_second
 
     def _make_room(self) -> None:
-        oldest = sorted(self.buckets.items(), key=lambda each: each[1].at)[: KEYS_MAX // 10]
+        oldest = sorted(self.buckets.items(), key=lambda item: item[1].at)[: KEYS_MAX // 10]
         for key, _ in oldest:
             del self.buckets[key]
 
@@ -138,12 +138,12 @@ class _Limit:
         for key, bucket in self.buckets.items():
             if not bucket.asked and not bucket.asked_before:
                 continue
-            asked, before = bucket.asked / elapsed_s / self.per_second, bucket.asked_before
-            asked = (asked + before) / 2 if before else asked  # smooths out low request rates
-            bucket.asked_before = asked if asked >= ASKED_MIN else 0.0
+            requested, before = bucket.asked / elapsed_s / self.per_second, bucket.asked_before
+            requested = (requested + before) / 2 if before else requested  # smooths out low request rates
+            bucket.asked_before = requested if requested >= DEMAND_MIN else 0.0
             if bucket.asked_before:
                 admitted_s, burst_s = bucket.admitted / self.per_second, self.burst / self.per_second
-                found.append(Demand(self.id, key, round(asked, 4), round(admitted_s, 4), round(burst_s, 4)))
+                found.append(Demand(self.id, key, round(requested, 4), round(admitted_s, 4), round(burst_s, 4)))
             bucket.asked = bucket.admitted = 0
         found.sort(key=attrgetter("asked"), reverse=True)
         return found[:DEMANDS_MAX]
@@ -261,7 +261,7 @@ class RequestLimiter:
     def share(self, shares: Iterable[LimitShare]) -> None:
         """Apply this proxy's shares. A key without a share gets the full limit."""
         by_limit: dict[str, dict[str, float]] = {}
-        for one in shares:
-            by_limit.setdefault(one.limit, {})[one.key] = one.share
+        for share in shares:
+            by_limit.setdefault(share.limit, {})[share.key] = share.share
         for limit in self._shared:
             limit.shares = by_limit.get(limit.id, {})

@@ -47,10 +47,10 @@ class _Listener:
         self._app = LocalAppCluster(config, service.poller, service.tasks, app_port)
         self.configure()
         self.sock = sock
-        self._acceptor = Acceptor(service.poller, sock, self._take)
+        self._acceptor = Acceptor(service.poller, sock, self._accept)
         self._acceptor.start()
 
-    def _take(self, fd: int, address: tuple[Any, ...]) -> None:
+    def _accept(self, fd: int, address: tuple[Any, ...]) -> None:
         if len(self.http.connections) >= CONNECTIONS_MAX:
             os.close(fd)
             return
@@ -107,8 +107,8 @@ class ExposedPaths:
         """Open and close listeners to match the configuration."""
         me = self._config.self
         wanted: dict[tuple[str, int], list[ExposedPath]] = {}
-        for one in me.exposed if me is not None else ():
-            wanted.setdefault((_host(me), one.listener_port), []).append(one)
+        for item in me.exposed if me is not None else ():
+            wanted.setdefault((_host(me), item.listener_port), []).append(item)
         for at, listener in list(self._listeners.items()):
             if at not in wanted or listener.leads_to != _target(wanted[at][0]):
                 del self._listeners[at]
@@ -117,7 +117,7 @@ class ExposedPaths:
         for at, paths in wanted.items():
             if at in self._listeners or self._open(at, paths[0]):
                 self._listeners[at].configure()
-                self._listeners[at].show(frozenset(one.path for one in paths))
+                self._listeners[at].show(frozenset(path.path for path in paths))
         self._failed &= wanted.keys()
         self._sockets.keep("exposed", {host_port(*at): listener.sock for at, listener in self._listeners.items()})
 

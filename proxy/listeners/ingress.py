@@ -181,7 +181,7 @@ class IngressListener:
 
     def _end_handshakes(self, now: float) -> None:
         """Abort the handshakes that are overdue at ``now``."""
-        late = list(takewhile(lambda each: each[1][0] <= now, self._handshaking.items()))
+        late = list(takewhile(lambda item: item[1][0] <= now, self._handshaking.items()))
         for transport, (_, client, slots) in late:
             self._handshaking[transport] = (0.0, client, slots)
             transport.abort()

@@ -92,8 +92,8 @@ class IngressPort:
             return
         preread.arrival.close()
         if isinstance(error, BadProxyHeader | TimeoutError):  # a TCP health check merely disconnects
-            why = "it sent no PROXY protocol header in time" if isinstance(error, TimeoutError) else str(error)
-            self._default.refused("proxy-protocol", f"{preread.arrival.address[0]} is a trusted proxy, but {why}")
+            reason = "it sent no PROXY protocol header in time" if isinstance(error, TimeoutError) else str(error)
+            self._default.refused("proxy-protocol", f"{preread.arrival.address[0]} is a trusted proxy, but {reason}")
 
     def _server_name_read(self, preread: Preread, error: Exception | None) -> None:
         self._slots.give_back(self._waiting.pop(preread)[1])
@@ -119,7 +119,7 @@ class IngressPort:
 
     def tick(self, now: float) -> None:
         """Close the connections whose first bytes are overdue at ``now``, in monotonic seconds."""
-        for preread, _ in list(takewhile(lambda each: each[1][0] <= now, self._waiting.items())):
+        for preread, _ in list(takewhile(lambda item: item[1][0] <= now, self._waiting.items())):
             preread.stop(TimeoutError())
 
     def close(self) -> None:

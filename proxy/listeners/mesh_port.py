@@ -9,7 +9,7 @@ import socket
 from proxy.errors import PortUnavailable
 from proxy.listeners.kept_sockets import KeptSockets
 from proxy.listeners.sockets import bind
-from proxy.net.acceptor import Acceptor, Take
+from proxy.net.acceptor import Acceptor, OnAccept
 from proxy.net.poller import Poller
 from raftstate.model.address import host_port
 from raftstate.model.sidecar import SidecarSelf, settings_of
@@ -30,12 +30,12 @@ class MeshPort:
         self._poller, self._sockets, self._shared = poller, sockets, shared
         self._sock = sock
         self._acceptor: Acceptor | None = None
-        self._listener: Take | None = None
+        self._listener: OnAccept | None = None
         self._previous: Acceptor | None = None
         self._registered: tuple[str, int] | None = None
         self._closed = False
 
-    def assign(self, listener: Take) -> None:
+    def assign(self, listener: OnAccept) -> None:
         """Pass connections to ``listener``. Call once, before :meth:`start`."""
         self._listener = listener
         self._acceptor = Acceptor(self._poller, self._sock, listener)

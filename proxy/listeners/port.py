@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Any
 
-from proxy.net.acceptor import Acceptor, Take
+from proxy.net.acceptor import Acceptor, OnAccept
 from proxy.net.poller import Poller
 
 
@@ -15,7 +15,7 @@ class Port:
     def __init__(self, sock: socket.socket, poller: Poller) -> None:
         self.sock = sock
         self.acceptor = Acceptor(poller, sock, self._accept)
-        self._listener: Take | None = None
+        self._listener: OnAccept | None = None
         self._serving = False
 
     @property
@@ -23,7 +23,7 @@ class Port:
         """The bound address."""
         return self.acceptor.address
 
-    def assign(self, listener: Take) -> None:
+    def assign(self, listener: OnAccept) -> None:
         """Pass new connections to ``listener``."""
         self._listener = listener
 

@@ -19,7 +19,7 @@ from proxy.listeners.upstream import Upstream
 PACE_S = 60.0
 PACE_BYTES = 30_000
 """Minimum bytes that a client must send or read in each :data:`PACE_S` while a request waits for it."""
-PATIENCE_S = 5.0
+CLIENT_WAIT_S = 5.0
 """How long a request may wait for its client under memory pressure."""
 
 
@@ -46,7 +46,7 @@ class SlowClients:
 
     def tick(self, now: float) -> None:
         """End connections that are too slow. Called every second."""
-        for connection, _ in list(takewhile(lambda each: each[1] <= now, self._silent.items())):
+        for connection, _ in list(takewhile(lambda item: item[1] <= now, self._silent.items())):
             self._forget(connection)
             if connection not in self._upstream.connections:
                 continue  # its handshake failed
@@ -54,7 +54,7 @@ class SlowClients:
                 connection.cut("it sent no request")
             else:
                 self._watch_on(connection, now)
-        for connection, (_, before) in list(takewhile(lambda each: each[1][0] <= now, self._watched.items())):
+        for connection, (_, before) in list(takewhile(lambda item: item[1][0] <= now, self._watched.items())):
             self._forget(connection)
             if _waits_since(connection, now - PACE_S) and _moved(connection) - before < PACE_BYTES:
                 self._refused("slow-client")
@@ -72,7 +72,7 @@ class SlowClients:
         """End the waiting connections of the client that has the most of them."""
         waiting: defaultdict[str, list[HttpAppConnection]] = defaultdict(list)
         for connection in self._upstream.connections:
-            if isinstance(connection, HttpAppConnection) and _waits_since(connection, now - PATIENCE_S):
+            if isinstance(connection, HttpAppConnection) and _waits_since(connection, now - CLIENT_WAIT_S):
                 waiting[client_of(source_address(connection))].append(connection)
         for connection in max(waiting.values(), key=len, default=[]):
             self._refused("client-holds-memory")

@@ -87,10 +87,21 @@ class Upstream:
         self.configure_http()
         router.limits_changed()
         if spec is not None and before is not None and before.service != spec.service:
-            self._cut_later(LEAVING_S, [(one, one.instance) for one in self.connections if one.instance is not None])
+            self._cut_later(
+                LEAVING_S,
+                [
+                    (connection, connection.instance)
+                    for connection in self.connections
+                    if connection.instance is not None
+                ],
+            )
         if gone:
             router.pools.retire(gone)
-            calls = [(one, one.instance) for one in self.connections if one.instance and one.instance.key in gone]
+            calls = [
+                (connection, connection.instance)
+                for connection in self.connections
+                if connection.instance and connection.instance.key in gone
+            ]
             for call, instance in calls:
                 if isinstance(call, TcpCall):
                     call.leave(self._gone(instance))

@@ -18,7 +18,7 @@ from raftstate.metrics import Counter, counter
 
 log = logging.getLogger("lictor.log")
 
-HELD_BYTES_MAX = 1024 * 1024
+QUEUE_BYTES_MAX = 1024 * 1024
 """Maximum size of the queue for one sink."""
 RETRY_S = 5.0
 """How often a failed sink is retried while there are no new lines."""
@@ -83,7 +83,7 @@ class LineWriter:
         sink: Sink,
         *,
         gather_s: float = 0.0,
-        held_bytes_max: int = HELD_BYTES_MAX,
+        held_bytes_max: int = QUEUE_BYTES_MAX,
         dropped: Counter | None = None,
     ) -> None:
         """``gather_s``: how long to batch lines before writing them."""
@@ -163,8 +163,8 @@ class LineWriter:
     def _run(self) -> None:
         while (lines := self._next()) is not None:
             # If there are no lines, retry the sink with only the notice.
-            for each in lines or [b""]:
-                self._write(each)
+            for line in lines or [b""]:
+                self._write(line)
             with self._changed:
                 self._held -= sum(map(len, lines))
                 self._changed.notify_all()

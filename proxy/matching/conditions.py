@@ -98,7 +98,7 @@ class Conditions:
 
     def hold_for_any(self, spellings: list[DecodedRequest]) -> bool:
         """Return whether any spelling of a request matches all conditions."""
-        return any(self.hold(one) for one in spellings)
+        return any(self.hold(spelling) for spelling in spellings)
 
 
 def _path(match: Match) -> _Test:

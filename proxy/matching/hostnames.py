@@ -13,7 +13,7 @@ class Hostnames:
 
     def __init__(self, hostnames: Iterable[str]) -> None:
         self.all = frozenset(hostnames)
-        self._suffix_lengths = sorted({len(one) - 1 for one in self.all if one.startswith("*.")}, reverse=True)
+        self._suffix_lengths = sorted({len(item) - 1 for item in self.all if item.startswith("*.")}, reverse=True)
 
     def match(self, name: str) -> str | None:
         """Return the most specific hostname that matches ``name``; None if there is none.

@@ -19,4 +19,4 @@ def overriding_methods(method: str, headers: Headers) -> list[str]:
             named.update(value.split(b","))
     if not named:
         return []
-    return sorted({one.decode("latin-1").strip().upper() for one in named} - {method, ""})
+    return sorted({item.decode("latin-1").strip().upper() for item in named} - {method, ""})

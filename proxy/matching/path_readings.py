@@ -47,16 +47,16 @@ def readings_of(path: str) -> list[set[str]]:
     """Return the common spellings of each reading of a path. Raises :class:`TooManyReadings`."""
     sent = _closure({path}, _BEFORE_DECODING)
     as_sent: dict[str, set[str]] = {}
-    for one in sent:
-        as_sent.setdefault(unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, one), "latin-1"), set()).add(one)
-    return [_spellings(one) | as_sent.get(one, set()) for one in _closure(as_sent, _AFTER_DECODING)]
+    for item in sent:
+        as_sent.setdefault(unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, item), "latin-1"), set()).add(item)
+    return [_spellings(item) | as_sent.get(item, set()) for item in _closure(as_sent, _AFTER_DECODING)]
 
 
 def decoded_readings_of(path: str) -> set[str]:
     """Return each reading of a path as text. Raises :class:`TooManyReadings`."""
     sent = _closure({path}, _BEFORE_DECODING)
-    decoded = {unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, one), "latin-1") for one in sent}
-    return {_text(one) for one in _closure(decoded, _AFTER_DECODING)}
+    decoded = {unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, item), "latin-1") for item in sent}
+    return {_text(item) for item in _closure(decoded, _AFTER_DECODING)}
 
 
 def leaves_prefix(prefix: str, rest: str) -> bool:

@@ -34,7 +34,7 @@ def other_readings(request: DecodedRequest, *, by_values: bool) -> list[Reading]
         pairs = parse_qsl(request.query.decode("latin-1"), keep_blank_values=True) if request.query else []
         choices += [(FIRST_VALUE, dict(pairs[::-1])), (LAST_VALUE, dict(pairs))]
     return [
-        [request.read_as(one, choice, query) for one in spellings]
+        [request.read_as(spelling, choice, query) for spelling in spellings]
         for spellings in ([{path}] if plain else readings_of(path))
         for choice, query in choices
     ]

@@ -178,8 +178,8 @@ class Headers:
 
 def headers_of(fields: Iterable[Field]) -> Headers:
     """Return headers in both forms, to be added to messages. HTTP/1.1 keeps the case of their names."""
-    given = list(fields)
-    return Headers([(name.lower(), value) for name, value in given], _block_of(given))
+    provided = list(fields)
+    return Headers([(name.lower(), value) for name, value in provided], _block_of(provided))
 
 
 def _value(block: bytes, start: i64, end: i64) -> bytes:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 SUFFIX: Final = ":try"
-ANSWER_S: Final = 3.0
+APP_ACCEPT_S: Final = 3.0
 """How long the app may take to accept the connection. The prober waits slightly longer."""
 
 

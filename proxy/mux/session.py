@@ -31,7 +31,7 @@ FEW_STREAMS: Final = 2
 """With at most this many open streams, frames are sent immediately: there is nothing to batch."""
 FIRST_PINGS: Final = 4
 """Pings in a row at the session's start, to measure the round-trip time; later there is one with each keepalive."""
-PARTING_S: Final = 1.0
+CLOSE_WAIT_S: Final = 1.0
 """How long the accepting side of a finished session waits for the dialing side to close it."""
 WRITE_HIGH_BYTES: Final = 512 * 1024
 
@@ -240,7 +240,7 @@ class MuxSession(TransportProtocol):
             transport.close()
         elif not self._ending:
             self._ending = True
-            self._loop.call_later(PARTING_S, self._part)
+            self._loop.call_later(CLOSE_WAIT_S, self._part)
 
     def _part(self) -> None:
         self._ending = False

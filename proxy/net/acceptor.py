@@ -17,14 +17,14 @@ ACCEPTS_PER_TURN = 64
 PAUSE_S = 0.1
 """Pause after a connection could not be accepted; others stay in the kernel's backlog."""
 
-Take = Callable[[int, tuple[Any, ...]], None]
+OnAccept = Callable[[int, tuple[Any, ...]], None]
 """Receives a connection: its descriptor, which the callee now owns, and the peer's address."""
 
 
 class Acceptor(Handler):
     """Accepts connections on ``sock`` and passes them to ``take``, from :meth:`start` on."""
 
-    def __init__(self, poller: Poller, sock: socket.socket, take: Take) -> None:
+    def __init__(self, poller: Poller, sock: socket.socket, take: OnAccept) -> None:
         self._poller = poller
         self._sock = sock
         self._fd = sock.fileno()
@@ -32,7 +32,7 @@ class Acceptor(Handler):
         self._log = BurstLog(log)
         self._accepting = False
         self._closed = False
-        self._again: asyncio.TimerHandle | None = None
+        self._retry_timer: asyncio.TimerHandle | None = None
 
     @property
     def address(self) -> tuple[str, int]:
@@ -47,24 +47,24 @@ class Acceptor(Handler):
                 self._poller.add(self._fd, self, ACCEPT)
             except OSError as error:
                 # Most likely this user's limit of epoll watches.
-                self._try_again(error)
+                self._retry_later(error)
             else:
                 self._accepting = True
-                self._forget_again()
+                self._cancel_retry()
 
-    def _try_again(self, error: OSError) -> None:
+    def _retry_later(self, error: OSError) -> None:
         self._log.warning(f"cannot accept connections: {error.strerror}; trying again shortly")
-        self._forget_again()  # one timer, however often start() is called
-        self._again = asyncio.get_running_loop().call_later(PAUSE_S, self.start)
+        self._cancel_retry()  # one timer, however often start() is called
+        self._retry_timer = asyncio.get_running_loop().call_later(PAUSE_S, self.start)
 
-    def _forget_again(self) -> None:
-        if self._again is not None:
-            self._again.cancel()
-            self._again = None
+    def _cancel_retry(self) -> None:
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
+            self._retry_timer = None
 
     def stop(self) -> None:
         """Leave connections in the kernel's backlog. Idempotent."""
-        self._forget_again()
+        self._cancel_retry()
         if self._accepting:
             self._accepting = False
             self._poller.remove(self._fd)
@@ -87,7 +87,7 @@ class Acceptor(Handler):
             except OSError as error:
                 # Most likely out of descriptors.
                 self.stop()
-                self._try_again(error)
+                self._retry_later(error)
                 break
             try:
                 self._take(fd, address)

@@ -216,7 +216,7 @@ class ChannelStream:
 
     # Called by the channel through _Inlet
 
-    def _take(self, data: Data) -> None:
+    def _receive(self, data: Data) -> None:
         self._chunks.append(data)
         self._held += len(data)
         if self._held > READ_LIMIT_BYTES and not self._reading_paused:
@@ -260,7 +260,7 @@ class _Inlet:
         self.peer: Channel = stream.peer
 
     def write(self, data: Data) -> None:
-        self._stream._take(data)
+        self._stream._receive(data)
 
     def write_eof(self) -> None:
         self._stream._end()

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import os
 
-_PLACES = ("SSL_CERT_FILE", "SSL_CERT_DIR")
-_given = {name: os.environ.get(name) for name in _PLACES}
-os.environ.update(dict.fromkeys(_PLACES, os.devnull))
+_CA_VARIABLES = ("SSL_CERT_FILE", "SSL_CERT_DIR")
+_saved = {name: os.environ.get(name) for name in _CA_VARIABLES}
+os.environ.update(dict.fromkeys(_CA_VARIABLES, os.devnull))
 try:
     import aiohttp
 finally:
-    for _name, _value in _given.items():
+    for _name, _value in _saved.items():
         if _value is None:
             del os.environ[_name]
         else:

@@ -11,7 +11,7 @@ import gc
 
 # From <malloc.h>.
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD = -1, -2, -3
-_KEPT_BYTES = 64 * 1024 * 1024
+_RETAINED_BYTES = 64 * 1024 * 1024
 """Free memory that the process keeps."""
 _PAD_BYTES = 16 * 1024 * 1024
 _OWN_MAPPING_BYTES = 8 * 1024 * 1024
@@ -23,7 +23,11 @@ def keep_freed_memory() -> bool:
         mallopt = ctypes.CDLL(None).mallopt
     except (AttributeError, OSError):
         return False
-    settings = ((_M_MMAP_THRESHOLD, _OWN_MAPPING_BYTES), (_M_TRIM_THRESHOLD, _KEPT_BYTES), (_M_TOP_PAD, _PAD_BYTES))
+    settings = (
+        (_M_MMAP_THRESHOLD, _OWN_MAPPING_BYTES),
+        (_M_TRIM_THRESHOLD, _RETAINED_BYTES),
+        (_M_TOP_PAD, _PAD_BYTES),
+    )
     return bool(sum(mallopt(name, value) for name, value in settings) == len(settings))
 
 

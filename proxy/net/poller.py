@@ -174,9 +174,9 @@ class Poller:
 
     def close(self) -> None:
         """Finish what is registered and watch nothing more. Idempotent."""
-        for each in list(self._handlers):
-            if each is not None:
-                each.finish()
+        for item in list(self._handlers):
+            if item is not None:
+                item.finish()
         self._settle()
         epoll, self._epoll = self._epoll, None
         if self._host is not None:

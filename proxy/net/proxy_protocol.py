@@ -121,7 +121,7 @@ def header_v1(source: Endpoint, destination: Endpoint) -> bytes:
     """Return the text header of a connection."""
     packed = _packed(source, destination)
     name = "TCP4" if len(packed[0]) == 4 else "TCP6"
-    addresses = " ".join(socket.inet_ntop(_V1_FAMILIES[name], one) for one in packed)
+    addresses = " ".join(socket.inet_ntop(_V1_FAMILIES[name], item) for item in packed)
     return f"PROXY {name} {addresses} {source[1]} {destination[1]}\r\n".encode()
 
 

@@ -27,7 +27,7 @@ async def try_port(host: str, port: int) -> None:
     failure: OSError | None = None
     for family, _, _, _, address in found:
         try:
-            await _shake_hands(family, address)
+            await _connect(family, address)
         except OSError as error:
             failure = failure or error
         else:
@@ -35,7 +35,7 @@ async def try_port(host: str, port: int) -> None:
     raise failure or OSError(errno.EADDRNOTAVAIL, f"{host} leads to no address")
 
 
-async def _shake_hands(family: int, address: Any) -> None:
+async def _connect(family: int, address: Any) -> None:
     with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
         # The kernel delays the acknowledgement that completes the handshake, and closing sends a reset in its place.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)

@@ -557,9 +557,9 @@ class TcpTransport(Handler):
         self._state = _GONE
         self._error = error
         self._queue, self._queued = None, 0
-        self._poller.end_later(self._let_go_undone if state == _CONNECTING else self._let_go)
+        self._poller.end_later(self._release_unconnected if state == _CONNECTING else self._release)
 
-    def _let_go(self) -> None:
+    def _release(self) -> None:
         self._close_socket()
         # Breaks the reference cycles between transport, protocol and a raised error, by its traceback, so that they
         # are freed without the garbage collector.
@@ -567,7 +567,7 @@ class TcpTransport(Handler):
         error, self._error = self._error, None
         protocol.connection_lost(error)
 
-    def _let_go_undone(self) -> None:
+    def _release_unconnected(self) -> None:
         self._close_socket()
         protocol, self._protocol = self._protocol, NO_PROTOCOL
         error, self._error = self._error, None

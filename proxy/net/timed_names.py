@@ -23,21 +23,21 @@ async def resolve_for(host: str, port: int) -> tuple[list[Address], float]:
     """
     import pycares  # 4 MiB, and only terminating gateways need it
 
-    answer: Future[pycares.AddrInfoResult] = Future()
+    response: Future[pycares.AddrInfoResult] = Future()
 
     def take(result: pycares.AddrInfoResult, error: int | None) -> None:
-        if answer.set_running_or_notify_cancel():
+        if response.set_running_or_notify_cancel():
             if error is None:
-                answer.set_result(result)
+                response.set_result(result)
             else:
-                answer.set_exception(pycares.AresError(error))
+                response.set_exception(pycares.AresError(error))
 
     try:
         # A new channel for each query, because a channel caches answers and the list of name servers.
         channel = pycares.Channel(tries=TRIES)
         try:
             channel.getaddrinfo(host, port, type=socket.SOCK_STREAM, callback=take)
-            found = await asyncio.wrap_future(answer)
+            found = await asyncio.wrap_future(response)
         finally:
             channel.close()
     except (pycares.AresError, ValueError) as error:
@@ -48,9 +48,9 @@ async def resolve_for(host: str, port: int) -> tuple[list[Address], float]:
             if error.args and error.args[0] in (pycares.errno.ARES_ENOTFOUND, pycares.errno.ARES_ENODATA):
                 raise NameNotFound(failure.errno, f"DNS has no address for {host}") from None
             raise
-    ttl_s = min([one.ttl for one in found.nodes] + [one.ttl for one in found.cnames])
+    ttl_s = min([node.ttl for node in found.nodes] + [cname.ttl for cname in found.cnames])
     if not ttl_s:
         # Probably from /etc/hosts, where c-ares merges all lines that share an alias or address (its issue 1049).
         with suppress(socket.gaierror):
             return await resolve(host, port), 0.0
-    return [(one.family, (one.addr[0].decode(), *one.addr[1:])) for one in found.nodes], ttl_s
+    return [(node.family, (node.addr[0].decode(), *node.addr[1:])) for node in found.nodes], ttl_s

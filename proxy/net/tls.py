@@ -25,7 +25,7 @@ _RECORD_MAX_BYTES: Final = _HEADER_BYTES + RECORD_BYTES + 256
 _UNKNOWN: Final = -1
 READ_BYTES: Final = READ_MAX_BYTES + READ_MAX_BYTES // 64
 """Largest read: an app's largest read, with the headers of frames and records that TLS and mux add, fits into one."""
-PARTING_S: Final = 2.0
+CLOSE_WAIT_S: Final = 2.0
 """How long the peer has to end its direction after we have ended ours."""
 
 
@@ -40,11 +40,12 @@ class TlsTransport(TransportProtocol):
         "_encrypt",
         "_encrypted",
         "_handshake_step",
+        "_in_handshake",
         "_incoming",
         "_missing",
         "_object",
+        "_on_handshake_done",
         "_on_hello",
-        "_on_shaken",
         "_outgoing",
         "_parting",
         "_peer_ended",
@@ -52,7 +53,6 @@ class TlsTransport(TransportProtocol):
         "_protocol",
         "_put",
         "_server",
-        "_shaking",
         "_wrote_eof",
     )  # fmt: skip
 
@@ -90,9 +90,9 @@ class TlsTransport(TransportProtocol):
         self._protocol = protocol
         self._plain = TcpTransport(poller, self, READ_BYTES)
         self._server = server
-        self._shaking = True
+        self._in_handshake = True
         """Whether the handshake is in progress."""
-        self._on_shaken, self._on_hello = on_shaken, on_hello
+        self._on_handshake_done, self._on_hello = on_shaken, on_hello
         self._done: asyncio.Future[None] | None = (
             asyncio.get_running_loop().create_future() if on_shaken is None else None
         )
@@ -130,8 +130,8 @@ class TlsTransport(TransportProtocol):
 
     # Handshake
 
-    def _shake(self) -> None:
-        if not self._shaking:
+    def _continue_handshake(self) -> None:
+        if not self._in_handshake:
             return
         try:
             self._handshake_step()
@@ -143,9 +143,9 @@ class TlsTransport(TransportProtocol):
             self._handshake_failed(error)
             self._plain.close()
             return
-        self._shaking = False
+        self._in_handshake = False
         self._on_hello = None
-        on_shaken, self._on_shaken = self._on_shaken, None
+        on_shaken, self._on_handshake_done = self._on_handshake_done, None
         if on_shaken is not None:
             if self._object.version() != "TLSv1.3":
                 self._send()  # otherwise there are only tickets, which are sent with the first write
@@ -159,10 +159,10 @@ class TlsTransport(TransportProtocol):
             self.data_received(b"")
 
     def _handshake_failed(self, error: Exception) -> None:
-        self._shaking = False
+        self._in_handshake = False
         self._closing = True
         self._protocol = NO_PROTOCOL  # the protocol never got a connection, so it gets no loss either
-        on_shaken, self._on_shaken = self._on_shaken, None
+        on_shaken, self._on_handshake_done = self._on_handshake_done, None
         if on_shaken is not None:
             on_shaken(self, error)
         elif self._done is not None and not self._done.done():
@@ -172,17 +172,17 @@ class TlsTransport(TransportProtocol):
 
     def connection_made(self, transport: Any) -> None:
         if not self._server:  # a server has nothing to do before the ClientHello
-            self._shake()
+            self._continue_handshake()
 
     def data_received(self, data: bytes) -> None:
         if self._closing or self._peer_ended:
             # Data after the peer's end is ignored (RFC 8446, section 6.1), and not kept when we are closing.
             return
-        if self._shaking:
+        if self._in_handshake:
             if self._on_hello is not None:
                 self._on_hello(data)
             self._put(data)
-            self._shake()
+            self._continue_handshake()
             return
         ended = False
         size = len(data)
@@ -276,7 +276,7 @@ class TlsTransport(TransportProtocol):
     def _ended_by_peer(self, *, notified: bool) -> None:
         """Handle the peer's end: by TLS (``notified``), after which we may go on writing, or by TCP alone, which may
         be a loss."""
-        if self._shaking:
+        if self._in_handshake:
             self._handshake_failed(ConnectionAbortedError("peer closed the connection during the handshake"))
             self._plain.close()
         elif not self._peer_ended:
@@ -294,7 +294,7 @@ class TlsTransport(TransportProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._parting is not None:
             self._parting.cancel()
-        if self._shaking:
+        if self._in_handshake:
             self._handshake_failed(exc or ConnectionAbortedError("connection was lost"))
         else:
             self._closing = True
@@ -302,17 +302,17 @@ class TlsTransport(TransportProtocol):
             protocol.connection_lost(exc)
 
     def pause_writing(self) -> None:
-        if not self._shaking:
+        if not self._in_handshake:
             self._protocol.pause_writing()
 
     def resume_writing(self) -> None:
-        if not self._shaking:
+        if not self._in_handshake:
             self._protocol.resume_writing()
 
     # As asyncio.Transport
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if self._closing or self._shaking or not data:
+        if self._closing or self._in_handshake or not data:
             return
         try:
             sent = self._encrypt(data)
@@ -328,7 +328,7 @@ class TlsTransport(TransportProtocol):
     def write_pieces(self, pieces: Sequence[bytes | bytearray | memoryview]) -> None:
         """Write pieces as :meth:`write` would write them joined, with one system call. Only short ones are copied;
         records are full, so that a header needs no record of its own."""
-        if self._closing or self._shaking:
+        if self._closing or self._in_handshake:
             return
         head: list[bytes | bytearray | memoryview] = []
         room = RECORD_BYTES  # left in the record that begins with the head
@@ -377,7 +377,7 @@ class TlsTransport(TransportProtocol):
 
     def close(self) -> None:
         if not self._closing:
-            self._part(PARTING_S)
+            self._part(CLOSE_WAIT_S)
 
     def reset(self) -> None:
         """Close without a close_notify, which tells the peer that the data is truncated.
@@ -390,7 +390,7 @@ class TlsTransport(TransportProtocol):
 
     def _part(self, wait_s: float) -> None:
         self._closing = True
-        if self._shaking:
+        if self._in_handshake:
             self._plain.close()
             return
         if not self._wrote_eof:

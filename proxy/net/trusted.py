@@ -31,7 +31,7 @@ class TrustedProxies:
 
     def __init__(self, networks: Sequence[str] = ()) -> None:
         """``networks``: addresses and networks that are already validated."""
-        self._networks = [ipaddress.ip_network(each, strict=False) for each in networks]
+        self._networks = [ipaddress.ip_network(network, strict=False) for network in networks]
         self._known: dict[str, bool] = {}
 
     def __contains__(self, address: str) -> bool:
@@ -51,14 +51,14 @@ class TrustedProxies:
         found = ipaddress.ip_address(plain)
         return any(found in network for network in self._networks if network.version == found.version)
 
-    def client(self, said: Sequence[bytes], peer: str) -> str:
+    def client(self, stated: Sequence[bytes], peer: str) -> str:
         """Return the address of the client on whose behalf ``peer``, a trusted proxy, sent a request.
 
-        ``said`` has the values of ``X-Forwarded-For`` in order. If they name no other client, the result is the
+        ``stated`` has the values of ``X-Forwarded-For`` in order. If they name no other client, the result is the
         peer's address.
         """
         client = peer
-        for text in reversed(b",".join(said).decode("latin-1").split(",")):
+        for text in reversed(b",".join(stated).decode("latin-1").split(",")):
             address = plain_address(text)
             if not address:
                 break

@@ -85,9 +85,9 @@ class IngressGatewayRole(Role):
             self._removed = [listener for listener in self._removed if listener.busy]
 
     def report(self) -> ProxyReport:
-        errors = filter(None, (one.certificate_error for one in self.listeners.values()))
-        served = filter(None, (one.certificates for one in self.listeners.values()))
-        observations = ProxyObservations(files=tuple(file for one in served for file in one.files()))
+        errors = filter(None, (listener.certificate_error for listener in self.listeners.values()))
+        served = filter(None, (listener.certificates for listener in self.listeners.values()))
+        observations = ProxyObservations(files=tuple(file for item in served for file in item.files()))
         return ProxyReport(error="; ".join(errors), mirrored=self.mirrored(), observations=observations)
 
     def mirrored(self) -> tuple[MirrorCounts, ...]:

@@ -36,9 +36,11 @@ def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
     """Return one report for several: counts are added, and what several of them state is stated once."""
     return ProxyReport(
         traffic=callers.merged([report.traffic for report in reports]),
-        ejected=tuple({(one.service, one.instance): one for report in reports for one in report.ejected}.values()),
+        ejected=tuple(
+            {(item.service, item.instance): item for report in reports for item in report.ejected}.values()
+        ),
         error="; ".join(dict.fromkeys(report.error for report in reports if report.error)),
-        mirrored=merged_mirror_counts(one for report in reports for one in report.mirrored),
+        mirrored=merged_mirror_counts(item for report in reports for item in report.mirrored),
         # Every worker has the same external services.
         external=next((report.external for report in reports if report.external), ()),
         mesh_connections=sum(report.mesh_connections for report in reports),

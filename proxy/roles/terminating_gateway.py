@@ -111,11 +111,11 @@ class TerminatingGatewayRole(Role):
 
     def limiters(self) -> Iterator[RequestLimiter]:
         """Yield the rate limiter of each service that has one."""
-        return (one.config.limiter for one in self._services.values() if one.config.limiter is not None)
+        return (service.config.limiter for service in self._services.values() if service.config.limiter is not None)
 
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return merged_mirror_counts(
-            one for service in self._services.values() for one in service.calls.service.mirrored()
+            item for service in self._services.values() for item in service.calls.service.mirrored()
         )
 
     def report(self) -> ProxyReport:
@@ -128,7 +128,7 @@ class TerminatingGatewayRole(Role):
                 for counts in service.calls.service.report()
             ),
             error="; ".join(
-                f"{name}: {error}" for name, one in services if (error := one.connector.status.config_error)
+                f"{name}: {error}" for name, item in services if (error := item.connector.status.config_error)
             ),
             mirrored=self.mirrored(),
             external=tuple(service.connector.status.state for _, service in services),

@@ -104,7 +104,7 @@ class Upstreams:
         for due, upstream in self._leaving:
             if now >= due:
                 _cut_all(upstream, f"{upstream.name} is no longer an upstream")
-        self._leaving = [one for one in self._leaving if one[1].connections]
+        self._leaving = [item for item in self._leaving if item[1].connections]
         for upstream in self._all():
             upstream.tick(now)
             if sweep:
@@ -135,8 +135,10 @@ class Upstreams:
         upstreams = self.by_name.values()
         return ProxyReport(
             traffic=callers.merged([upstream.router.telemetry.refusals.report() for upstream in upstreams]),
-            ejected=tuple(one for upstream in upstreams for one in upstream.cluster.ejections(now, at)),
-            observations=ProxyObservations(tuple(one for upstream in upstreams for one in _failures(upstream))),
+            ejected=tuple(ejection for upstream in upstreams for ejection in upstream.cluster.ejections(now, at)),
+            observations=ProxyObservations(
+                tuple(failure for upstream in upstreams for failure in _failures(upstream))
+            ),
         )
 
     def http_counters(self) -> Iterable[tuple[Labels, HttpCounters]]:

@@ -194,8 +194,8 @@ class Attempts:
         if not self._may_retry(replayable) or not self._take_retry():
             return False
         self.responded(status, grpc_status)
-        shown = f"gRPC status {grpc_status.decode()}" if grpc_status else str(status)
-        self._fail(f"it responded with {shown}", may_repeat_instance=True)
+        rendered = f"gRPC status {grpc_status.decode()}" if grpc_status else str(status)
+        self._fail(f"it responded with {rendered}", may_repeat_instance=True)
         return True
 
     def retries_timeout(self, expired: int, *, replayable: bool) -> bool:

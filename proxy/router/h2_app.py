@@ -75,13 +75,13 @@ class AppHttp2Connection(Http2Connection):
         """Send a request to the app. If no connection takes it, it waits for one, or until one knows its limit."""
         awaited = self._connecting or (self.now < self._connect_after and len(self._apps) > 0)
         for app in self._apps:
-            if app.takes_requests:
+            if app.accepts_requests:
                 if self._send(exchange, app):
                     return
                 self._unflushed.add(app)  # its stream ids are used up
             elif not app.settings_known and not app.closed and not app.going_away:
                 awaited = True
-            elif app.takes_none:
+            elif app.allows_no_streams:
                 self._refuse(exchange)
                 return
         self._waiting[exchange.client_stream_id] = exchange
@@ -130,7 +130,7 @@ class AppHttp2Connection(Http2Connection):
             self._dispatch_waiting()
             self.flush()
             return
-        if any(each.exchanges for each in self._apps):
+        if any(item.exchanges for item in self._apps):
             self._connect_after = self.now + _CONNECT_PAUSE_S  # the requests wait for a stream of another connection
             return
         waiting, self._waiting = self._waiting, {}

@@ -43,7 +43,7 @@ class Shares:
 
     def __init__(self, shares: list[Share]) -> None:
         self.shares = shares
-        self._weights = Weights([one.split.weight if one.split is not None else 100.0 for one in shares])
+        self._weights = Weights([share.split.weight if share.split is not None else 100.0 for share in shares])
 
     def pick(self, random: Callable[[], float]) -> Share:
         """Return the share for the next call."""
@@ -91,7 +91,9 @@ class PlanNodes:
         self._shares: dict[str, Shares] = {}
         self._destinations: dict[str, Destination] = {}
         kept = before._rules if before is not None else {}
-        self._rules: dict[str, Rules] = {name: one for name, one in kept.items() if one.node == plan.nodes.get(name)}
+        self._rules: dict[str, Rules] = {
+            name: item for name, item in kept.items() if item.node == plan.nodes.get(name)
+        }
 
     def rules(self, name: str) -> Rules | None:
         """Return a router; None if the node is not one."""
@@ -108,7 +110,7 @@ class PlanNodes:
         if found is None:
             node = self._plan.nodes.get(name)
             if isinstance(node, SplitterNode):
-                found = Shares([Share(self._destination(one.next_node), one) for one in node.splits])
+                found = Shares([Share(self._destination(split.next_node), split) for split in node.splits])
             else:
                 found = Shares([Share(self._destination(name), None)])
             self._shares[name] = found

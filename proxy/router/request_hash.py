@@ -34,11 +34,11 @@ def hash_request(
         elif policy.field == "cookie":
             value = _cookie(asked.headers, policy.field_value.encode())
             if value is None and (policy.cookie_ttl_s or policy.cookie_session):
-                made = f"{int(random() * 2**53):014x}{int(random() * 2**53):014x}"
-                value = made.encode()
+                built = f"{int(random() * 2**53):014x}{int(random() * 2**53):014x}"
+                value = built.encode()
                 age = f"; Max-Age={math.ceil(policy.cookie_ttl_s)}" if policy.cookie_ttl_s else ""
                 path = f"; Path={policy.cookie_path}" if policy.cookie_path else ""
-                cookies = (*cookies, f"{policy.field_value}={made}{age}{path}; HttpOnly")
+                cookies = (*cookies, f"{policy.field_value}={built}{age}{path}; HttpOnly")
         if value is not None:
             parts.append(value)
             if policy.terminal:
@@ -48,9 +48,9 @@ def hash_request(
 
 def _cookie(headers: Headers, wanted: bytes) -> bytes | None:
     for value in headers.values(b"cookie"):
-        for key, given in _COOKIE.findall(value):
+        for key, provided in _COOKIE.findall(value):
             if key == wanted:
-                return bytes(given).rstrip()
+                return bytes(provided).rstrip()
     return None
 
 

@@ -69,7 +69,7 @@ class Destination:
     def pick(self, now: float, exclude: Collection[Key] = (), hashed: int | None = None) -> Instance | None:
         """Return an instance of the first target that has a healthy one; of any target when none has."""
         for balancer in self.balancers:
-            if balancer.able(now, exclude):
+            if balancer.has_usable_instance(now, exclude):
                 return balancer.pick(now, exclude, hashed)
         for balancer in self.balancers:
             if (instance := balancer.pick(now, exclude, hashed)) is not None:
@@ -78,7 +78,7 @@ class Destination:
 
     def find(self, key: Key) -> Instance | None:
         """Return the instance with this key, if calls may go there."""
-        return next((found for each in self.balancers if (found := each.find(key)) is not None), None)
+        return next((found for balancer in self.balancers if (found := balancer.find(key)) is not None), None)
 
     def why_none(self) -> str:
         """Return why no instance is picked, where none was tried."""

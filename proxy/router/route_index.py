@@ -87,15 +87,15 @@ class _PathTable:
         self._prefixes = _Lengths()
 
     def add(self, matches: Sequence[IndexedMatch]) -> None:
-        for one in matches:
-            key = one.bucket
+        for match in matches:
+            key = match.bucket
             if key not in self.buckets and key[0] == _PREFIX:
                 self._prefixes.add(len(key) - 1)
-            insort(self.buckets.setdefault(key, []), one, key=_rank)
+            insort(self.buckets.setdefault(key, []), match, key=_rank)
 
     def remove(self, route: str, matches: Sequence[IndexedMatch]) -> None:
-        for key in {one.bucket for one in matches}:
-            self.buckets[key] = [one for one in self.buckets[key] if one.route != route]
+        for key in {match.bucket for match in matches}:
+            self.buckets[key] = [item for item in self.buckets[key] if item.route != route]
             if not self.buckets[key]:
                 del self.buckets[key]
                 if key[0] == _PREFIX:
@@ -114,9 +114,9 @@ class _PathTable:
     def _first(self, key: str, request: DecodedRequest) -> IndexedMatch | None:
         bucket = self.buckets.get(key)
         if bucket is not None:
-            for one in bucket:
-                if one.conditions.always or one.conditions.hold(request):
-                    return one
+            for item in bucket:
+                if item.conditions.always or item.conditions.hold(request):
+                    return item
         return None
 
 
@@ -222,7 +222,7 @@ class RouteIndex:
     def _add(self, name: str, route: GatewayRoute) -> None:
         matches: list[IndexedMatch] = []
         for rule in route.rules:
-            weights = Weights([one.weight for one in rule.backends])
+            weights = Weights([backend.weight for backend in rule.backends])
             for match in rule.matches:
                 matches.append(IndexedMatch(name, len(matches), rule, match, weights))
         self._matches[name] = matches
@@ -230,13 +230,13 @@ class RouteIndex:
             self._with_jwt.add(name)
         if any(rule.filters is not None and rule.filters.cors is not None for rule in route.rules):
             self._with_cors.add(name)
-        if any(one.match.by_values for one in matches):
+        if any(item.match.by_values for item in matches):
             self._by_values.add(name)
-        if any(one.match.methods for one in matches):
+        if any(item.match.methods for item in matches):
             self._by_method.add(name)
         if any(rule.action.guards for rule in route.rules):
             self._with_guards.add(name)
-        if used := [one for rule in route.rules for one in rule.action.optional_filters]:
+        if used := [item for rule in route.rules for item in rule.action.optional_filters]:
             self.optional_filters[name] = used
         if not matches:
             return

@@ -61,7 +61,7 @@ class Router:
 
     def limits_changed(self) -> None:
         """Admit the queued requests that fit the new limits, and drop the circuit breakers that are not in use."""
-        self._service_limits = {name: one for name, one in self._service_limits.items() if one.in_flight}
+        self._service_limits = {name: item for name, item in self._service_limits.items() if item.in_flight}
         for limits in [self.limits, *self._service_limits.values()]:
             limits.admit_queued()
 

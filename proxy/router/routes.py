@@ -29,7 +29,7 @@ from proxy.router.rule_readings import selects_one_gateway_rule, selects_one_rou
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.plan import Backend, Plan, Route, RouterNode
 
-ROUTES_KEPT: Final = 16_384
+ROUTE_CACHE_SIZE: Final = 16_384
 """Combinations of match, backend, router rule and split are compiled when a request takes them. There may be far more
 of them than the plan has parts, so only this many are kept."""
 
@@ -75,7 +75,7 @@ class Routing:
 
     def connection(self) -> PlanRoute:
         """Return the route of a connection: the last one, which requires nothing of a request."""
-        return self._through(self._plan.start, None, None, None)
+        return self._route_from(self._plan.start, None, None, None)
 
     def request(self, asked: RequestView) -> PlanRoute:
         """Return the route of a request."""
@@ -83,16 +83,16 @@ class Routing:
             return self._only
         match = self._index.find(DecodedRequest(asked)) if self._plan.http_routes else None
         backend = match.backend(self._random) if match is not None else None
-        return self._through(self._entrance(backend), asked, match, backend)
+        return self._route_from(self._entrance(backend), asked, match, backend)
 
     def to_service(self, service: str, asked: RequestView) -> PlanRoute | None:
         """Return the route of a gateway's own request to a service; None if the plan does not include it."""
         entrance = self._plan.entrances.get(service)
-        return self._through(entrance, asked, None, None) if entrance is not None else None
+        return self._route_from(entrance, asked, None, None) if entrance is not None else None
 
     def optional_filters(self) -> frozenset[object]:
         """Return the settings of the optional filters that a gateway's rules use."""
-        return frozenset([one for used in self._index.optional_filters.values() for one in used])
+        return frozenset([item for used in self._index.optional_filters.values() for item in used])
 
     def selects_one_rule(self, asked: RequestView) -> bool:
         """Whether all readings of a path select the same rule and router route, and stay inside their prefixes."""
@@ -214,7 +214,7 @@ class Routing:
         plan = self._plan
         return plan.start if backend is None else plan.entrances.get(backend.service, plan.start)
 
-    def _through(
+    def _route_from(
         self, name: str, asked: RequestView | None, match: IndexedMatch | None, backend: Backend | None
     ) -> PlanRoute:
         """Return the route from a node on. ``match`` and ``backend``: how a gateway has chosen that node."""
@@ -247,7 +247,7 @@ class Routing:
         key = (match, id(backend), id(rule), share)
         route = self._routes.get(key)
         if route is None:
-            if len(self._routes) >= ROUTES_KEPT:
+            if len(self._routes) >= ROUTE_CACHE_SIZE:
                 self._routes.clear()
             route = self._routes[key] = PlanRoute(share.destination, self._edits)
             if match is not None:

@@ -162,9 +162,9 @@ class TcpCall:
         if self._calls.client_addresses is not None and (problem := self.address_problem()):
             asyncio.get_running_loop().call_soon(self._fail, "denied", problem)
             return
-        reason, most = router.unavailable(), self._cluster.options.connections_max
-        if not reason and len(connections) > most:
-            reason = f"more than {most} connections"
+        reason, limit = router.unavailable(), self._cluster.options.connections_max
+        if not reason and len(connections) > limit:
+            reason = f"more than {limit} connections"
         if reason:
             # Deferred by one iteration, so that the app's connect() succeeds before it sees the reset.
             asyncio.get_running_loop().call_soon(self._fail, "unavailable", reason)

@@ -34,16 +34,16 @@ def register_gauges(context: ProxyContext, roles: Roles, mesh: MeshListener, rea
     gauges["lictor_buffer_overruns_total"] = lambda: [((), memory.overruns)]
     gauges[DROPPED.name] = dropped_lines
     gauges["lictor_request_copies_total"] = lambda: [
-        ((("destination", one.service), ("outcome", outcome)), count)
-        for one in mirrored()
+        ((("destination", item.service), ("outcome", outcome)), count)
+        for item in mirrored()
         for outcome, count in (
-            ("same-status", one.same), ("other-status", one.other), ("lost", one.lost), ("left-out", one.skipped)
+            ("same-status", item.same), ("other-status", item.other), ("lost", item.lost), ("left-out", item.skipped)
         )
     ]  # fmt: skip
     gauges["lictor_request_copies_seconds_total"] = lambda: [
-        ((("destination", one.service), ("of", of)), seconds)
-        for one in mirrored()
-        for of, seconds in (("copies", one.copy_s), ("requests", one.request_s))
+        ((("destination", item.service), ("of", of)), seconds)
+        for item in mirrored()
+        for of, seconds in (("copies", item.copy_s), ("requests", item.request_s))
     ]
     gauges["lictor_audit_mode"] = lambda: [((), int(config.mode == AUDIT))]
     gauges["lictor_ready"] = lambda: [((), int(ready()))]

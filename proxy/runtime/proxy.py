@@ -24,7 +24,7 @@ from proxy.runtime.drain import Drain
 from proxy.runtime.gauges import register_gauges
 from proxy.runtime.roles import Roles
 from proxy.telemetry.admin import AdminServer
-from proxy.telemetry.tap import Take
+from proxy.telemetry.tap import OnCall
 from raftstate.model.request_limits import Demand
 from raftstate.model.sidecar import SidecarUpdate
 from raftstate.model.traffic import Tap
@@ -226,7 +226,7 @@ class Proxy:
         """Have ``call`` called when :meth:`unknown_keys` has a new entry."""
         self.config.tokens.on_unknown_key = call
 
-    def tap(self, taps: Sequence[Tap], take: Take) -> None:
+    def tap(self, taps: Sequence[Tap], take: OnCall) -> None:
         """Pass the inbound calls that match one of ``taps`` to ``take``, replacing earlier taps."""
         self.context.telemetry.tap(taps, take)
         for calls in self.roles.admissions():

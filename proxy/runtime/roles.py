@@ -42,7 +42,7 @@ class Roles:
         for role in self._all:
             role.apply(changed)
         if changed & {sections.LIMITS, sections.SHARES, sections.OUTSIDE}:
-            shares = [one for one in config.shares if one.worker == context.options.worker]
+            shares = [share for share in config.shares if share.worker == context.options.worker]
             for limiter in self._limiters():
                 limiter.share(shares)
 
@@ -58,7 +58,7 @@ class Roles:
 
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         """Return the outcomes of mirrored requests, by target service."""
-        return merged_mirror_counts(one for role in self._all for one in role.mirrored())
+        return merged_mirror_counts(item for role in self._all for item in role.mirrored())
 
     def admissions(self) -> list[InboundCalls]:
         """Return the admission of each service that receives calls from the mesh."""
@@ -75,15 +75,15 @@ class Roles:
     def report(self) -> ProxyReport:
         """Return the merged report of all roles."""
         ports = self._context.ports
-        inbound = tuple(one for calls in self.admissions() for one in calls.service.traffic.failures())
+        inbound = tuple(failure for calls in self.admissions() for failure in calls.service.traffic.failures())
         own = ProxyReport(error="; ".join(ports.errors), observations=ProxyObservations(inbound, ports.unbound))
         return merged([own, *(role.report() for role in self._all), self._context.upstreams.report()])
 
     def take_demands(self, now: float) -> tuple[Demand, ...]:
         """Return the demand for shared rate limits since the last call."""
         worker = self._context.options.worker
-        found = tuple(one for limiter in self._limiters() for one in limiter.demands(now))
-        return tuple(msgspec.structs.replace(one, worker=worker) for one in found) if worker else found
+        found = tuple(demand for limiter in self._limiters() for demand in limiter.demands(now))
+        return tuple(msgspec.structs.replace(item, worker=worker) for item in found) if worker else found
 
     def _limiters(self) -> Iterator[RequestLimiter]:
         if (limiter := self._context.config.limiter) is not None:

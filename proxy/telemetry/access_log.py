@@ -154,9 +154,9 @@ class AccessLog:
         self._writer.close()
 
 
-def all_of(*given: Observer | None) -> Observer | None:
+def all_of(*provided: Observer | None) -> Observer | None:
     """Combine the observers that are not None into one; None if there are none."""
-    observers = [each for each in given if each is not None]
+    observers = [item for item in provided if item is not None]
     if len(observers) < 2:
         return observers[0] if observers else None
 

@@ -22,13 +22,13 @@ from raftstate.model.wire import to_json
 log = logging.getLogger("lictor.proxy.admin")
 
 
-def _is_ours(record: logging.LogRecord) -> bool:
+def _is_internal_error(record: logging.LogRecord) -> bool:
     """Whether an error was caused by something other than a malformed request."""
     error = record.exc_info[1] if record.exc_info else None
     return not isinstance(error, HttpProcessingError)
 
 
-log.addFilter(_is_ours)
+log.addFilter(_is_internal_error)
 DRAIN_TIMEOUT_S = 30.0
 PAGES = {
     "GET /ready": "200 when ready to accept and make calls, otherwise 503 with the reason",
@@ -47,11 +47,11 @@ def without_keys(upstream: SidecarUpstream) -> SidecarUpstream:
     listener = upstream.listener
     if listener is None or listener.tls is None:
         return upstream
-    shown = tuple(
-        one if one.from_files else msgspec.structs.replace(one, private_key=REDACTED)
-        for one in listener.tls.certificates
+    rendered = tuple(
+        certificate if certificate.from_files else msgspec.structs.replace(certificate, private_key=REDACTED)
+        for certificate in listener.tls.certificates
     )
-    tls = msgspec.structs.replace(listener.tls, certificates=shown)
+    tls = msgspec.structs.replace(listener.tls, certificates=rendered)
     return msgspec.structs.replace(upstream, listener=msgspec.structs.replace(listener, tls=tls))
 
 
@@ -140,8 +140,8 @@ class AdminServer:
         sidecar = self._sidecar
         if sidecar.ready:
             return web.Response(text="ready\n")
-        why = "draining" if sidecar.draining else "awaiting " + (", ".join(sidecar.config.missing()) or "start")
-        return web.Response(status=503, text=why + "\n")
+        reason = "draining" if sidecar.draining else "awaiting " + (", ".join(sidecar.config.missing()) or "start")
+        return web.Response(status=503, text=reason + "\n")
 
     async def _stats(self, request: web.Request) -> web.Response:
         return _json({**await self._sidecar.stats(), "tasks": len(asyncio.all_tasks())})

@@ -13,7 +13,7 @@ from proxy.telemetry.access_log import AccessLog, Observer, all_of
 from proxy.telemetry.metrics import Metrics
 from proxy.telemetry.otlp_headers import Headers
 from proxy.telemetry.span_export import REASONS, SpanExporter
-from proxy.telemetry.tap import CallTap, Take
+from proxy.telemetry.tap import CallTap, OnCall
 from proxy.telemetry.tracing import Tracer
 from raftstate.model.traffic import Tap
 
@@ -51,11 +51,11 @@ class CallTelemetry:
             self._spans = SpanExporter(options.otlp_endpoint, self._resource, tasks, headers=options.otlp_headers)
             self.tracer = Tracer(options.otlp_sample)
         # Bound methods, because CPython calls them faster than objects with __call__.
-        self.outbound: Observer | None = all_of(*[each.take for each in (self._log, self._spans) if each is not None])
+        self.outbound: Observer | None = all_of(*[item.take for item in (self._log, self._spans) if item is not None])
         self.inbound = self.outbound
         """The outbound observers, and the current taps."""
 
-    def tap(self, taps: Sequence[Tap], take: Take) -> None:
+    def tap(self, taps: Sequence[Tap], take: OnCall) -> None:
         """Make :attr:`inbound` pass the calls that match one of ``taps`` to ``take``."""
         self.inbound = all_of(self.outbound, CallTap(taps, take).observe if taps else None)
 

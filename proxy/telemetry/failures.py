@@ -52,7 +52,7 @@ class _Streak:
         path = target.partition(b"?")[0]  # a query may hold secrets
         request = (b"%s %s%s" % (method[:PART_CHARS], host[:PART_CHARS], path[:PART_CHARS])).decode("latin-1")
         text = ": ".join(filter(None, (request.strip(), self.message[:MESSAGE_CHARS])))
-        return "".join(each if each.isprintable() else "?" for each in text)
+        return "".join(item if item.isprintable() else "?" for item in text)
 
 
 class FailureLog:
@@ -81,7 +81,7 @@ class FailureLog:
         # A recent streak resumes even if it had ended, or failures a few seconds apart would never add up.
         if streak is None or (now - streak.last > IDLE_S_MIN and streak.has_ended(calls - 1, now)):
             if streak is None and len(self._streaks) >= KINDS_MAX:
-                del self._streaks[min(self._streaks, key=lambda each: self._streaks[each].last)]
+                del self._streaks[min(self._streaks, key=lambda item: self._streaks[item].last)]
             streak = self._streaks[key] = _Streak(origin, now, calls - 1)
         streak.count += 1
         streak.last, streak.calls_at_last = now, calls
@@ -91,10 +91,10 @@ class FailureLog:
         self, calls: int, now: float, direction: str, source: str, destination: str, listener: str = ""
     ) -> Iterator[FailureStreak]:
         """Yield the streaks that have not ended. ``destination`` applies to failures that were given none."""
-        for (reason, status, routed_to), one in self._streaks.items():
-            if not one.has_ended(calls, now):
+        for (reason, status, routed_to), item in self._streaks.items():
+            if not item.has_ended(calls, now):
                 where = (direction, listener, source, routed_to or destination)
-                attempts = max(calls - one.calls_before, one.count)
+                attempts = max(calls - item.calls_before, item.count)
                 yield FailureStreak(
-                    reason, one.origin, status, *where, one.count, attempts, one.since, one.last, one.sample()
+                    reason, item.origin, status, *where, item.count, attempts, item.since, item.last, item.sample()
                 )

@@ -104,7 +104,7 @@ class Snapshot(msgspec.Struct):
         for name, labels, value in (*self.counters, *self.gauges):
             series[name].append((labels, value))
         family = ""
-        for name, samples in sorted(series.items(), key=lambda each: (_family(each[0]), each[0])):
+        for name, samples in sorted(series.items(), key=lambda item: (_family(item[0]), item[0])):
             if _family(name) != family:
                 family = _family(name)
                 if family in HELP:
@@ -146,14 +146,14 @@ def merged(snapshots: Iterable[Snapshot]) -> Snapshot:
     pairs: dict[tuple[str, str, str], tuple[int, int, int, int]] = {}
     counters: dict[tuple[str, Labels], float] = defaultdict(int)
     gauges: dict[tuple[str, Labels], float] = {}
-    for each in snapshots:
-        for direction, source, destination, *counts in each.pairs:
+    for snapshot in snapshots:
+        for direction, source, destination, *counts in snapshot.pairs:
             before = pairs.get((direction, source, destination), (0, 0, 0, 0))
             total, active, bytes_in, bytes_out = (a + b for a, b in zip(before, counts, strict=True))
             pairs[direction, source, destination] = (total, active, bytes_in, bytes_out)
-        for name, labels, value in each.counters:
+        for name, labels, value in snapshot.counters:
             counters[name, labels] += value
-        for name, labels, value in each.gauges:
+        for name, labels, value in snapshot.gauges:
             known = gauges.get((name, labels))
             if known is None:
                 gauges[name, labels] = value

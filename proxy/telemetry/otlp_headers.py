@@ -14,7 +14,7 @@ from urllib.parse import unquote
 VARIABLES = ("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS")
 """The first one that is set applies."""
 CHARS_MAX = 8192
-OURS = frozenset(
+RESERVED_HEADERS = frozenset(
     {"user-agent", "content-type", "content-length", "content-encoding", "transfer-encoding", "connection", "host"}
 )
 """Headers that the exporter sets itself, or that would change the request's meaning."""
@@ -96,7 +96,7 @@ def read_headers(text: str) -> Headers:
         name = unquote(key.strip())
         if not equals or not _NAME.fullmatch(name):
             raise ValueError(f"pair {number} must be a header's name, = and its value, such as api-key=abc")
-        if name.lower() in OURS:
+        if name.lower() in RESERVED_HEADERS:
             raise ValueError(f"{name} cannot be set")
         value = unquote(value.strip())
         if not _VALUE.fullmatch(value):

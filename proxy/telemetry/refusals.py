@@ -34,12 +34,12 @@ class LocalRejections:
         if not destination:
             return
         if upstream.denied and not self.revocation:
-            said = f"The port of the upstream {upstream.name} routes to {upstream.denied}, which no intention lets"
-            reason, cause = Refusal("denied", "", f"{said} {me.service} call."), NO_CAUSE
+            stated = f"The port of the upstream {upstream.name} routes to {upstream.denied}, which no intention lets"
+            reason, cause = Refusal("denied", "", f"{stated} {me.service} call."), NO_CAUSE
         else:
             # Agents before 0.4.0 read the detail from this sentence.
-            said = f"The sidecar of {me.service} sent the call to no instance: {text[:TEXT_MAX]}."
-            reason = Refusal("revoked" if self.revocation else "unavailable", "", said)
+            stated = f"The sidecar of {me.service} sent the call to no instance: {text[:TEXT_MAX]}."
+            reason = Refusal("revoked" if self.revocation else "unavailable", "", stated)
             cause = RefusalCause((self.revocation or text)[:TEXT_MAX])
         self._add(me.service, destination, upstream.protocol, reason, cause, now)
 
@@ -90,4 +90,4 @@ class LocalRejections:
 def _services_behind(plan: Plan | None) -> frozenset[str]:
     """Return the services that a plan routes to."""
     targets = plan.targets.values() if plan is not None else ()
-    return frozenset(one.service for one in targets if not is_listener(one.service))
+    return frozenset(target.service for target in targets if not is_listener(target.service))

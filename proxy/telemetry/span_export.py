@@ -43,7 +43,7 @@ GIVE_UP_S = 60.0
 """How long a batch is retried."""
 RETRY_AFTER_S_MAX = 300.0
 """Limit of a collector's ``Retry-After``."""
-ANSWER_BYTES_MAX = 64 * 1024
+RESPONSE_BYTES_MAX = 64 * 1024
 EXIT_S = 2.0
 """How long to wait at shutdown for spans to be accepted."""
 RETRYABLE = frozenset({429, 502, 503, 504})
@@ -57,7 +57,7 @@ class _Partial(msgspec.Struct, rename="camel"):
     error_message: str = ""
 
 
-class _Answer(msgspec.Struct, rename="camel"):
+class _ExportResponse(msgspec.Struct, rename="camel"):
     partial_success: _Partial | None = None
 
 
@@ -186,10 +186,10 @@ class SpanExporter:
         try:
             client = await self._client()
             send = client.post(self._url, data=body, headers=self._headers, allow_redirects=False)
-            async with send as answer:
-                status = answer.status
+            async with send as response:
+                status = response.status
                 if status < 300:
-                    self._taken(len(batch), await _read_some(answer.content))
+                    self._handle_response(len(batch), await _read_some(response.content))
                     return False
                 if status not in RETRYABLE:
                     self.dropped_by[REFUSED] += len(batch)
@@ -198,7 +198,7 @@ class SpanExporter:
                         "refused", f"the collector at {self._shown} rejects spans: HTTP status {status}"
                     )
                     return False
-                wait_s = read_retry_after(answer.headers.get("Retry-After", ""), time.time())
+                wait_s = read_retry_after(response.headers.get("Retry-After", ""), time.time())
                 problem = f"HTTP status {status}"
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             problem = str(error) or type(error).__name__
@@ -210,15 +210,15 @@ class SpanExporter:
         self._log.warning("away", f"cannot export spans to the collector at {self._shown}: {problem}")
         return True
 
-    def _taken(self, count: int, answer: bytes) -> None:
+    def _handle_response(self, count: int, answer: bytes) -> None:
         self._failures = 0
         self._told_to_wait = False
-        rejected, why = read_rejected(answer)
+        rejected, reason = read_rejected(answer)
         rejected = min(rejected, count)
         self.exported += count - rejected
         if rejected:
             self.dropped_by[REFUSED] += rejected
-            text = f"the collector at {self._shown} rejected {rejected} of {count} spans: {why[:200]!r}"
+            text = f"the collector at {self._shown} rejected {rejected} of {count} spans: {reason[:200]!r}"
             self._log.warning("rejected", text)
 
 
@@ -240,7 +240,7 @@ async def _read_some(content: aiohttp.StreamReader) -> bytes:
     async for piece in content.iter_any():
         pieces.append(piece)
         size += len(piece)
-        if size > ANSWER_BYTES_MAX:
+        if size > RESPONSE_BYTES_MAX:
             break
     return b"".join(pieces)
 
@@ -248,7 +248,7 @@ async def _read_some(content: aiohttp.StreamReader) -> bytes:
 def read_rejected(answer: bytes) -> tuple[int, str]:
     """Return the number of rejected spans and the reason from a partial success response."""
     try:
-        partial = msgspec.json.decode(answer, type=_Answer).partial_success if answer else None
+        partial = msgspec.json.decode(answer, type=_ExportResponse).partial_success if answer else None
         return (max(0, int(partial.rejected_spans)), partial.error_message) if partial is not None else (0, "")
     except (msgspec.DecodeError, ValueError):
         return 0, ""  # the body is malformed, so rely on the status

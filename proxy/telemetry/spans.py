@@ -132,7 +132,7 @@ def _common(
         )
         if method not in METHODS:
             attributes.append(attribute("http.request.method_original", method))
-    return tuple(msgspec.Raw(_encoder.encode(each)) for each in attributes)
+    return tuple(msgspec.Raw(_encoder.encode(item)) for item in attributes)
 
 
 def _add_http(

@@ -13,13 +13,13 @@ from raftstate.model.traffic import Tap, TappedCall, matches
 CALLS_PER_S = 200
 """Maximum calls per second that one process reports; nobody can read more."""
 
-Take = Callable[[TappedCall], None]
+OnCall = Callable[[TappedCall], None]
 
 
 class CallTap:
     """Passes the calls that one of ``taps`` matches to ``take``."""
 
-    def __init__(self, taps: Sequence[Tap], take: Take) -> None:
+    def __init__(self, taps: Sequence[Tap], take: OnCall) -> None:
         self._taps, self._take = taps, take
         self._clock = LineClock()
         self._second = self._passed = self._missed = 0

@@ -174,6 +174,6 @@ class Tracer:
 
     def _id(self, size: int) -> str:
         while True:
-            made = self._random(size)
-            if any(made):
-                return made.hex()
+            built = self._random(size)
+            if any(built):
+                return built.hex()

@@ -15,7 +15,7 @@ from pathlib import Path
 from proxy.errors import ProxyError
 from proxy.roles.options import SidecarOptions
 from proxy.telemetry.metrics import Snapshot
-from proxy.telemetry.tap import Take
+from proxy.telemetry.tap import OnCall
 from proxy.workers.ipc import Applied, Begin, FromWorker, Link, Observed, Report, Started, UnknownKeys
 from raftstate.model.request_limits import Demand, joined_demands
 
@@ -41,7 +41,7 @@ class WorkerProcess:
         """Pending report requests, by number."""
         self.demands: tuple[Demand, ...] = ()
         """Demand for shared rate limits that has not been passed on yet."""
-        self.on_call: Take = lambda call: None
+        self.on_call: OnCall = lambda call: None
         """Gets the calls that a tap matches."""
         self.on_unknown_keys: Callable[[Sequence[str]], None] = lambda providers: None
         """Gets the JWT providers whose JWKS lacked a token's key."""
@@ -72,7 +72,7 @@ class WorkerProcess:
         """Receive the worker's messages until it ends."""
         try:
             while (message := await self.link.receive()) is not None:
-                self._take_message(message)
+                self._on_message(message)
         except ProxyError as error:
             log.warning("replacing worker %d: %s", self.index, error)
 
@@ -83,7 +83,7 @@ class WorkerProcess:
         except ProxyError as error:
             log.warning("worker %d failed to start: %s", self.index, error)
 
-    def _take_message(self, message: FromWorker) -> None:
+    def _on_message(self, message: FromWorker) -> None:
         if isinstance(message, Started):
             return
         if isinstance(message, Applied):

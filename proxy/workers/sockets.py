@@ -42,7 +42,7 @@ class WorkerSockets:
 
     def close_unused(self, upstreams: Sequence[SidecarUpstream]) -> None:
         """Close the sockets of upstreams that were removed or have moved. Workers bind new addresses themselves."""
-        ports = {one.name: one.bind_port for one in upstreams}
+        ports = {upstream.name: upstream.bind_port for upstream in upstreams}
         for name, socks in list(self.upstreams.items()):
             if name not in ports or ports[name] not in (0, socks[0].getsockname()[1]):
                 for sock in self.upstreams.pop(name):

@@ -21,7 +21,7 @@ from proxy.net.tasks import Tasks
 from proxy.roles.options import BoundPorts, SidecarOptions, bind_admin
 from proxy.roles.report import ProxyReport
 from proxy.telemetry.admin import AdminServer
-from proxy.telemetry.tap import Take
+from proxy.telemetry.tap import OnCall
 from proxy.workers.ipc import AppEnded, Configure, Drain, Observe, Reopen
 from proxy.workers.pool import START_TIMEOUT_S, WorkerPool
 from proxy.workers.process import WorkerProcess
@@ -62,7 +62,7 @@ class WorkerGroup:
         self._configured = asyncio.Event()
         """Set once there is a configuration to start workers with."""
         self._taps: tuple[Tap, ...] = ()
-        self._take: Take = lambda call: None
+        self._take: OnCall = lambda call: None
         self._unknown_keys: set[str] = set()
         self._on_unknown_key: Callable[[], None] = lambda: None
         self._running = False
@@ -221,7 +221,7 @@ class WorkerGroup:
         self._unknown_keys.update(providers)
         self._on_unknown_key()
 
-    def tap(self, taps: Sequence[Tap], take: Take) -> None:
+    def tap(self, taps: Sequence[Tap], take: OnCall) -> None:
         """Pass the inbound calls that match one of ``taps`` to ``take``, replacing earlier taps."""
         self._taps, self._take = tuple(taps), take
         for worker in self.pool.workers.values():

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from raftstate.acl.rules import BY_OPERATOR, DENY, INTENTION, NAMED, READ, WHOLE, WRITE, Rule
+from raftstate.acl.rules import BY_OPERATOR, DENY, INTENTION, NAMED, READ, SINGLETON_RESOURCES, WRITE, Rule
 
-RESOURCES = (*WHOLE, *NAMED, INTENTION)
+RESOURCES = (*SINGLETON_RESOURCES, *NAMED, INTENTION)
 
 
 class _Names:
@@ -93,25 +93,25 @@ def compile_rules(rules: Iterable[Rule], default: int) -> Authorizer:
     intentions: dict[tuple[bool, str], int | None] = {}
     for rule in rules:
         # A singleton resource has no names, so its rule covers everything.
-        whole = rule.prefix or rule.resource in WHOLE
+        whole = rule.prefix or rule.resource in SINGLETON_RESOURCES
         table = names[rule.resource].prefixes if whole else names[rule.resource].exact
         if rule.access is not None:
-            held = table.get(rule.name)
-            table[rule.name] = rule.access if held is None else stronger(held, rule.access)
+            existing = table.get(rule.name)
+            table[rule.name] = rule.access if existing is None else stronger(existing, rule.access)
         if rule.resource == "service":
             key = (rule.prefix, rule.name)
-            said = intentions.get(key)
-            intentions[key] = rule.intentions if said is None else stronger(said, rule.intentions)
-    for (prefix, name), said in intentions.items():
+            stated = intentions.get(key)
+            intentions[key] = rule.intentions if stated is None else stronger(stated, rule.intentions)
+    for (prefix, name), stated in intentions.items():
         services = names["service"].prefixes if prefix else names["service"].exact
         # Without an explicit `intentions`, they are readable if the service is, and never writable.
-        access = min(services.get(name, DENY), READ) if said is None else said
+        access = min(services.get(name, DENY), READ) if stated is None else stated
         (names[INTENTION].prefixes if prefix else names[INTENTION].exact)[name] = access
     for resource in BY_OPERATOR:
         if not names[resource].prefixes:
             names[resource].prefixes = names["operator"].prefixes
-    for one in names.values():
-        one.seal()
+    for item in names.values():
+        item.seal()
     return Authorizer(names)
 
 

@@ -23,7 +23,7 @@ DENY, READ, LIST, WRITE = 0, 1, 2, 3
 _LEVELS = {"deny": DENY, "read": READ, "list": LIST, "write": WRITE}
 _WORDS = {level: word for word, level in _LEVELS.items()}
 
-WHOLE = ("acl", "keyring", "mesh", "operator", "peering")
+SINGLETON_RESOURCES = ("acl", "keyring", "mesh", "operator", "peering")
 """Singleton resources: ``operator = "read"``."""
 BY_OPERATOR = ("mesh", "peering")
 """Resources that fall back to the ``operator`` rule if they have none."""
@@ -70,11 +70,11 @@ def word(access: int) -> str:
 
 
 def _rules(text: str, *, new: bool) -> Iterator[Rule]:
-    for given, labels, value in _entries(text):
-        resource = given.lower()  # names in HCL 1 are case-insensitive
+    for provided, labels, value in _entries(text):
+        resource = provided.lower()  # names in HCL 1 are case-insensitive
         prefix = resource.endswith("_prefix")
         kind = resource.removesuffix("_prefix")
-        if resource in WHOLE:
+        if resource in SINGLETON_RESOURCES:
             if labels or not isinstance(value, str):
                 raise BadRules(f'{resource}: write {resource} = "read", "write" or "deny"')
             yield Rule(resource, "", False, _access(resource, "", value))
@@ -85,8 +85,8 @@ def _rules(text: str, *, new: bool) -> Iterator[Rule]:
                 raise BadRules(f"{resource}: a name is longer than {NAME_CHARS_MAX} characters")
             yield _named(resource, kind, labels[0], prefix, value, new=new)
         else:
-            known = ", ".join((*WHOLE, *(f"{name}, {name}_prefix" for name in NAMED)))
-            raise BadRules(f"{given[:60]!r} is not a resource type; known: {known}")
+            known = ", ".join((*SINGLETON_RESOURCES, *(f"{name}, {name}_prefix" for name in NAMED)))
+            raise BadRules(f"{provided[:60]!r} is not a resource type; known: {known}")
 
 
 def _named(resource: str, kind: str, name: str, prefix: bool, body: list[Any], *, new: bool) -> Rule:
@@ -95,10 +95,10 @@ def _named(resource: str, kind: str, name: str, prefix: bool, body: list[Any], *
     last = {field.lower(): value for field, _, value in body}
     if new and any(last[field.lower()] != value for field, _, value in body):
         raise BadRules(f"{where}: a field is given twice, with different values")
-    for given, labels, value in body:
-        field = given.lower()
+    for provided, labels, value in body:
+        field = provided.lower()
         if field not in ("policy", "intentions") or (field == "intentions" and kind != "service"):
-            raise BadRules(f"{where}: unknown field {given[:60]!r}")
+            raise BadRules(f"{where}: unknown field {provided[:60]!r}")
         if labels or not isinstance(value, str):
             raise BadRules(f'{where}: {field} must be a string such as "read"')
         if field == "policy":
@@ -152,12 +152,12 @@ def _json_entries(text: str) -> Iterator[tuple[str, tuple[str, ...], Any]]:
             if not isinstance(group, _Pairs):
                 raise BadRules(f"{resource[:60]}: must be an object of names")
             for name, body in group:
-                for one in body if isinstance(body, list) and not isinstance(body, _Pairs) else [body]:
-                    if not isinstance(one, _Pairs):
+                for item in body if isinstance(body, list) and not isinstance(body, _Pairs) else [body]:
+                    if not isinstance(item, _Pairs):
                         raise BadRules(
                             f'{resource[:60]} "{name[:80]}": must be an object such as {{"policy": "read"}}'
                         )
-                    yield resource, (name,), [(field, (), access) for field, access in one]
+                    yield resource, (name,), [(field, (), access) for field, access in item]
 
 
 class _Pairs(list[tuple[str, Any]]):

@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from raftstate.acl.rules import NAMED, WHOLE
+from raftstate.acl.rules import NAMED, SINGLETON_RESOURCES
 
 NAME = "{{.Name}}"
 """The placeholder for the variable ``name`` when a template is displayed."""
@@ -30,8 +30,8 @@ def _all(access: str, wholes: Iterable[str]) -> str:
     return "\n".join(lines) + "\n"
 
 
-MANAGEMENT_RULES = _all("write", WHOLE)
-READ_ONLY_RULES = _all("read", [name for name in WHOLE if name != "acl"])
+MANAGEMENT_RULES = _all("write", SINGLETON_RESOURCES)
+READ_ONLY_RULES = _all("read", [name for name in SINGLETON_RESOURCES if name != "acl"])
 
 
 def service_rules(service: str) -> str:

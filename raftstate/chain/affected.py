@@ -35,9 +35,9 @@ def affected_by(changes: Changes, entries: Entries) -> list[str]:
     if not found:
         return []
     referrers: dict[str, set[str]] = {}
-    for (of_kind, of), each in changed.items():
+    for (of_kind, of), item in changed.items():
         if of_kind in _CHAIN:
-            for service in KINDS[of_kind].references(each):
+            for service in KINDS[of_kind].references(item):
                 referrers.setdefault(service, set()).add(of)
     waiting = list(found)
     while waiting:

@@ -36,11 +36,11 @@ def certificate_statuses(
     entries: Entries, rows: Iterable[AcmeCertificate], now: float
 ) -> Iterator[CertificateStatus]:
     """Yield the status of each ``acme-certificate``. ``now``: seconds since the epoch."""
-    held = {row.name: row for row in rows}
+    existing = {row.name: row for row in rows}
     named = set(named_by_listeners(entries))
     for kind, name in entries:
         if kind == ACME_CERTIFICATE.name:
-            row = held.get(name, AcmeCertificate(name))
+            row = existing.get(name, AcmeCertificate(name))
             yield _for_hosts(_status(row, now, named=name in named), row, entries[kind, name].get("Hosts") or ())
 
 
@@ -93,6 +93,6 @@ def named_by_listeners(entries: Entries, gateway: str = "", listener: str = "") 
     for (kind, name), entry in entries.items():
         if kind != API_GATEWAY.name or gateway not in ("", name):
             continue
-        for one in msgspec.convert(entry, GatewayEntry).listeners:
-            if one.tls is not None and (not gateway or one.name == listener):
-                yield from (ref.name for ref in one.tls.certificates if ref.kind == ACME_CERTIFICATE.name)
+        for item in msgspec.convert(entry, GatewayEntry).listeners:
+            if item.tls is not None and (not gateway or item.name == listener):
+                yield from (ref.name for ref in item.tls.certificates if ref.kind == ACME_CERTIFICATE.name)

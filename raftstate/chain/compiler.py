@@ -131,8 +131,8 @@ class _Compiler:
         if own is not None and own.protocol:
             return own.protocol
         everyone: GlobalEntry | None = self._entry(GLOBAL, "global")
-        said = settings_of(everyone.config).get("protocol", "") if everyone is not None else ""
-        return said if isinstance(said, str) else ""
+        stated = settings_of(everyone.config).get("protocol", "") if everyone is not None else ""
+        return stated if isinstance(stated, str) else ""
 
     def _spend(self, steps: int) -> None:
         if self._budget is not None:
@@ -202,20 +202,20 @@ class _Compiler:
             to = part.service or service
             if part.weight == 0:
                 continue
-            asked = merged(request, part.request_headers)
+            requested = merged(request, part.request_headers)
             answered = merged(response, part.response_headers)
-            self._spend((_length(asked) + _length(answered)) // 8)
+            self._spend((_length(requested) + _length(answered)) // 8)
             nested = to != service and not part.service_subset and self._entry(SPLITTER, to) is not None
             if nested:
                 if to in above:
                     way = " -> ".join((*above[above.index(to) :], to))
                     raise BadEntry(SPLITTER, service, f"{at}.Service", f"splitters lead in a circle: {way}")
-                self._flatten(to, share * part.weight / 100, asked, answered, above, into)
+                self._flatten(to, share * part.weight / 100, requested, answered, above, into)
                 continue
             node = self._resolver(to, part.service_subset, SPLITTER, service, at)
-            key = (node, _frozen(asked), _frozen(answered))
+            key = (node, _frozen(requested), _frozen(answered))
             weight = share * part.weight + (into[key].weight if key in into else 0.0)
-            into[key] = Split(weight, node, asked, answered)
+            into[key] = Split(weight, node, requested, answered)
             if len(into) > SPLITS_MAX:
                 raise BadEntry(SPLITTER, service, "Splits", f"lead to more than {SPLITS_MAX} places in the end")
 
@@ -246,7 +246,7 @@ class _Compiler:
         self._spend(1)
         entry: ResolverEntry | None = self._entry(RESOLVER, service)
         while entry is not None and (redirect := entry.redirect) is not None:
-            self._here(redirect.datacenter, service, "Redirect.Datacenter")
+            self._require_local(redirect.datacenter, service, "Redirect.Datacenter")
             to = redirect.service or service
             if to == service and redirect.service_subset in ("", subset):
                 break  # the redirect points to the same target
@@ -296,19 +296,19 @@ class _Compiler:
     def _failover(self, target: Target, entry: ResolverEntry) -> tuple[str, ...]:
         all_of_them = entry.failover or {}
         subset = target.subset if target.subset in all_of_them else "*"
-        one = all_of_them.get(subset)
-        if one is None:
+        item = all_of_them.get(subset)
+        if item is None:
             return ()
         at = f"Failover[{subset!r}]"
-        self._spend(len(one.datacenters or ()) // 8)
-        for datacenter in one.datacenters or ():
-            self._here(datacenter, target.service, f"{at}.Datacenters")
-        references = [(f"{at}.Targets[{n}]", part) for n, part in enumerate(one.targets or ())] or [
-            (at, Redirect(service=one.service, service_subset=one.service_subset))
+        self._spend(len(item.datacenters or ()) // 8)
+        for datacenter in item.datacenters or ():
+            self._require_local(datacenter, target.service, f"{at}.Datacenters")
+        references = [(f"{at}.Targets[{n}]", part) for n, part in enumerate(item.targets or ())] or [
+            (at, Redirect(service=item.service, service_subset=item.service_subset))
         ]
         found: dict[str, None] = {}
         for where, part in references:
-            self._here(part.datacenter, target.service, f"{where}.Datacenter")
+            self._require_local(part.datacenter, target.service, f"{where}.Datacenter")
             service = part.service or target.service
             # A failover to the service itself keeps the current subset, so it adds no target.
             subset = part.service_subset or (target.subset if service == target.service else "")
@@ -317,7 +317,7 @@ class _Compiler:
                 found[to.id] = None
         return tuple(found)
 
-    def _here(self, datacenter: str, service: str, field: str) -> None:
+    def _require_local(self, datacenter: str, service: str, field: str) -> None:
         if datacenter not in ("", self._datacenter):
             text = f"there is no datacenter {datacenter!r}; the only one is {self._datacenter!r}"
             raise BadEntry(RESOLVER, service, field, text)

@@ -24,8 +24,8 @@ class Destination(msgspec.Struct, frozen=True):
     @property
     def has_choice(self) -> bool:
         """Whether it covers several hostnames, so that a caller may want a specific one."""
-        hosts = [one for one in self.addresses if not is_ip(one)]
-        return len(hosts) > 1 or any(one.startswith("*.") for one in hosts)
+        hosts = [address for address in self.addresses if not is_ip(address)]
+        return len(hosts) > 1 or any(host.startswith("*.") for host in hosts)
 
 
 class BadDestination(ValueError):
@@ -41,29 +41,29 @@ def destination(entry: Mapping[str, Any] | None) -> Destination | None:
 
     Keys may use any supported spelling.
     """
-    given = entry.get("Destination") if entry else None
-    if isinstance(given, list) and len(given) == 1:
-        given = given[0]  # HCL as JSON writes a block as a list of one
-    if not given:
+    provided = entry.get("Destination") if entry else None
+    if isinstance(provided, list) and len(provided) == 1:
+        provided = provided[0]  # HCL as JSON writes a block as a list of one
+    if not provided:
         return None
-    if not isinstance(given, Mapping):
+    if not isinstance(provided, Mapping):
         raise BadDestination("", "expected Addresses and Port")
-    fields = {str(key).replace("_", "").lower(): value for key, value in given.items()}
+    fields = {str(key).replace("_", "").lower(): value for key, value in provided.items()}
     if unknown := fields.keys() - {"addresses", "port"}:
         raise BadDestination(min(unknown), "unknown field; known: Addresses, Port")
     addresses, port = fields.get("addresses") or (), fields.get("port") or 0
     if not addresses and not port:
         return None
-    listed = tuple(str(one).strip() for one in ([addresses] if isinstance(addresses, str) else addresses))
+    listed = tuple(str(item).strip() for item in ([addresses] if isinstance(addresses, str) else addresses))
     if not listed:
         raise BadDestination("Addresses", "must contain an IP address or hostname, such as db.example.com")
     if len(listed) > ADDRESSES_MAX:
         raise BadDestination("Addresses", f"has {len(listed)} items; the maximum is {ADDRESSES_MAX}")
-    for number, one in enumerate(listed):
-        if not is_ip(one) and (not _HOST.fullmatch(one) or len(one) > 253 or one.replace(".", "").isdigit()):
+    for number, item in enumerate(listed):
+        if not is_ip(item) and (not _HOST.fullmatch(item) or len(item) > 253 or item.replace(".", "").isdigit()):
             raise BadDestination(
                 f"Addresses[{number}]",
-                f"{one[:80]!r} is not an IP address or hostname: omit the scheme, port and path",
+                f"{item[:80]!r} is not an IP address or hostname: omit the scheme, port and path",
             )
     try:
         number = int(port)

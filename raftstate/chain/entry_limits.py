@@ -55,7 +55,7 @@ def limits_of(kind: str) -> tuple[Limit, ...]:
     if kind not in KINDS:
         return ()
     names = Limit("characters in a service name", 512, lambda entry: _longest(KINDS[kind].references(entry)))
-    return (*_OF_ALL, names, *_BY_KIND.get(kind, ()), _REGEXES)
+    return (*_COMMON_LIMITS, names, *_BY_KIND.get(kind, ()), _REGEXES)
 
 
 def intention_entry(intention: Intention) -> Entry:
@@ -74,8 +74,8 @@ def _at(value: Any, *path: str) -> list[Any]:
     for key in path:
         maps = [one for one in found if isinstance(one, Mapping)]
         found = []
-        for each in (each for one in maps for each in (one.values() if key == "*" else (one.get(key),))):
-            found += each if isinstance(each, list | tuple) else () if each is None else (each,)
+        for item in (item for one in maps for item in (one.values() if key == "*" else (one.get(key),))):
+            found += item if isinstance(item, list | tuple) else () if item is None else (item,)
     return found
 
 
@@ -100,12 +100,12 @@ def _blocks(entry: Entry) -> list[Mapping[str, Any]]:
         if isinstance(value, dict):
             found.append(value)
             value = value.values()
-        waiting += [one for one in value if isinstance(one, dict | list | tuple)]
+        waiting += [item for item in value if isinstance(item, dict | list | tuple)]
     return found
 
 
 def _filters(entry: Entry) -> list[str]:
-    return [one for one in _at(entry, "Subsets", "*", "Filter") if isinstance(one, str)]
+    return [item for item in _at(entry, "Subsets", "*", "Filter") if isinstance(item, str)]
 
 
 def _filter_chars(entry: Entry) -> int:
@@ -120,7 +120,7 @@ def _patterns(entry: Entry) -> Iterator[str]:
             if is_regex and value and isinstance(value, str):
                 yield value
     if _filter_chars(entry) <= FILTER_CHARS_MAX:
-        for expression in (one for one in _filters(entry) if "matches" in one):
+        for expression in (item for item in _filters(entry) if "matches" in item):
             yield from patterns_in(expression)
 
 
@@ -155,7 +155,7 @@ def _client_cas(entry: Entry) -> int:
 def _certified_chars(entry: Entry) -> int:
     """With TLS, the hosts are names in the gateway's mesh certificate, and OpenSSL rejects a chain above 100 KiB."""
     listeners = [
-        one for one in _at(entry, "Listeners") if any((*_at(entry, "TLS", "Enabled"), *_at(one, "TLS", "Enabled")))
+        item for item in _at(entry, "Listeners") if any((*_at(entry, "TLS", "Enabled"), *_at(item, "TLS", "Enabled")))
     ]
     return sum(map(len, {host for host in _at({"": listeners}, "", "Services", "Hosts") if isinstance(host, str)}))
 
@@ -163,7 +163,7 @@ def _certified_chars(entry: Entry) -> int:
 def _wildcard_bytes(*path: str) -> Callable[[Entry], int]:
     """Return a measure of the settings of ``*``, which are copied to every matching service."""
     return lambda entry: sum(
-        _bytes(one) for one in _at(entry, *path) if isinstance(one, Mapping) and one.get("Name") == "*"
+        _bytes(item) for item in _at(entry, *path) if isinstance(item, Mapping) and item.get("Name") == "*"
     )
 
 
@@ -171,8 +171,8 @@ def _copies_of_jwt(entry: Entry, measure: Callable[[Any], int]) -> int:
     """Each source is stored with the entry's JWT, and Envoy needs that again in each permission."""
     shared = measure(entry.get("JWT"))
     return sum(
-        (sum(map(measure, _at(one, "JWT"))) or shared) * max(1, len(_at(one, "Permissions")))
-        for one in _at(entry, "Sources")
+        (sum(map(measure, _at(item, "JWT"))) or shared) * max(1, len(_at(item, "Permissions")))
+        for item in _at(entry, "Sources")
     )
 
 
@@ -184,7 +184,7 @@ def _repeated_claims(entry: Entry) -> int:
     return _copies_of_jwt(entry, lambda jwt: len(_at(jwt, "Providers")) + len(_at(jwt, "Providers", "VerifyClaims")))
 
 
-_OF_ALL = (
+_COMMON_LIMITS = (
     Limit("bytes", 1024 * KIB, _bytes),
     Limit("nested objects", 20_000, lambda entry: len(_blocks(entry))),
 )

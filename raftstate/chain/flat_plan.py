@@ -36,7 +36,9 @@ PATTERN_CHARS_MAX = 4000
 
 def flat_plan(plan: Plan) -> Plan:
     """Return a plan that routes the same way without ``http_routes``; one with ``error`` if it would be too large."""
-    if plan.client_addresses or any(rule.action.guards for one in plan.http_routes.values() for rule in one.rules):
+    if plan.client_addresses or any(
+        rule.action.guards for route in plan.http_routes.values() for rule in route.rules
+    ):
         text = (
             f"listener {plan.service} uses ClientAddresses or ForwardAuth, which release 0.3.0 cannot enforce: "
             "upgrade the gateway and its agent"
@@ -133,8 +135,8 @@ def _changes_url(rule: GatewayRule) -> bool:
     redirect = rule.action.redirect
     return (
         (redirect is not None and redirect.path is not None)
-        or any(one.redirect is not None for one in rule.backends)
-        or any(one.host_rewrite or one.path_rewrite is not None for one in rule.all_filters)
+        or any(backend.redirect is not None for backend in rule.backends)
+        or any(item.host_rewrite or item.path_rewrite is not None for item in rule.all_filters)
     )
 
 

@@ -87,9 +87,9 @@ def converted(value: Any, form: type[T], kind: str, name: str) -> T:
 def repeated(values: Iterable[Any]) -> Iterator[int]:
     """Yield the indexes of duplicate values."""
     seen = set()
-    for place, value in enumerate(values):
+    for position, value in enumerate(values):
         if value in seen:
-            yield place
+            yield position
         seen.add(value)
 
 

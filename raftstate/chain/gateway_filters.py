@@ -31,9 +31,9 @@ class ClientAddressesFilter(Part, frozen=True):
             yield "", "must list an address in Allow or Deny"
         for field, networks in (("Allow", self.allow), ("Deny", self.deny)):
             yield from count(networks, field)
-            for each in networks:
-                if not is_network(each):
-                    yield field, f"{each[:80]!r} is neither an IP address nor a network such as 10.0.0.0/8"
+            for network in networks:
+                if not is_network(network):
+                    yield field, f"{network[:80]!r} is neither an IP address nor a network such as 10.0.0.0/8"
 
     def compiled(self) -> ClientAddresses:
         """Return the lists as a gateway receives them."""
@@ -79,10 +79,10 @@ class CompressionFilter(Part, frozen=True):
         if self.min_size < 0:
             yield "MinSize", f"{self.min_size} must not be negative"
         yield from count(self.content_types, "ContentTypes")
-        for each in self.content_types:
-            if not _MEDIA_TYPE.fullmatch(each):
-                yield "ContentTypes", f"{each[:80]!r} is not a media type such as application/json or text/*"
+        for item in self.content_types:
+            if not _MEDIA_TYPE.fullmatch(item):
+                yield "ContentTypes", f"{item[:80]!r} is not a media type such as application/json or text/*"
 
     def compiled(self) -> Compression:
         """Return the settings as a gateway receives them."""
-        return Compression(self.min_size, tuple(each.lower() for each in self.content_types), self.authenticated)
+        return Compression(self.min_size, tuple(item.lower() for item in self.content_types), self.authenticated)

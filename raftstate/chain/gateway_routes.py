@@ -36,14 +36,14 @@ class AttachedRoutes:
             self._by_protocol[listener.protocol] = self._by_section(listener.protocol)
         sections = self._by_protocol[listener.protocol]
         return sorted(
-            {name: one for key in selectors(listener) for name, one in sections.get(key, {}).items()}.items()
+            {name: item for key in selectors(listener) for name, item in sections.get(key, {}).items()}.items()
         )
 
     def _by_section(self, protocol: str) -> dict[tuple[str, int], dict[str, Any]]:
         kind = ROUTES[protocol]
         found: dict[tuple[str, int], dict[str, Any]] = {}
         for name, entry in self._listing(kind.name):
-            parents = [one for one in entry.get("Parents") or () if one.get("Name") == self._gateway]
+            parents = [item for item in entry.get("Parents") or () if item.get("Name") == self._gateway]
             route = msgspec.convert(entry, kind.form) if parents else None
             for parent in parents:
                 found.setdefault((parent.get("SectionName", ""), parent.get("Port", 0)), {})[name] = route

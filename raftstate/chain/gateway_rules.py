@@ -58,8 +58,8 @@ def _match(match: RouteMatch) -> Match:
         path_exact=path.value if path.match == "exact" else "",
         path_prefix=path.value if path.match == "prefix" else "",
         path_regex=path.value if path.match == "regex" else "",
-        header=tuple(HeaderMatch(**_condition(one)) for one in match.headers),
-        query_param=tuple(QueryCondition(**_condition(one)) for one in match.query),
+        header=tuple(HeaderMatch(**_condition(header)) for header in match.headers),
+        query_param=tuple(QueryCondition(**_condition(item)) for item in match.query),
         methods=(match.method.upper(),) if match.method else (),
     )
 
@@ -101,18 +101,20 @@ def _with_optional_filters(action: Route, rule: Rule) -> Route:
 
 def _backends(rule: Rule) -> tuple[Backend, ...]:
     """Return the services that get requests. If all weights are 0, they get equal shares."""
-    weighted = [(one, one.weight) for one in rule.services if one.weight] or [(one, 1) for one in rule.services]
+    weighted = [(service, service.weight) for service in rule.services if service.weight] or [
+        (service, 1) for service in rule.services
+    ]
     total = sum(weight for _, weight in weighted)
     return tuple(
         Backend(
-            one.name,
+            item.name,
             100 * weight / total,
-            _joined(one.filters),
-            _joined(one.response_filters),
-            _route_filters(one.filters, one.response_filters, _own_path(one.filters, rule)),
-            one.filters.request_redirect if one.filters is not None else None,
+            _joined(item.filters),
+            _joined(item.response_filters),
+            _route_filters(item.filters, item.response_filters, _own_path(item.filters, rule)),
+            item.filters.request_redirect if item.filters is not None else None,
         )
-        for one, weight in weighted
+        for item, weight in weighted
     )
 
 
@@ -132,7 +134,7 @@ def _route_filters(
         host_rewrite=rewrite.hostname if rewrite is not None else "",
         path_rewrite=rewrite.path if rewrite is not None and not isinstance(rewrite.path, str) else path,
         cors=own.cors,
-        mirrors=tuple(RouteMirror(one.backend_ref.name, one.share_percent) for one in own.request_mirror),
+        mirrors=tuple(RouteMirror(item.backend_ref.name, item.share_percent) for item in own.request_mirror),
         attempt_timeout_s=parse_duration_s(timeouts.backend_request_timeout) if timeouts is not None else 0.0,
         retry_backoff_s=parse_duration_s(retry.backoff) if retry is not None else 0.0,
         repeated_request_headers=_repeated_adds(own.headers),
@@ -144,8 +146,8 @@ def _route_filters(
 def _repeated_adds(changes: tuple[HeaderChange, ...]) -> tuple[tuple[str, str], ...]:
     """Return the added headers that :func:`_joined` drops, because a later change adds the same name."""
     added = [pair for change in changes for pair in change.add.items()]
-    last = {name: place for place, (name, _) in enumerate(added)}
-    return tuple(pair for place, pair in enumerate(added) if last[pair[0]] != place)
+    last = {name: position for position, (name, _) in enumerate(added)}
+    return tuple(pair for position, pair in enumerate(added) if last[pair[0]] != position)
 
 
 def _joined(filters: Filters | ResponseFilters | None) -> HeaderChange:

@@ -22,17 +22,17 @@ def status(kind: str, name: str, entries: Entries, errors: Iterable[str] = ()) -
     """Return the ``Status`` of an entry in Consul's format. ``errors``: errors that the running gateways report."""
     entry = entries[kind, name]
     if kind == API_GATEWAY.name:
-        conditions = [*_of_gateway(name, msgspec.convert(entry, GatewayEntry), entries)]
+        conditions = [*_gateway_status(name, msgspec.convert(entry, GatewayEntry), entries)]
         conditions += [_reported_error(name, text) for text in errors]
         return {"Conditions": conditions}
     if kind == TCP_ROUTE.name:
         tcp = msgspec.convert(entry, TcpRouteEntry)
-        return _of_route(kind, tcp.parents, (), entries)
+        return _route_status(kind, tcp.parents, (), entries)
     http = msgspec.convert(entry, HttpRouteEntry)
-    return _of_route(kind, http.parents, http.hostnames, entries)
+    return _route_status(kind, http.parents, http.hostnames, entries)
 
 
-def _of_route(kind: str, parents: Sequence[Parent], hosts: Sequence[str], entries: Entries) -> dict[str, Any]:
+def _route_status(kind: str, parents: Sequence[Parent], hosts: Sequence[str], entries: Entries) -> dict[str, Any]:
     conditions = {parent: _bound(kind, parent, hosts, entries) for parent in set(parents)}
     return {"Conditions": [conditions[parent] for parent in parents]}
 
@@ -48,7 +48,7 @@ def _reported_error(name: str, text: str) -> dict[str, Any]:
     return {"Type": "Trouble", "Status": "True", "Reason": "Reported", "Message": text, "Resource": resource}
 
 
-def _of_gateway(name: str, form: GatewayEntry, entries: Entries) -> Iterator[dict[str, Any]]:
+def _gateway_status(name: str, form: GatewayEntry, entries: Entries) -> Iterator[dict[str, Any]]:
     gateway = {"Kind": API_GATEWAY.name, "Name": name}
     problem, text = (
         ("", "the gateway has listeners") if form.listeners else ("NoListeners", "the gateway has no Listeners")
@@ -56,7 +56,7 @@ def _of_gateway(name: str, form: GatewayEntry, entries: Entries) -> Iterator[dic
     yield _condition("Accepted", problem, "Accepted", text, gateway)
     for listener in form.listeners:
         named = listener.tls.certificates if listener.tls is not None else ()
-        missing = [f"{one.kind} {one.name}" for one in named if (one.kind, one.name) not in entries]
+        missing = [f"{item.kind} {item.name}" for item in named if (item.kind, item.name) not in entries]
         text = f"there is no {', no '.join(missing)}" if missing else "all referenced certificates exist"
         problem = "InvalidCertificateRef" if missing else ""
         where = {**gateway, "SectionName": listener.name}
@@ -69,23 +69,23 @@ def _bound(kind: str, parent: Parent, hosts: Iterable[str], entries: Entries) ->
     if entry is None:
         return _condition("Bound", "GatewayNotFound", "", f"there is no api-gateway {parent.name!r}", where)
     named = [
-        Listener(hostname=one.get("Hostname", ""), protocol=one.get("Protocol", "http"))
-        for one in entry.get("Listeners") or ()  # not converted: a listener may have thousands of certificates
-        if parent.selects(one.get("Name", ""), one.get("Port", 0))
+        Listener(hostname=item.get("Hostname", ""), protocol=item.get("Protocol", "http"))
+        for item in entry.get("Listeners") or ()  # not converted: a listener may have thousands of certificates
+        if parent.selects(item.get("Name", ""), item.get("Port", 0))
     ]
     if not named:
         text = f"api-gateway {parent.name!r} has no listener"
         text += f" {parent.section_name!r}" if parent.section_name or not parent.port else ""
         text += f" on port {parent.port}" if parent.port else ""
         return _condition("Bound", "ListenerNotFound", "", text, where)
-    fitting = [one for one in named if ROUTES[one.protocol].name == kind]
+    fitting = [item for item in named if ROUTES[item.protocol].name == kind]
     if not fitting:
         text = (
             f"the listener's protocol is {named[0].protocol}, so it accepts only {ROUTES[named[0].protocol].name} "
             "entries"
         )
         return _condition("Bound", "UnsupportedProtocol", "", text, where)
-    if kind == HTTP_ROUTE.name and not any(hosts_of(name, hosts) for name in {one.hostname for one in fitting}):
+    if kind == HTTP_ROUTE.name and not any(hosts_of(name, hosts) for name in {item.hostname for item in fitting}):
         text = f"none of the route's Hostnames matches the listener's Hostname, {fitting[0].hostname}"
         return _condition("Bound", "NoMatchingListenerHostname", "", text, where)
     return _condition("Bound", "", "Bound", "the route is bound", where)
@@ -105,7 +105,7 @@ def services_behind(
     for listener in msgspec.convert(entry, GatewayEntry).listeners if entry is not None else ():
         for _, route in attached.at(listener):
             if isinstance(route, TcpRouteEntry):
-                yield from ((one.name, listener, []) for one in route.services)
+                yield from ((service.name, listener, []) for service in route.services)
             elif hosts := hosts_of(listener.hostname, route.hostnames):
-                for name in dict.fromkeys(one.name for rule in route.rules for one in rule.services):
+                for name in dict.fromkeys(service.name for rule in route.rules for service in rule.services):
                     yield name, listener, hosts

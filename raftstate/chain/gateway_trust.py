@@ -93,7 +93,7 @@ class TrustCompiler:
                 by_gateway[gateway] |= names
                 for reached in self._reached_through(service):
                     by_service[reached.lower()] |= names
-        self._plans.retain({one.service for one in requirements})
+        self._plans.retain({requirement.service for requirement in requirements})
         gateways = tuple(TrustedGateway(name, _sorted(by_gateway[name])) for name in sorted(by_gateway))
         return [TrustRow(gateways=gateways)] + [
             TrustRow(name, (), _sorted(by_service.get(name, ())), _sorted(self._tcp_gateways.get(name, ())))
@@ -124,29 +124,35 @@ class TrustCompiler:
             attached = AttachedRoutes(gateway, source.listing)
             for listener in listeners:
                 if listener.protocol == "tcp":
-                    yield gateway, listener.name, [one.name for _, to in attached.at(listener) for one in to.services]
+                    yield (
+                        gateway,
+                        listener.name,
+                        [service.name for _, to in attached.at(listener) for service in to.services],
+                    )
         for gateway, entry in self._entries[INGRESS].items():
             if gateway not in self._listeners:
                 for plain in filter(is_plain, msgspec.convert(entry, IngressEntry).listeners):
-                    yield gateway, str(plain.port), [one.name for one in plain.services]
+                    yield gateway, str(plain.port), [service.name for service in plain.services]
 
 
 def _listeners(gateway: Entry) -> tuple[Listener, ...]:
-    return tuple(msgspec.convert({**one, "TLS": None}, Listener) for one in gateway.get("Listeners") or ())
+    return tuple(msgspec.convert({**item, "TLS": None}, Listener) for item in gateway.get("Listeners") or ())
 
 
 def _requirements(entry: Entry, listeners: Mapping[str, tuple[Listener, ...]]) -> Iterator[_Requirement]:
     """Yield what an ``http-route`` requires at the listeners to which it is attached."""
     route = msgspec.convert(entry, HttpRouteEntry)
     policies = {
-        (parent.name, _jwt_of(one.override), _jwt_of(one.default))
+        (parent.name, _jwt_of(item.override), _jwt_of(item.default))
         for parent in route.parents
-        for one in listeners.get(parent.name, ())
-        if one.protocol != "tcp" and parent.selects(one.name, one.port) and hosts_of(one.hostname, route.hostnames)
+        for item in listeners.get(parent.name, ())
+        if item.protocol != "tcp"
+        and parent.selects(item.name, item.port)
+        and hosts_of(item.hostname, route.hostnames)
     }
     for rule in map(compiled_rule, route.rules if policies else ()):
         own = rule.action.jwt
-        services = [one.service for one in rule.backends] or [""]
+        services = [backend.service for backend in rule.backends] or [""]
         services += [mirror.service for filters in rule.all_filters for mirror in filters.mirrors]
         for gateway, override, default in policies:
             inherited = None if rule.skips_default_jwt else default

@@ -17,11 +17,11 @@ import msgspec.inspect as shape
 
 from raftstate.chain.form import BadEntry
 from raftstate.chain.spelling import spell
-from raftstate.model.durations import format_duration, given_duration_s
+from raftstate.model.durations import format_duration, input_duration_s
 
-_WHOLE = re.compile(r"[+-]?[0-9]{1,19}", re.ASCII)
+_INTEGER = re.compile(r"[+-]?[0-9]{1,19}", re.ASCII)
 _NUMBER = re.compile(r"[+-]?([0-9]{1,19}\.?[0-9]{0,19}|\.[0-9]{1,19})(e[+-]?[0-9]{1,2})?", re.ASCII | re.IGNORECASE)
-_TRUTH = dict.fromkeys(["1", "t", "T", "true", "TRUE", "True"], True) | dict.fromkeys(
+_BOOLEANS = dict.fromkeys(["1", "t", "T", "true", "TRUE", "True"], True) | dict.fromkeys(
     ["0", "f", "F", "false", "FALSE", "False"], False
 )
 _NAMES = frozenset(
@@ -57,27 +57,27 @@ def _typed(value: Any, form: shape.Type, at: str) -> Any:
     if value is None:
         return None
     if isinstance(form, shape.UnionType):
-        forms = [one for one in form.types if not isinstance(one, shape.NoneType)]
+        forms = [item for item in form.types if not isinstance(item, shape.NoneType)]
         return _typed(value, forms[0], at) if len(forms) == 1 else _duration(value, at)
     if isinstance(form, shape.StructType) and isinstance(value, Mapping):
         fields = {field.encode_name: field.type for field in form.fields}
         return {
-            key: _typed(_name(key, one), fields[key], f"{at}.{key}" if at else key)
-            for key, one in value.items()
-            if one is not None or _takes_null(fields[key])
+            key: _typed(_name(key, item), fields[key], f"{at}.{key}" if at else key)
+            for key, item in value.items()
+            if item is not None or _is_nullable(fields[key])
         }
     if isinstance(form, shape.DictType) and isinstance(value, Mapping):
-        return {key: _typed(one, form.value_type, f"{at}[{key!r}]") for key, one in value.items()}
+        return {key: _typed(item, form.value_type, f"{at}[{key!r}]") for key, item in value.items()}
     if isinstance(form, shape.VarTupleType):
         values = value if isinstance(value, list | tuple) else [value] if value not in ("", {}) else []
-        return [_typed(one, form.item_type, f"{at}[{place}]") for place, one in enumerate(values)]
+        return [_typed(item, form.item_type, f"{at}[{position}]") for position, item in enumerate(values)]
     return _single(value, form)
 
 
-def _takes_null(form: shape.Type) -> bool:
+def _is_nullable(form: shape.Type) -> bool:
     """Whether a field is nullable. If it is not, null means that it is omitted, which is how Go clients write it."""
     return isinstance(form, shape.NoneType | shape.AnyType) or (
-        isinstance(form, shape.UnionType) and any(isinstance(one, shape.NoneType) for one in form.types)
+        isinstance(form, shape.UnionType) and any(isinstance(item, shape.NoneType) for item in form.types)
     )
 
 
@@ -93,11 +93,11 @@ def _single(value: Any, form: shape.Type) -> Any:
     if isinstance(form, shape.StrType) and isinstance(value, int | float):
         return ("1" if value else "0") if isinstance(value, bool) else format(Decimal(repr(value)), "f")
     if isinstance(form, shape.BoolType):
-        return bool(value) if text == "" or isinstance(value, int) else _TRUTH.get(str(text), value)
+        return bool(value) if text == "" or isinstance(value, int) else _BOOLEANS.get(str(text), value)
     if isinstance(form, shape.IntType | shape.FloatType):
         if text == "" or isinstance(value, bool):
             return int(bool(value))
-        if text is not None and _WHOLE.fullmatch(text):
+        if text is not None and _INTEGER.fullmatch(text):
             return int(text)
         if text is not None and isinstance(form, shape.FloatType) and _NUMBER.fullmatch(text):
             return float(text)
@@ -109,6 +109,6 @@ def _duration(value: Any, at: str) -> Any:
     if isinstance(value, bool) or not isinstance(value, int | float):
         return value
     try:
-        return format_duration(given_duration_s(value))
+        return format_duration(input_duration_s(value))
     except ValueError as error:
         raise _Ambiguous(at, str(error)) from None

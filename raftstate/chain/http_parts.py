@@ -103,8 +103,8 @@ def _condition(one: HeaderMatch | QueryCondition, at: str, *further: str) -> Pro
 def unserved_match(http: Match) -> Problems:
     """Reject expressions that do not compile."""
     patterns = [("PathRegex", http.path_regex)]
-    patterns += [(f"Header[{n}].Regex", one.regex) for n, one in enumerate(http.header)]
-    patterns += [(f"QueryParam[{n}].Regex", one.regex) for n, one in enumerate(http.query_param)]
+    patterns += [(f"Header[{n}].Regex", item.regex) for n, item in enumerate(http.header)]
+    patterns += [(f"QueryParam[{n}].Regex", item.regex) for n, item in enumerate(http.query_param)]
     warn_of_repeated_methods(http.methods)
     for field, pattern in patterns:
         if pattern and (problem := regex_problem(pattern)):
@@ -115,19 +115,19 @@ def retries(part: Any) -> Problems:
     """Validate the retry count, conditions and status codes."""
     if not 0 <= part.num_retries <= 100:
         yield "NumRetries", f"{part.num_retries} is not between 0 and 100"
-    for place, word in enumerate(part.retry_on):
+    for position, word in enumerate(part.retry_on):
         if word not in RETRY_ON:
-            yield f"RetryOn[{place}]", f"{word!r} is not one of {', '.join(sorted(RETRY_ON))}"
-    for place, code in enumerate(part.retry_on_status_codes):
+            yield f"RetryOn[{position}]", f"{word!r} is not one of {', '.join(sorted(RETRY_ON))}"
+    for position, code in enumerate(part.retry_on_status_codes):
         if not 200 <= code <= 599:
-            yield f"RetryOnStatusCodes[{place}]", f"{code} is not a valid status code"
+            yield f"RetryOnStatusCodes[{position}]", f"{code} is not a valid status code"
 
 
 def unserved_retries(part: Any) -> Problems:
     """Reject retry conditions that can never occur in Lictor."""
-    for place, word in enumerate(part.retry_on):
+    for position, word in enumerate(part.retry_on):
         if word in _UNSERVED_RETRIES:
-            yield f"RetryOn[{place}]", f"{word!r} is not supported: Lictor does not use Envoy's rate limit service"
+            yield f"RetryOn[{position}]", f"{word!r} is not supported: Lictor does not use Envoy's rate limit service"
 
 
 def rewritten_path(path: str, field: str) -> Problems:

@@ -46,30 +46,30 @@ def listeners_of(gateway: str, entry: Entry) -> dict[str, Any]:
     gateway.
     """
     form = msgspec.convert(entry, IngressEntry)
-    return {"Listeners": [_listener(gateway, form, one) for one in form.listeners]}
+    return {"Listeners": [_listener(gateway, form, listener) for listener in form.listeners]}
 
 
 def _listener(gateway: str, form: IngressEntry, one: IngressListener) -> dict[str, Any]:
-    made = {"Name": str(one.port), "Port": one.port, "Protocol": "tcp" if is_plain(one) else "http"}
+    built = {"Name": str(one.port), "Port": one.port, "Protocol": "tcp" if is_plain(one) else "http"}
     if (tls := tls_of(form, one)) is None:
-        return made
-    shown = {
+        return built
+    rendered = {
         "Certificates": [{"Kind": INGRESS, "Name": gateway}],
         "MinVersion": tls.tls_min_version,
         "MaxVersion": tls.tls_max_version,
         "CipherSuites": tls.cipher_suites,
     }
-    return {**made, "TLS": shown}
+    return {**built, "TLS": rendered}
 
 
 def certified_hosts(entry: Entry) -> tuple[str, ...] | None:
     """Return the ``Hosts`` for which an ``ingress-gateway`` needs a certificate; None if none of its listeners has
     TLS."""
     form = msgspec.convert(entry, IngressEntry)
-    secure = [one for one in form.listeners if tls_of(form, one) is not None]
+    secure = [listener for listener in form.listeners if tls_of(form, listener) is not None]
     if not secure:
         return None
-    return tuple(sorted({host.lower() for one in secure for service in one.services for host in service.hostnames}))
+    return tuple(sorted({host.lower() for item in secure for service in item.services for host in service.hostnames}))
 
 
 def ingress_names(domain: str, datacenter: str) -> tuple[str, str]:
@@ -84,20 +84,20 @@ def is_plain(one: IngressListener) -> bool:
 
 def translated(gateway: str, entry: Entry, lookup: Lookup, services: Services) -> dict[tuple[str, str], Entry]:
     """Return all entries that an ``ingress-gateway`` translates to, by kind and name."""
-    made: dict[tuple[str, str], Entry] = {(API_GATEWAY.name, gateway): listeners_of(gateway, entry)}
+    built: dict[tuple[str, str], Entry] = {(API_GATEWAY.name, gateway): listeners_of(gateway, entry)}
     for listener in msgspec.convert(entry, IngressEntry).listeners:
         parents = [{"Kind": API_GATEWAY.name, "Name": gateway, "SectionName": str(listener.port)}]
         if is_plain(listener):
-            to = [{"Name": one.name} for one in listener.services]
-            made[TCP_ROUTE.name, f"{gateway}:{listener.port}"] = {"Parents": parents, "Services": to}
+            to = [{"Name": item.name} for item in listener.services]
+            built[TCP_ROUTE.name, f"{gateway}:{listener.port}"] = {"Parents": parents, "Services": to}
             continue
         for service in exposed(listener, lookup, services):
-            made[HTTP_ROUTE.name, f"{gateway}:{listener.port}:{service.name}"] = {
+            built[HTTP_ROUTE.name, f"{gateway}:{listener.port}:{service.name}"] = {
                 "Parents": parents,
                 "Hostnames": service.hostnames or [host_of(service.name)],
                 "Rules": [{"Services": [{"Name": service.name}]}],
             }
-    return made
+    return built
 
 
 def exposed(listener: IngressListener, lookup: Lookup, services: Services) -> Iterator[IngressService]:
@@ -105,17 +105,17 @@ def exposed(listener: IngressListener, lookup: Lookup, services: Services) -> It
 
     Source: ``checkProtocolMatch`` in Consul's state store.
     """
-    named = {one.name for one in listener.services}
+    named = {item.name for item in listener.services}
     for service in listener.services:
         if service.name != ALL:
             yield service
             continue
-        for name in _speaking(listener.protocol.lower(), services(), lookup):
+        for name in _services_with_protocol(listener.protocol.lower(), services(), lookup):
             if name not in named:
                 yield msgspec.structs.replace(service, name=name)
 
 
-def _speaking(protocol: str, names: Iterable[str], lookup: Lookup) -> list[str]:
+def _services_with_protocol(protocol: str, names: Iterable[str], lookup: Lookup) -> list[str]:
     """Return the sorted services whose defaults specify this protocol."""
     everyone = settings_of((lookup(PROXY_DEFAULTS.name, "global") or {}).get("Config")).get("protocol")
     return [
@@ -130,15 +130,15 @@ def services_behind_ingress(
 ) -> Iterator[tuple[str, Listener, list[str]]]:
     """Yield the services behind an ``ingress-gateway``, each with the listener and the hosts that the entry names."""
     for listener in msgspec.convert(entry, IngressEntry).listeners:
-        shown = Listener(str(listener.port), listener.port, protocol=listener.protocol.lower() or "tcp")
+        rendered = Listener(str(listener.port), listener.port, protocol=listener.protocol.lower() or "tcp")
         for service in exposed(listener, lookup, services):
-            yield service.name, shown, list(service.hosts)
+            yield service.name, rendered, list(service.hosts)
 
 
 def ports_to_all(entry: Entry) -> list[int]:
     """Return the ports of the ``ingress-gateway`` listeners that route to ``*``."""
     form = msgspec.convert(entry, IngressEntry)
-    return [one.port for one in form.listeners if any(service.name == ALL for service in one.services)]
+    return [listener.port for listener in form.listeners if any(service.name == ALL for service in listener.services)]
 
 
 INGRESS = INGRESS_GATEWAY.name

@@ -63,15 +63,17 @@ def ingress_paths(
             of = f"{INGRESS} {gateway}"
         attached = AttachedRoutes(gateway, listing_of(own))
         for listener in msgspec.convert(own[API_GATEWAY.name, gateway], GatewayEntry).listeners:
-            for path in _of_listener(gateway, listener, own, attached, to):
+            for path in _listener_paths(gateway, listener, own, attached, to):
                 yield msgspec.structs.replace(path, route=of or path.route)
 
 
-def _of_listener(
+def _listener_paths(
     gateway: str, listener: Listener, entries: Entries, attached: AttachedRoutes, to: Container[str] | None
 ) -> Iterator[IngressPath]:
     named = listener.tls.certificates if listener.tls is not None else ()
-    missing = tuple(f"{one.kind} {one.name}" for one in named if (one.kind, one.name) not in entries)[:MISSING_MAX]
+    missing = tuple(f"{item.kind} {item.name}" for item in named if (item.kind, item.name) not in entries)[
+        :MISSING_MAX
+    ]
     plain = listener.protocol
     protocol = plain if not named else "https" if plain == "http" else "tls"
     for name, route in attached.at(listener):
@@ -79,31 +81,31 @@ def _of_listener(
         path = IngressPath(gateway, listener.name, listener.port, protocol, "", called, missing=missing)
         if isinstance(route, TcpRouteEntry):
             yield from (
-                msgspec.structs.replace(path, service=one.name)
-                for one in route.services
-                if to is None or one.name in to
+                msgspec.structs.replace(path, service=service.name)
+                for service in route.services
+                if to is None or service.name in to
             )
         else:
-            yield from _of_http(path, route, hosts_of(listener.hostname, route.hostnames), to)
+            yield from _http_paths(path, route, hosts_of(listener.hostname, route.hostnames), to)
 
 
-def _of_http(
+def _http_paths(
     path: IngressPath, route: HttpRouteEntry, hosts: Sequence[str], to: Container[str] | None
 ) -> Iterator[IngressPath]:
     """Yield a path for each host, match and service. If there are too many, the first host or match represents the
     rest.
     """
-    paths = [one for rule in route.rules for one in _of_rule(path, rule, to)]
+    paths = [item for rule in route.rules for item in _rule_paths(path, rule, to)]
     listed = hosts if len(paths) <= 1 or len(hosts) * len(paths) <= PATHS_MAX else hosts[:1]
     others = _others(len(hosts) - len(listed), "hosts")
     for host in listed:
-        for one in paths:
-            yield msgspec.structs.replace(one, host="" if host == "*" else host, only=_joined(one.only, others))
+        for item in paths:
+            yield msgspec.structs.replace(item, host="" if host == "*" else host, only=_joined(item.only, others))
 
 
-def _of_rule(path: IngressPath, rule: Rule, to: Container[str] | None) -> Iterator[IngressPath]:
-    weighted = any(one.weight for one in rule.services)
-    named = dict.fromkeys(one.name for one in rule.services if one.weight or not weighted)
+def _rule_paths(path: IngressPath, rule: Rule, to: Container[str] | None) -> Iterator[IngressPath]:
+    weighted = any(item.weight for item in rule.services)
+    named = dict.fromkeys(item.name for item in rule.services if item.weight or not weighted)
     services = [name for name in named if to is None or name in to]
     matches = rule.matches or (RouteMatch(),)
     listed = matches if len(services) <= 1 or len(matches) * len(services) <= PATHS_MAX else matches[:1]
@@ -132,5 +134,5 @@ def _path(match: RouteMatch) -> str:
 
 
 def _only(match: RouteMatch) -> str:
-    headers = [f"header {one.name}" for one in match.headers]
-    return _joined(match.method.upper(), *headers, *(f"parameter {one.name}" for one in match.query))
+    headers = [f"header {header.name}" for header in match.headers]
+    return _joined(match.method.upper(), *headers, *(f"parameter {item.name}" for item in match.query))

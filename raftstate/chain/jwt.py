@@ -21,9 +21,12 @@ def jwt_problems(jwt: JwtRequirement) -> Problems:
             yield f"{at}.Name", f"{use.name!r} is listed twice: put all its conditions in one VerifyClaims"
         names.add(use.name)
         yield from count(use.verify_claims, f"{at}.VerifyClaims")
-        for place, claim in enumerate(use.verify_claims):
+        for position, claim in enumerate(use.verify_claims):
             if not claim.path or not all(claim.path):
-                yield f"{at}.VerifyClaims[{place}].Path", 'must name a claim, such as ["roles"] or ["realm", "roles"]'
+                yield (
+                    f"{at}.VerifyClaims[{position}].Path",
+                    'must name a claim, such as ["roles"] or ["realm", "roles"]',
+                )
 
 
 def denial_problems(jwt: JwtRequirement | None, action: str) -> Problems:

@@ -111,7 +111,7 @@ def without_private_keys(value: Any) -> Any:
         return type(value)(map(without_private_keys, value))
     if isinstance(value, Mapping):
         private = JWK_PRIVATE_MEMBERS if "kty" in value else ()
-        return {redacted(key): without_private_keys(one) for key, one in value.items() if key not in private}
+        return {redacted(key): without_private_keys(item) for key, item in value.items() if key not in private}
     return value
 
 
@@ -122,13 +122,13 @@ def _key_paths(entry: Entry) -> Iterator[str]:
         if isinstance(value, str) and has_private_key(value):
             yield at
         elif isinstance(value, list | tuple):
-            pending += ((f"{at}[{number}]", one) for number, one in enumerate(value))
+            pending += ((f"{at}[{number}]", item) for number, item in enumerate(value))
         elif isinstance(value, Mapping):
-            for key, one in value.items():
+            for key, item in value.items():
                 if has_private_key(str(key)) or ("kty" in value and key in JWK_PRIVATE_MEMBERS):
                     yield at
                 else:
-                    pending.append((f"{at}.{key}" if at else str(key), one))
+                    pending.append((f"{at}.{key}" if at else str(key), item))
 
 
 def _only_sealed(secret: str) -> str:
@@ -143,11 +143,11 @@ def _normalized(kind: str, entry: Entry) -> dict[str, Any]:
 
 def _normalized_pem(text: str) -> str:
     """Return only the certificates of a text. One that needs no change keeps its comments and line endings."""
-    found = [one for one in pem.blocks(text) if one.is_certificate and not has_private_key(one.text)]
+    found = [block for block in pem.blocks(text) if block.is_certificate and not has_private_key(block.text)]
     if not found or pem.is_truncated(text):
         return text  # validation rejects it
     lines = "\n" + text.replace("\r\n", "\n") + "\n"
-    is_strict = all(f"\n{one.text}" in lines for one in found)
+    is_strict = all(f"\n{item.text}" in lines for item in found)
     return text if is_strict and text.isascii() and not has_private_key(text) else pem.joined(found)
 
 
@@ -164,8 +164,8 @@ def _decoded(encoded: str) -> str:
 def _values(value: Any, path: list[str]) -> Iterator[str]:
     """Yield the strings at a path, which leads through every item of a list."""
     if isinstance(value, list | tuple):
-        for one in value:
-            yield from _values(one, path)
+        for item in value:
+            yield from _values(item, path)
     elif path and isinstance(value, Mapping):
         yield from _values(value.get(path[0]), path[1:])
     elif not path and isinstance(value, str):
@@ -177,7 +177,7 @@ def _changed(value: Any, path: list[str], change: Callable[[str], str]) -> Any:
     if not path:
         return change(value) if isinstance(value, str) else value
     if isinstance(value, list | tuple):
-        return type(value)(_changed(one, path, change) for one in value)
+        return type(value)(_changed(item, path, change) for item in value)
     if isinstance(value, Mapping) and path[0] in value:
         return {**value, path[0]: _changed(value[path[0]], path[1:], change)}
     return value

@@ -53,7 +53,7 @@ class _Variants(dict[tuple[str, int], GatewayRoute]):
         hostname, jwt = key
         if jwt not in self._rules:
             overrides = jwt == _OVERRIDE_JWT
-            self._rules[jwt] = tuple(with_listener_jwt(one, overrides=overrides) for one in self._rules[_NO_JWT])
+            self._rules[jwt] = tuple(with_listener_jwt(item, overrides=overrides) for item in self._rules[_NO_JWT])
         self[key] = GatewayRoute(tuple(hosts_of(hostname, self._hostnames)), self._rules[jwt])
         return self[key]
 
@@ -64,11 +64,11 @@ class _Route:
     def __init__(self, entry: Entry) -> None:
         form = msgspec.convert(entry, HttpRouteEntry)
         rules = tuple(map(compiled_rule, form.rules))
-        self.parents = frozenset((one.name, one.section_name, one.port) for one in form.parents)
-        self.services = tuple({one.service: None for rule in rules for one in rule.backends})
+        self.parents = frozenset((parent.name, parent.section_name, parent.port) for parent in form.parents)
+        self.services = tuple({backend.service: None for rule in rules for backend in rule.backends})
         self.services += tuple(rule.action.forward_auth.service for rule in rules if rule.action.forward_auth)
-        filters = [one for rule in rules for one in rule.all_filters]
-        self.mirror_targets = tuple({mirror.service for one in filters for mirror in one.mirrors})
+        filters = [item for rule in rules for item in rule.all_filters]
+        self.mirror_targets = tuple({mirror.service for item in filters for mirror in item.mirrors})
         self.at = _Variants(form.hostnames, rules)
 
 
@@ -130,24 +130,26 @@ class ListenerCompiler:
             if (entry := source.lookup(API_GATEWAY.name, gateway)) is not None:
                 if (found := _listener(entry, "Name", name)) is not None:
                     listener = msgspec.convert({**found, "TLS": None}, Listener)
-                    plan = self._of_api_gateway(service, gateway, listener, source, datacenter)
+                    plan = self._api_gateway_plan(service, gateway, listener, source, datacenter)
                     if feature := _port_feature(entry, found):
                         plan = msgspec.structs.replace(plan, port_feature=feature)
                     lists = listener.client_addresses
                     return plan if lists is None else msgspec.structs.replace(plan, client_addresses=lists.compiled())
             elif (found := _listener(source.lookup(INGRESS, gateway), "Port", name)) is not None:
-                return self._of_ingress(service, msgspec.convert(found, IngressListener), source, datacenter)
-            made = _NO_ROUTES if name == ACME_LISTENER else {}
-            return _synthetic(service, made, source, datacenter)
+                return self._ingress_gateway_plan(
+                    service, msgspec.convert(found, IngressListener), source, datacenter
+                )
+            built = _NO_ROUTES if name == ACME_LISTENER else {}
+            return _synthetic(service, built, source, datacenter)
         except BadEntry as error:
             return Plan(service, default=False, error=str(error))
 
-    def _of_api_gateway(self, service: str, gateway: str, listener: Listener, source: Source, dc: str) -> Plan:
+    def _api_gateway_plan(self, service: str, gateway: str, listener: Listener, source: Source, dc: str) -> Plan:
         if listener.protocol == "tcp":
             routes = AttachedRoutes(gateway, source.listing).at(listener)
-            return tcp_plan(service, (one.name for _, route in routes for one in route.services), source, dc)
+            return tcp_plan(service, (item.name for _, route in routes for item in route.services), source, dc)
         kind, jwt = _jwt_of(listener)
-        hostname, parents = listener.hostname.lower(), [(gateway, *one) for one in selectors(listener)]
+        hostname, parents = listener.hostname.lower(), [(gateway, *selector) for selector in selectors(listener)]
         found: dict[str, GatewayRoute] = {}
         services: list[str] = []
         mirror_targets: list[str] = []
@@ -156,16 +158,16 @@ class ListenerCompiler:
                 found[name] = here
                 services += route.services
                 mirror_targets += route.mirror_targets
-        plan = self._of_http(service, found, services, source, dc)
+        plan = self._http_plan(service, found, services, source, dc)
         return msgspec.structs.replace(plan, jwt=jwt, mirror_targets=tuple(sorted(set(mirror_targets))))
 
-    def _of_ingress(self, service: str, listener: IngressListener, source: Source, datacenter: str) -> Plan:
+    def _ingress_gateway_plan(self, service: str, listener: IngressListener, source: Source, datacenter: str) -> Plan:
         if is_plain(listener):
-            return tcp_plan(service, (one.name for one in listener.services), source, datacenter)
-        routes = {one.name: ingress_route(one) for one in exposed(listener, source.lookup, source.services)}
-        return self._of_http(service, routes, routes, source, datacenter)
+            return tcp_plan(service, (item.name for item in listener.services), source, datacenter)
+        routes = {item.name: ingress_route(item) for item in exposed(listener, source.lookup, source.services)}
+        return self._http_plan(service, routes, routes, source, datacenter)
 
-    def _of_http(
+    def _http_plan(
         self, service: str, routes: dict[str, GatewayRoute], services: Iterable[str], source: Source, datacenter: str
     ) -> Plan:
         own = _synthetic(service, _NO_ROUTES, source, datacenter)
@@ -198,14 +200,14 @@ _NO_ROUTES: Mapping[str, Entry] = {DEFAULTS: {"Protocol": "http"}, ROUTER: {}}
 
 def _listener(entry: Entry | None, field: str, name: str) -> Entry | None:
     listeners: Iterable[Entry] = (entry or {}).get("Listeners") or ()
-    return next((one for one in listeners if str(one.get(field, "")) == name), None)
+    return next((listener for listener in listeners if str(listener.get(field, "")) == name), None)
 
 
 def _port_feature(gateway: Entry, listener: Entry) -> str:
     """Return the value of `Plan.port_feature`."""
     tls = listener.get("TLS") or {}
     used = {
-        "a shared port": sum(one.get("Port") == listener.get("Port") for one in gateway["Listeners"]) > 1,
+        "a shared port": sum(item.get("Port") == listener.get("Port") for item in gateway["Listeners"]) > 1,
         "ProxyProtocol": any((listener.get("ProxyProtocol") or {}).values()),
         "TLS passthrough": (tls.get("Mode") or "").lower() == "passthrough",
         "TLS.ALPN": bool(tls.get("ALPN")),
@@ -222,18 +224,18 @@ def _jwt_of(listener: Listener) -> tuple[int, JwtRequirement | None]:
 
 def tcp_plan(service: str, services: Iterator[str], source: Source, datacenter: str) -> Plan:
     """Return the plan of a TCP listener, which forwards to the first of the services."""
-    made: dict[str, Any] = {DEFAULTS: {"Protocol": "tcp"}}
+    built: dict[str, Any] = {DEFAULTS: {"Protocol": "tcp"}}
     if to := next(services, ""):
-        made[RESOLVER] = {"Redirect": {"Service": to}}
-    return _synthetic(service, made, source, datacenter)
+        built[RESOLVER] = {"Redirect": {"Service": to}}
+    return _synthetic(service, built, source, datacenter)
 
 
-def _synthetic(service: str, made: Mapping[str, Entry], source: Source, datacenter: str) -> Plan:
-    """Return the plan of a listener's own service, whose entries are ``made``, by kind."""
+def _synthetic(service: str, built: Mapping[str, Entry], source: Source, datacenter: str) -> Plan:
+    """Return the plan of a listener's own service, whose entries are ``built``, by kind."""
 
     def lookup(kind: str, name: str) -> Entry | None:
         if is_listener(name):
-            return made.get(kind) if name == service else None
+            return built.get(kind) if name == service else None
         return source.lookup(kind, name)
 
     return compile_plan(service, lookup, datacenter)

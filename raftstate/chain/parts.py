@@ -12,7 +12,7 @@ from raftstate.chain.form import Duration, Form, Part, Problems, duration
 from raftstate.chain.http_parts import header_changes, match_problems, redirect_problems, unserved_match, variables
 from raftstate.chain.jwt import jwt_problems
 from raftstate.chain.route_filters import cors_problems, cors_warnings, path_modifier_problems
-from raftstate.chain.unserved import asks
+from raftstate.chain.unserved import is_non_default
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.plan import HeaderChange, Match, Redirect
 from raftstate.model.route_filters import Cors, PathModifier
@@ -48,20 +48,22 @@ def problems_of(form: Any, *, tenants: bool) -> Problems:
         for name in part.needed if isinstance(part, Part) else ():
             if not getattr(part, _fields(type(part))[name].name):
                 yield _path(at, name), "must not be empty"
-        yield from _below(at, part.problems() if isinstance(part, Part) else _PROBLEMS.get(type(part), _none)(part))
+        yield from _with_prefix(
+            at, part.problems() if isinstance(part, Part) else _PROBLEMS.get(type(part), _none)(part)
+        )
 
 
 def unserved_in(part: Any, at: str = "") -> Problems:
     """Yield the errors that are rejected only in user input. ``at`` is the part's path."""
-    for where, one in _parts(part, at):
-        if not isinstance(one, Part):
-            yield from _below(where, _UNSERVED.get(type(one), _none)(one))
+    for where, item in _parts(part, at):
+        if not isinstance(item, Part):
+            yield from _with_prefix(where, _UNSERVED.get(type(item), _none)(item))
             continue
-        fields = _fields(type(one))
-        for name, (text, harmless) in one.fields_unserved.items():
-            if asks(getattr(one, fields[name].name), harmless):
+        fields = _fields(type(item))
+        for name, (text, harmless) in item.fields_unserved.items():
+            if is_non_default(getattr(item, fields[name].name), harmless):
                 yield _path(where, name), text
-        yield from _below(where, one.unserved())
+        yield from _with_prefix(where, item.unserved())
 
 
 def _none(part: Any) -> Problems:
@@ -71,16 +73,16 @@ def _none(part: Any) -> Problems:
 def _parts(part: Any, at: str) -> Iterator[tuple[str, msgspec.Struct]]:
     """Yield the nested parts and then the part itself, each with its path."""
     if isinstance(part, msgspec.Struct):
-        for name, field in _holding(type(part)):
+        for name, field in _nested_fields(type(part)):
             if value := getattr(part, field):
                 yield from _parts(value, _path(at, name))
         yield at, part
     elif isinstance(part, tuple):
-        for number, each in enumerate(part):
-            yield from _parts(each, f"{at}[{number}]")
+        for number, item in enumerate(part):
+            yield from _parts(item, f"{at}[{number}]")
     elif isinstance(part, dict):
-        for key, each in part.items():
-            yield from _parts(each, f"{at}[{key!r}]")
+        for key, item in part.items():
+            yield from _parts(item, f"{at}[{key!r}]")
 
 
 @cache
@@ -90,7 +92,7 @@ def _fields(kind: Any) -> dict[str, msgspec.structs.FieldInfo]:
 
 
 @cache
-def _holding(kind: Any) -> list[tuple[str, str]]:
+def _nested_fields(kind: Any) -> list[tuple[str, str]]:
     """Return the fields that may hold nested parts, as (name in entries, attribute name)."""
     return [(name, field.name) for name, field in _fields(kind).items() if field.type not in _PLAIN]
 
@@ -105,5 +107,5 @@ def _path(at: str, field: str) -> str:
     return f"{at}.{field}" if at and field else at or field
 
 
-def _below(at: str, problems: Problems) -> Problems:
+def _with_prefix(at: str, problems: Problems) -> Problems:
     return ((_path(at, field), text) for field, text in problems)

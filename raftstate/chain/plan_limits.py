@@ -150,10 +150,10 @@ def _node_parts(node: Node) -> int:
         return len(node.routes)
     if isinstance(node, SplitterNode):
         return sum(
-            1 + _change_parts(one.request_headers) + _change_parts(one.response_headers) for one in node.splits
+            1 + _change_parts(split.request_headers) + _change_parts(split.response_headers) for split in node.splits
         )
     balancing = node.balancing
-    text = sum(len(one.field_value) + len(one.cookie_path) for one in balancing.hash_policies) // PART_BYTES
+    text = sum(len(policy.field_value) + len(policy.cookie_path) for policy in balancing.hash_policies) // PART_BYTES
     # A sidecar builds a ring of at most 65,536 points; Envoy builds a larger one, with smaller points.
     points = balancing.ring_size_min if balancing.policy == "ring_hash" else 0
     ring = min(points, 65_536) // 32 + points // 512
@@ -173,7 +173,7 @@ def _change_parts(change: HeaderChange) -> int:
 def _gateways(changes: Changes, entries: Entries, *, all_of_them: bool) -> list[str]:
     """Return the gateways with many listeners that the changes may enlarge."""
     named = {name for _, name in changes}
-    named.update(one.get("Name", "") for entry in changes.values() for one in (entry or {}).get("Parents") or ())
+    named.update(item.get("Name", "") for entry in changes.values() for item in (entry or {}).get("Parents") or ())
     return sorted(
         name
         for (kind, name), entry in entries.items()
@@ -207,5 +207,5 @@ def _route_parts(route: GatewayRoute) -> int:
 
 def _certificate_parts(listener: Mapping[str, Any], source: _Source) -> int:
     named = (listener.get("TLS") or {}).get("Certificates") or ()
-    found = (source.lookup(one.get("Kind", ""), one.get("Name", "")) or {} for one in named)
-    return sum(1 + len(one.get("Certificate", "")) // (4 * PART_BYTES) for one in found)
+    found = (source.lookup(item.get("Kind", ""), item.get("Name", "")) or {} for item in named)
+    return sum(1 + len(item.get("Certificate", "")) // (4 * PART_BYTES) for item in found)

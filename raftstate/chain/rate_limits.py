@@ -46,8 +46,8 @@ def _read(entry: Mapping[str, Any] | None) -> _InstanceLevel:
     if not entry or not entry.get("RateLimits"):
         return _InstanceLevel()
     kind, name = str(entry.get("Kind") or "service-defaults"), str(entry.get("Name") or "")
-    given = given_entry({"RateLimits": entry["RateLimits"]}, shape_of(_Limiting), kind, name)
-    return converted(given, _Limiting, kind, name).rate_limits.instance_level
+    provided = given_entry({"RateLimits": entry["RateLimits"]}, shape_of(_Limiting), kind, name)
+    return converted(provided, _Limiting, kind, name).rate_limits.instance_level
 
 
 def rate_limits(entry: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
@@ -58,11 +58,11 @@ def rate_limits(entry: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
         return ()
     limits = [
         RequestLimit(
-            one.requests_per_second,
-            one.requests_max_burst,
-            Match(path_exact=one.path_exact, path_prefix=one.path_prefix, path_regex=one.path_regex),
+            route.requests_per_second,
+            route.requests_max_burst,
+            Match(path_exact=route.path_exact, path_prefix=route.path_prefix, path_regex=route.path_regex),
         )
-        for one in found.routes
+        for route in found.routes
     ]
     if found.requests_per_second:
         limits.append(RequestLimit(found.requests_per_second, found.requests_max_burst))
@@ -83,7 +83,7 @@ def rate_limit_problems(entry: Mapping[str, Any]) -> Problems:
     yield from _rate(found, f"{at}.")
     for number, route in enumerate(found.routes):
         where = f"{at}.Routes[{number}]"
-        paths = [one for one in (route.path_exact, route.path_prefix, route.path_regex) if one]
+        paths = [item for item in (route.path_exact, route.path_prefix, route.path_regex) if item]
         if len(paths) != 1:
             yield where, "needs exactly one of PathExact, PathPrefix and PathRegex"
         if route.path_regex and (problem := regex_problem(route.path_regex)):

@@ -23,8 +23,8 @@ def references_of_entry(kind: str, entry: Mapping[str, Any]) -> Iterator[EntryKe
     if kind == API_GATEWAY.name:
         for listener in msgspec.convert(entry, GatewayEntry).listeners:
             if listener.tls is not None:
-                yield from ((one.kind, one.name) for one in listener.tls.certificates)
-            yield from providers_of(*(one.jwt for one in (listener.default, listener.override) if one is not None))
+                yield from ((certificate.kind, certificate.name) for certificate in listener.tls.certificates)
+            yield from providers_of(*(item.jwt for item in (listener.default, listener.override) if item is not None))
     elif kind == HTTP_ROUTE.name:
         for rule in msgspec.convert(entry, HttpRouteEntry).rules:
             if rule.filters is not None:
@@ -34,7 +34,7 @@ def references_of_entry(kind: str, entry: Mapping[str, Any]) -> Iterator[EntryKe
 def references_of_intention(intention: Intention) -> Iterator[EntryKey]:
     """Yield the JWT providers that an intention needs. One that denies needs none."""
     if intention.action != DENY:
-        yield from providers_of(intention.jwt, *(one.jwt for one in intention.permissions))
+        yield from providers_of(intention.jwt, *(permission.jwt for permission in intention.permissions))
 
 
 def providers_of(*requirements: JwtRequirement | None) -> Iterator[EntryKey]:

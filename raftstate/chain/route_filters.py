@@ -61,10 +61,10 @@ class RequestMirror(Part, frozen=True):
 def path_modifier_problems(path: PathModifier) -> Problems:
     """Reject a new path that has no replacement, two of them, or a ``Type`` that names the other one."""
     both = {"ReplaceFullPath": path.replace_full_path, "ReplacePrefixMatch": path.replace_prefix_match}
-    given = {field: value for field, value in both.items() if value is not None}
-    if len(given) != 1:
+    provided = {field: value for field, value in both.items() if value is not None}
+    if len(provided) != 1:
         yield "", "exactly one of ReplaceFullPath and ReplacePrefixMatch must be set"
-    for field, value in given.items():
+    for field, value in provided.items():
         if path.type not in ("", field):
             yield "Type", f"{path.type!r} does not name the field that is set, {field}"
         yield from rewritten_path(value, field)

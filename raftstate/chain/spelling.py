@@ -17,8 +17,8 @@ Unknown = dict[str, list[str]]
 def spell(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> dict[str, Any]:
     """Return an entry with normalized keys. Raises :class:`BadEntry`, which lists all unknown keys."""
     unknown: Unknown = {}
-    spelt = _spell(entry, form, kind, name, "", unknown)
-    assert isinstance(spelt, dict)
+    spelled = _spell(entry, form, kind, name, "", unknown)
+    assert isinstance(spelled, dict)
     if unknown:
         texts = []
         for known, fields in unknown.items():
@@ -26,24 +26,24 @@ def spell(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> d
             texts.append((", ".join(fields)[:200], f"{what}; known: {known}"))
         (first, text), *rest = texts
         raise BadEntry(kind, name, first, "; ".join((text, *map(": ".join, rest))))
-    return spelt
+    return spelled
 
 
 def _spell(value: Any, form: shape.Type, kind: str, name: str, at: str, unknown: Unknown) -> Any:
     """Return ``value`` with the keys of structs in their wire spelling."""
     if isinstance(form, shape.UnionType):
         forms = [
-            each for each in form.types if isinstance(each, shape.StructType | shape.VarTupleType | shape.DictType)
+            item for item in form.types if isinstance(item, shape.StructType | shape.VarTupleType | shape.DictType)
         ]
         return _spell(value, forms[0], kind, name, at, unknown) if forms and value is not None else value
     if isinstance(form, shape.VarTupleType) and isinstance(form.item_type, shape.StructType):
         value = [value] if isinstance(value, Mapping) else value  # one block of HCL, where several would be a list
     if isinstance(form, shape.VarTupleType) and isinstance(value, list | tuple):
-        return [_spell(each, form.item_type, kind, name, f"{at}[{n}]", unknown) for n, each in enumerate(value)]
+        return [_spell(item, form.item_type, kind, name, f"{at}[{n}]", unknown) for n, item in enumerate(value)]
     if isinstance(form, shape.DictType) and isinstance(value, Mapping):
         return {
-            str(key): _spell(each, form.value_type, kind, name, f"{at}[{key!r}]", unknown)
-            for key, each in value.items()
+            str(key): _spell(item, form.value_type, kind, name, f"{at}[{key!r}]", unknown)
+            for key, item in value.items()
         }
     if not isinstance(form, shape.StructType):
         return value
@@ -52,19 +52,19 @@ def _spell(value: Any, form: shape.Type, kind: str, name: str, at: str, unknown:
     if not isinstance(value, Mapping):
         return value
     known = _fields_of(form.cls)
-    spelt: dict[str, Any] = {}
-    for key, each in value.items():
+    spelled: dict[str, Any] = {}
+    for key, item in value.items():
         field = known.get(str(key).replace("_", "").lower())
         where = f"{at}.{key}" if at else str(key)
         if field is None:
-            names = ", ".join(sorted(each.encode_name for each in form.fields))
+            names = ", ".join(sorted(item.encode_name for item in form.fields))
             unknown.setdefault(names, []).append(where[:200])
             continue
-        if field.encode_name in spelt:
+        if field.encode_name in spelled:
             raise BadEntry(kind, name, where, "is specified twice")
         inner = f"{at}.{field.encode_name}" if at else field.encode_name
-        spelt[field.encode_name] = _spell(each, field.type, kind, name, inner, unknown)
-    return spelt
+        spelled[field.encode_name] = _spell(item, field.type, kind, name, inner, unknown)
+    return spelled
 
 
 @cache

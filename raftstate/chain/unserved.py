@@ -16,7 +16,7 @@ from raftstate.model.sidecar import GATEWAY_MODES
 _NO_TRANSPARENCY = "transparent proxy mode is not supported: configure upstreams explicitly"
 BALANCED = ("the only supported value is 'exact_balance', which applies to Envoy's threads", ("exact_balance",))
 GATEWAY = ("Mode must be none, local or remote", GATEWAY_MODES)
-OF_PROXIES: Unserved = {
+PROXY_FIELDS: Unserved = {
     "Mode": (_NO_TRANSPARENCY, ("direct",)),
     "TransparentProxy": (_NO_TRANSPARENCY, ()),
     "MutualTLSMode": ("connections between sidecars always use mutual TLS", ("strict",)),
@@ -32,10 +32,10 @@ NO_PEERING = "cluster peering is not supported"
 NO_LOCALITY = "the only supported mode is 'failover', in a service-resolver"
 
 
-def asks(value: Any, harmless: tuple[str, ...]) -> bool:
+def is_non_default(value: Any, harmless: tuple[str, ...]) -> bool:
     """Whether a value requests anything other than the default behaviour."""
     if isinstance(value, Mapping):
-        return any(asks(each, harmless) for each in value.values())
+        return any(is_non_default(item, harmless) for item in value.values())
     if isinstance(value, list | tuple):
-        return any(asks(each, harmless) for each in value)
+        return any(is_non_default(item, harmless) for item in value)
     return value not in harmless if isinstance(value, str) and value else bool(value)

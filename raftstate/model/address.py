@@ -30,9 +30,9 @@ def listen_address(config: Mapping[str, object], registered: str, node_address: 
     addresses of the host. ``node_address`` is the agent's address: if it is on loopback, the node is reachable only
     locally, and so are its sidecars.
     """
-    given = config.get("bind_address")
-    if isinstance(given, str) and given:
-        return given
+    provided = config.get("bind_address")
+    if isinstance(provided, str) and provided:
+        return provided
     if registered not in EVERY_ADDRESS and is_ip(registered):
         return registered
     if node_address in ("", "localhost"):

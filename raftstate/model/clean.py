@@ -65,13 +65,13 @@ def clean_tagged_address(value: Any) -> Any:
 
 def _not_a_host(text: str) -> str:
     text = _USER_OR_QUERY.sub("", text.strip()[:2048])
-    shown = repr(text[:80])
+    rendered = repr(text[:80])
     if "/" in text:
         host = re.split(r"[/:]", text.rpartition("://")[2])[0][:80] or "10.0.0.1"
-        return f"{shown} is not an IP address or hostname: omit the scheme, port and path, as in {host}"
+        return f"{rendered} is not an IP address or hostname: omit the scheme, port and path, as in {host}"
     if re.search(r":[0-9]+$", text):
-        return f"{shown} has a port: specify only the address, as in 10.0.0.1, and put the port in its own field"
-    return f"{shown} is not an IP address or hostname"
+        return f"{rendered} has a port: specify only the address, as in 10.0.0.1, and put the port in its own field"
+    return f"{rendered} is not an IP address or hostname"
 
 
 def is_clean_host(value: Any) -> bool:

@@ -10,7 +10,7 @@ import re
 from raftstate.model.input_warnings import tolerated, warn
 
 _UNIT_S = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
-_WHOLE = re.compile(r"[+-]?(?:(?:\d+\.?\d*|\.\d+)(?:ns|us|µs|μs|ms|s|m|h))+", re.ASCII)
+_DURATION = re.compile(r"[+-]?(?:(?:\d+\.?\d*|\.\d+)(?:ns|us|µs|μs|ms|s|m|h))+", re.ASCII)
 _PART = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
 _NUMBER = re.compile(r"[+-]?(?:\d+\.?\d*|\.\d+)", re.ASCII)
 _MAX_TEXT = 64
@@ -36,7 +36,7 @@ def parse_duration_s(value: str | int | float) -> float:
         return 0.0
     if len(text) <= _MAX_TEXT and _NUMBER.fullmatch(text):
         raise ValueError(f'{text} has no unit: write "{text}s" or "{text}ms"')
-    if len(text) > _MAX_TEXT or not _WHOLE.fullmatch(text):
+    if len(text) > _MAX_TEXT or not _DURATION.fullmatch(text):
         raise ValueError(f"invalid duration {value[:_MAX_TEXT]!r}: write it as 10s, 1m30s or 500ms")
     total = sum(float(number) * _UNIT_S[unit] for number, unit in _PART.findall(text))
     return -total if text[0] == "-" else total
@@ -49,7 +49,7 @@ def stored_duration_s(value: str | int | float) -> float:
     return float(value)
 
 
-def given_duration_s(value: str | int | float) -> float:
+def input_duration_s(value: str | int | float) -> float:
     """Return the seconds of a duration in a user's input; see `stored_duration_s`.
 
     A number from 1000 up to a tenth of a second in nanoseconds is ambiguous. Whole milliseconds are what Go clients

@@ -39,20 +39,20 @@ class Expose(Wire, frozen=True):
         if len(self.paths) > PATHS_MAX:
             return f"there are more than {PATHS_MAX} Paths"
         ports: dict[int, tuple[int, str]] = {}
-        for number, one in enumerate(self.paths):
-            at, protocol = f"Paths[{number}]", one.protocol.lower() or "http"
-            if not one.path.startswith("/") or "?" in one.path:
-                return f"{at}.Path {one.path[:80]!r} must begin with '/' and have no query string"
-            for field, port in (("ListenerPort", one.listener_port), ("LocalPathPort", one.local_path_port)):
+        for number, path in enumerate(self.paths):
+            at, protocol = f"Paths[{number}]", path.protocol.lower() or "http"
+            if not path.path.startswith("/") or "?" in path.path:
+                return f"{at}.Path {path.path[:80]!r} must begin with '/' and have no query string"
+            for field, port in (("ListenerPort", path.listener_port), ("LocalPathPort", path.local_path_port)):
                 if not 0 < port < 65536:
                     return f"{at}.{field} {port} is not a valid port"
-            if one.parsed_from_check:
+            if path.parsed_from_check:
                 return f"{at}.ParsedFromCheck is reserved for paths that the agent derives from checks: remove it"
             if protocol not in ("http", "http2"):
-                return f"{at}.Protocol {one.protocol[:40]!r} must be http or http2"
-            target = one.local_path_port, protocol
-            if ports.setdefault(one.listener_port, target) != target:
+                return f"{at}.Protocol {path.protocol[:40]!r} must be http or http2"
+            target = path.local_path_port, protocol
+            if ports.setdefault(path.listener_port, target) != target:
                 return (
-                    f"{at}: ListenerPort {one.listener_port} is already used with another LocalPathPort or Protocol"
+                    f"{at}: ListenerPort {path.listener_port} is already used with another LocalPathPort or Protocol"
                 )
         return ""

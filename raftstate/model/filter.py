@@ -96,7 +96,11 @@ def patterns_in(expression: str) -> list[str]:
     from lark import LarkError
 
     try:
-        return [one.text for one in _comparisons(_parser().parse(expression)) if one.operator == "matches"]
+        return [
+            comparison.text
+            for comparison in _comparisons(_parser().parse(expression))
+            if comparison.operator == "matches"
+        ]
     except (LarkError, BadFilter, RecursionError):
         return []
 

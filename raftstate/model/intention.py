@@ -104,24 +104,25 @@ class Intention(Wire, frozen=True):
 def with_jwt(row: Intention, jwt: JwtRequirement | None) -> Intention:
     """Return the stored form of an intention with this JWT requirement."""
 
-    def stored(action: str, *asked: JwtRequirement | None) -> str:
+    def stored(action: str, *request: JwtRequirement | None) -> str:
         if action not in (ALLOW, ALLOW_JWT):
             return action
-        return ALLOW_JWT if any(asked) else ALLOW
+        return ALLOW_JWT if any(request) else ALLOW
 
     permissions = tuple(
-        msgspec.structs.replace(one, action=stored(one.action, one.jwt, jwt)) for one in row.permissions
+        msgspec.structs.replace(permission, action=stored(permission.action, permission.jwt, jwt))
+        for permission in row.permissions
     )
     return msgspec.structs.replace(row, action=stored(row.action, jwt), permissions=permissions, jwt=jwt)
 
 
 def without_jwt(row: Intention) -> Intention:
     """Return an intention for sidecars of an older release, which deny whatever requires a JWT."""
-    permissions = tuple(msgspec.structs.replace(one, jwt=None) for one in row.permissions)
+    permissions = tuple(msgspec.structs.replace(permission, jwt=None) for permission in row.permissions)
     return msgspec.structs.replace(row, permissions=permissions, jwt=None)
 
 
-def shown_action(action: str) -> str:
+def display_action(action: str) -> str:
     """Return a stored action as it is shown to users."""
     return ALLOW if action == ALLOW_JWT else action
 
@@ -146,7 +147,7 @@ def precedence(intention: Intention) -> int:
 def by_precedence(intentions: Iterable[Intention]) -> tuple[Intention, ...]:
     """Return intentions in evaluation order."""
 
-    def place(one: Intention) -> tuple[int, str, str, str]:
-        return -precedence(one), one.destination_name, one.source_name, one.source_service
+    def place(intention: Intention) -> tuple[int, str, str, str]:
+        return -precedence(intention), intention.destination_name, intention.source_name, intention.source_service
 
     return tuple(sorted(intentions, key=place))

@@ -86,7 +86,7 @@ class JwtForwarding(Wire, frozen=True):
     @property
     def header_names(self) -> set[str]:
         """All these header names, normalized as applications may read them: lower case, with ``-`` for ``_``."""
-        names = (self.header_name, *(one.name for one in self.claim_headers))
+        names = (self.header_name, *(header.name for header in self.claim_headers))
         return {name.lower().replace("_", "-") for name in names if name}
 
 
@@ -111,4 +111,8 @@ class SidecarJwtProvider(Wire, frozen=True):
 
 def provider_names(requirements: tuple[JwtRequirement | None, ...]) -> tuple[str, ...]:
     """Return the distinct provider names in the requirements."""
-    return tuple(dict.fromkeys(use.name for one in requirements if one is not None for use in one.providers))
+    return tuple(
+        dict.fromkeys(
+            use.name for requirement in requirements if requirement is not None for use in requirement.providers
+        )
+    )

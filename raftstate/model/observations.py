@@ -98,10 +98,17 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
     files: dict[str, CertificateFile] = {}
     for part in parts:
         unbound |= part.unbound
-        files |= {one.path: one for one in part.files}
-        for one in part.failures:
-            key = (one.reason, one.status, one.direction, one.listener, one.source, one.destination)
-            streaks[key] = one.joined(streaks[key]) if key in streaks else one
-    kept = sorted(streaks.values(), key=lambda one: (0 < one.status < 500, -one.count))[:STREAKS_MAX]
-    by_urgency = sorted(files.values(), key=lambda one: one.expires)
+        files |= {file.path: file for file in part.files}
+        for failure in part.failures:
+            key = (
+                failure.reason,
+                failure.status,
+                failure.direction,
+                failure.listener,
+                failure.source,
+                failure.destination,
+            )
+            streaks[key] = failure.joined(streaks[key]) if key in streaks else failure
+    kept = sorted(streaks.values(), key=lambda failure: (0 < failure.status < 500, -failure.count))[:STREAKS_MAX]
+    by_urgency = sorted(files.values(), key=lambda failure: failure.expires)
     return ProxyObservations(tuple(kept), unbound, tuple(by_urgency[:FILES_MAX]))

@@ -50,9 +50,9 @@ def render(query: PreparedQuery, name: str) -> PreparedQuery:
             return groups[number] if 0 <= number < len(groups) else ""
         return values.get(expression)
 
-    def text(given: str) -> str:
+    def text(provided: str) -> str:
         try:
-            return fill(given, value_of, _KNOWN)
+            return fill(provided, value_of, _KNOWN)
         except BadPlaceholder as error:
             raise BadTemplate(f"Service: {error}") from None
 

@@ -78,15 +78,19 @@ class LimitShare(Wire, frozen=True):
 
 def limit_ids(entries: tuple[RequestLimits, ...]) -> tuple[str, ...]:
     """Return the IDs of the shared limits, as used in reports."""
-    return tuple(f"{one.named} {number}" for one in entries if one.shared for number in range(len(one.limits)))
+    return tuple(
+        f"{entry.named} {number}" for entry in entries if entry.shared for number in range(len(entry.limits))
+    )
 
 
 def joined_demands(before: Iterable[Demand], new: Iterable[Demand]) -> tuple[Demand, ...]:
     """Return the new demands, adding the admitted requests from an earlier report that was never read."""
-    admitted = {(one.limit, one.key, one.worker): one.admitted_s for one in before}
+    admitted = {(item.limit, item.key, item.worker): item.admitted_s for item in before}
     if not admitted:
         return tuple(new)
     return tuple(
-        msgspec.structs.replace(one, admitted_s=one.admitted_s + admitted.get((one.limit, one.key, one.worker), 0.0))
-        for one in new
+        msgspec.structs.replace(
+            item, admitted_s=item.admitted_s + admitted.get((item.limit, item.key, item.worker), 0.0)
+        )
+        for item in new
     )

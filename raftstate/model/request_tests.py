@@ -96,8 +96,8 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
 def merged_mirror_counts(parts: Iterable[MirrorCounts]) -> tuple[MirrorCounts, ...]:
     """Merge the counts of several workers or instances into one per service."""
     found: dict[str, MirrorCounts] = {}
-    for one in parts:
-        found[one.service] = found.get(one.service, MirrorCounts(one.service)) + one
+    for part in parts:
+        found[part.service] = found.get(part.service, MirrorCounts(part.service)) + part
     return tuple(found.values())
 
 
@@ -117,5 +117,5 @@ class RequestTests(Wire, frozen=True, omit_defaults=True):
         """Describe the active faults and mirrors in a sentence; empty once they have expired."""
         if now >= self.until or not (self.faults or self.mirrors):
             return ""
-        done = "; ".join([one.words for one in self.faults] + [one.words for one in self.mirrors])
+        done = "; ".join([fault.words for fault in self.faults] + [mirror.words for mirror in self.mirrors])
         return f"{done} until {time_of(self.until)}, as configured by {self.named}"

@@ -51,10 +51,10 @@ def difference(before: Sequence[T], after: Sequence[T]) -> list[tuple[int, int, 
     found: list[tuple[int, int, Sequence[T]]] = []
     at = 0
     put: list[T] = []
-    for one in right:
-        place = places.get(id(one), -1)
+    for item in right:
+        place = places.get(id(item), -1)
         if place < at:
-            put.append(one)
+            put.append(item)
             continue
         if place > at or put:
             found.append((start + at, place - at, put))
@@ -111,9 +111,9 @@ class Shortener:
             if before is not None and (changes := changes_of(before, update.upstreams, accepts)) is not None:
                 update = replace(update, upstreams=None, changes=changes)
         if update.outside is not None and accepts >= Accepts.ALL:
-            held, self._outside = self._outside, _by_name(update.outside)
-            if held is not None:
-                update = replace(update, outside=None, outside_changes=changed_items(held, self._outside))
+            existing, self._outside = self._outside, _by_name(update.outside)
+            if existing is not None:
+                update = replace(update, outside=None, outside_changes=changed_items(existing, self._outside))
         return update
 
 
@@ -133,8 +133,8 @@ class Expander:
         if line.outside is not None:
             self._outside = _by_name(line.outside)
         elif line.outside_changes is not None:
-            held = self._outside = with_items(self._outside, line.outside_changes)
-            line = replace(line, outside=tuple(map(held.__getitem__, sorted(held))), outside_changes=None)
+            existing = self._outside = with_items(self._outside, line.outside_changes)
+            line = replace(line, outside=tuple(map(existing.__getitem__, sorted(existing))), outside_changes=None)
         return line
 
 
@@ -146,7 +146,7 @@ def changes_of(
     before: Upstreams, after: Upstreams, accepts: Accepts = Accepts.INSTANCES
 ) -> tuple[UpstreamChange, ...] | None:
     """Return the changes, or None if the reader needs the whole section."""
-    if [one.name for one in before] != [one.name for one in after]:
+    if [item.name for item in before] != [item.name for item in after]:
         return None
     found = []
     for old, new in zip(before, after, strict=True):
@@ -170,15 +170,15 @@ def _change_of(old: SidecarUpstream, new: SidecarUpstream) -> UpstreamChange:
         endpoints=_splices(Splice, old.endpoints, new.endpoints),
         targets={
             id: splices
-            for id, each in targets.items()
-            if each is not None and (splices := _splices(Splice, old.targets.get(id, ()), each))
+            for id, item in targets.items()
+            if item is not None and (splices := _splices(Splice, old.targets.get(id, ()), item))
         },
         deregistered=_splices(Splice, old.deregistered, new.deregistered),
         frame=frame if frame != _frame(old) else None,
         plan=PlanChange(**tables),
         certificates=_certificate_splices(certificates_of(old.listener), certificates_of(new.listener)),
         added_targets=tuple(id for id in targets if id not in old.targets),
-        removed_targets=tuple(id for id, each in targets.items() if each is None),
+        removed_targets=tuple(id for id, item in targets.items() if item is None),
     )
 
 
@@ -187,16 +187,16 @@ def _certificate_splices(
 ) -> tuple[CertificateSplice, ...]:
     if before == after:
         return ()
-    held = dict(zip(before, before, strict=True))  # an equal certificate counts as the same one
-    return _splices(CertificateSplice, before, tuple(map(held.get, after, after)))
+    existing = dict(zip(before, before, strict=True))  # an equal certificate counts as the same one
+    return _splices(CertificateSplice, before, tuple(map(existing.get, after, after)))
 
 
 def with_changes(before: Upstreams, changes: tuple[UpstreamChange, ...]) -> Upstreams:
     """Apply changes to the upstreams. Raises ValueError if they do not fit."""
     by_name = {change.name: change for change in changes}
-    if not by_name.keys() <= {one.name for one in before}:
+    if not by_name.keys() <= {item.name for item in before}:
         raise ValueError("the update changes an unknown upstream")
-    return tuple(_changed(one, by_name[one.name]) if one.name in by_name else one for one in before)
+    return tuple(_changed(item, by_name[item.name]) if item.name in by_name else item for item in before)
 
 
 def _changed(old: SidecarUpstream, change: UpstreamChange) -> SidecarUpstream:

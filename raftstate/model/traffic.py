@@ -74,11 +74,11 @@ def joined_requests(parts: Iterable[Iterable[SeenRequest]]) -> tuple[SeenRequest
     """Merge the requests that several sidecars or workers recorded for one caller."""
     found: dict[tuple[str, str], float] = {}
     for part in parts:
-        for one in part:
-            key = (one.method, one.path)
+        for item in part:
+            key = (item.method, item.path)
             if key not in found and len(found) >= REQUESTS_MAX:
                 key = UNRECORDED
-            found[key] = max(found.get(key, 0.0), one.last)
+            found[key] = max(found.get(key, 0.0), item.last)
     return tuple(SeenRequest(*key, last) for key, last in found.items())
 
 

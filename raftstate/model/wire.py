@@ -37,7 +37,7 @@ class Row(Wire, frozen=True, kw_only=True):
 T = TypeVar("T")
 
 
-def made_from(kind: type[T], row: Any, **own: Any) -> T:
+def from_fields_of(kind: type[T], row: Any, **own: Any) -> T:
     """Build a ``kind`` from the same-named fields of ``row``, overridden by ``own``.
 
     A field that is in neither gets its default.
@@ -53,7 +53,9 @@ def _shared_fields(types: Any, own: tuple[str, ...]) -> tuple[tuple[str, ...], A
     """Return the fields that both types have, except ``own``, and a getter for their values."""
     kind, source = types
     names = tuple(name for name in kind.__struct_fields__ if name in source.__struct_fields__ and name not in own)
-    return names, operator.attrgetter(*names) if len(names) > 1 else lambda row: [getattr(row, one) for one in names]
+    return names, operator.attrgetter(*names) if len(names) > 1 else lambda row: [
+        getattr(row, item) for item in names
+    ]
 
 
 _json_encoder = msgspec.json.Encoder()

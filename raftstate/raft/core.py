@@ -223,9 +223,9 @@ class RaftCore(Installing):
         if not self.membership_settled:
             raise MembershipRefused("another membership change is still in progress: wait for it and try again")
         after = change(self.members)
-        why = self.members.step_error(after)
-        if why is not None:
-            raise MembershipRefused(why)
+        reason = self.members.step_error(after)
+        if reason is not None:
+            raise MembershipRefused(reason)
         self._append_members(after, done)
 
     def _promote_learner(self) -> None:

@@ -112,7 +112,7 @@ class Installing(Replication):
             self._free.append((peer, message))
 
     def _on_snapshot_reply(self, peer: str, message: SnapshotReply, now: float) -> None:
-        progress = self._on_heard(peer, message.round, now)
+        progress = self._record_reply(peer, message.round, now)
         if progress is None or progress.snapshot is None or progress.snapshot.index != message.index:
             return
         send = progress.snapshot
@@ -158,7 +158,7 @@ class Installing(Replication):
             self._free.append((peer, SnapshotReply(self.term, message.index, 0, False, message.round)))
             return
         if self._install is not None:
-            self._answer(peer, message, self._install.chunks)
+            self._reply(peer, message, self._install.chunks)
             return
         if message.index <= self.commit:
             # This server already has everything that it has committed, but may confirm only what is durable.
@@ -173,7 +173,7 @@ class Installing(Replication):
         ):
             self._drop_receiving()
             if message.chunk:
-                self._answer(peer, message, 0)
+                self._reply(peer, message, 0)
                 return
             members = members_dict(decode_members(message.members))
             writer = self._snapshots.begin(message.index, message.snapshot_term, members, message.cluster_id)
@@ -198,9 +198,9 @@ class Installing(Replication):
                     peer,
                     receiving.next_chunk,
                 )
-        self._answer(peer, message, receiving.next_chunk)
+        self._reply(peer, message, receiving.next_chunk)
 
-    def _answer(self, peer: str, message: InstallSnapshot, next_chunk: int) -> None:
+    def _reply(self, peer: str, message: InstallSnapshot, next_chunk: int) -> None:
         self._free.append((peer, SnapshotReply(self.term, message.index, next_chunk, False, message.round)))
 
     def _drop_receiving(self) -> None:

@@ -56,8 +56,8 @@ class Members(msgspec.Struct, frozen=True):
             return "a cluster needs a voter: add another server before removing this one"
         if len(set(self.voters) ^ set(after.voters)) > 1:
             return "only one voter may be added or removed at a time"
-        for new in [one for one in after.all if one not in self.all]:
-            owner = next((one for one in after.all if one.id != new.id and one.address == new.address), None)
+        for new in [item for item in after.all if item not in self.all]:
+            owner = next((item for item in after.all if item.id != new.id and item.address == new.address), None)
             if owner is not None:
                 return (
                     f"{new.address} is the address of {owner.id}: give {new.id} its own, or remove {owner.id} first "

@@ -69,7 +69,7 @@ class _NoTransport(Transport):  # type: ignore[misc]
     def destroy(self) -> None: ...
 
 
-def _disused(name: str) -> Callable[..., NoReturn]:
+def _unsupported(name: str) -> Callable[..., NoReturn]:
     def refuse(*_: object, **__: object) -> NoReturn:
         raise AssertionError(f"pysyncobj's own {name} must not run")
 
@@ -278,12 +278,12 @@ class Driven(SyncObj):  # type: ignore[misc]
     def _SyncObj__onSetCodeVersion(self, _version: int) -> None:
         """We replicate no methods, so there are no versions of them."""
 
-    _onTick = _disused("tick")
-    _applyCommand = _disused("command queue")
-    _checkCommandsToApply = _disused("command queue")
-    _SyncObj__onMessageReceived = _disused("message handler")
-    _SyncObj__doApplyCommand = _disused("unpickling of commands")
-    _SyncObj__parseChangeClusterRequest = _disused("unpickling of memberships")
-    _SyncObj__doChangeCluster = _disused("membership change")
-    _SyncObj__loadDumpFile = _disused("dump file")
-    _SyncObj__tryLogCompaction = _disused("fork")
+    _onTick = _unsupported("tick")
+    _applyCommand = _unsupported("command queue")
+    _checkCommandsToApply = _unsupported("command queue")
+    _SyncObj__onMessageReceived = _unsupported("message handler")
+    _SyncObj__doApplyCommand = _unsupported("unpickling of commands")
+    _SyncObj__parseChangeClusterRequest = _unsupported("unpickling of memberships")
+    _SyncObj__doChangeCluster = _unsupported("membership change")
+    _SyncObj__loadDumpFile = _unsupported("dump file")
+    _SyncObj__tryLogCompaction = _unsupported("fork")

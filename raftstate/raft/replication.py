@@ -130,14 +130,14 @@ class Replication(Following):
 
     def _send_appends(self) -> None:
         self._fresh = False
-        made: dict[int, tuple[AppendEntries, int]] = {}
+        built: dict[int, tuple[AppendEntries, int]] = {}
         for peer in list(self._progress):
-            self._send_append(peer, made)
-        if self._notice_at is not None and not any(map(self._lacks_commit, self._progress.values())):
+            self._send_append(peer, built)
+        if self._notice_at is not None and not any(map(self._needs_commit_notice, self._progress.values())):
             self._notice_at = None  # the appends have carried it
 
-    def _send_append(self, peer: str, made: dict[int, tuple[AppendEntries, int]] | None = None) -> None:
-        """Send a follower what it lacks, within its limits. `made` caches this pass's messages and sizes by index.
+    def _send_append(self, peer: str, built: dict[int, tuple[AppendEntries, int]] | None = None) -> None:
+        """Send a follower what it lacks, within its limits. `built` caches this pass's messages and sizes by index.
 
         Followers at the same index get the same message object, so it is encoded only once.
         """
@@ -145,7 +145,7 @@ class Replication(Following):
         last = self.last_index
         while progress.can_send() and (progress.probing or progress.next <= last):
             previous = progress.next - 1
-            if made is None or (ready := made.get(previous)) is None:
+            if built is None or (ready := built.get(previous)) is None:
                 previous_term = self.term_at(previous)
                 if previous_term is None:
                     self._begin_snapshot(peer, progress)
@@ -153,8 +153,8 @@ class Replication(Following):
                 entries, size = self._batch(progress.next)
                 assert self._reads is not None
                 message = AppendEntries(self.term, previous, previous_term, self.commit, self._reads.round, entries)
-                if made is not None:
-                    made[previous] = message, size
+                if built is not None:
+                    built[previous] = message, size
             else:
                 message, size = ready
             end = previous + len(message.entries)
@@ -176,7 +176,7 @@ class Replication(Following):
     def _begin_snapshot(self, peer: str, progress: Progress) -> None:
         raise NotImplementedError
 
-    def _on_heard(self, peer: str, round_: int, now: float) -> Progress | None:
+    def _record_reply(self, peer: str, round_: int, now: float) -> Progress | None:
         """Record that a follower replied in this term. Return None if it is no longer a member."""
         progress = self._progress.get(peer)
         if progress is None:
@@ -188,7 +188,7 @@ class Replication(Following):
         return progress
 
     def _on_append_reply(self, peer: str, message: AppendReply, now: float) -> None:
-        progress = self._on_heard(peer, message.round, now)
+        progress = self._record_reply(peer, message.round, now)
         if progress is None or progress.snapshot is not None:
             return
         if message.success:
@@ -198,7 +198,7 @@ class Replication(Following):
                 return
             if progress.next <= self.last_index:
                 self._send_append(peer)
-            if self._notice_at is None and self._lacks_commit(progress):
+            if self._notice_at is None and self._needs_commit_notice(progress):
                 self._notice_at = now + self.config.commit_notice_s
         elif progress.refused(message.prev_index, self._agreement(message.hint_index, message.hint_term)):
             progress.probe()
@@ -213,7 +213,7 @@ class Replication(Following):
         return index
 
     def _on_heartbeat_reply(self, peer: str, message: HeartbeatReply, now: float) -> None:
-        progress = self._on_heard(peer, message.round, now)
+        progress = self._record_reply(peer, message.round, now)
         if progress is None or progress.snapshot is not None or not self.is_leader:
             return
         if progress.probing:
@@ -232,7 +232,7 @@ class Replication(Following):
 
     # -- leader: commit --------------------------------------------------------------------------------------------
 
-    def _held_by(self, server: str) -> int:
+    def _durable_index_of(self, server: str) -> int:
         """Index up to which a server's log is durable and equal to this one's."""
         if server == self.id:
             # A majority of others may commit an entry before this server's disk has it.
@@ -244,7 +244,7 @@ class Replication(Following):
         """Commit what a majority holds durably, if it is of this term (paper 5.4.2)."""
         if self.commit >= self.last_index:
             return
-        index = int(self.members.quorum_value(self._held_by))
+        index = int(self.members.quorum_value(self._durable_index_of))
         if index > self.commit and self.term_at(index) == self.term:
             self._set_commit(index)
             if self._notice_at is None and self._progress:
@@ -254,14 +254,14 @@ class Replication(Following):
                 for done in early:
                     self.read_index(done)
 
-    def _lacks_commit(self, progress: Progress) -> bool:
+    def _needs_commit_notice(self, progress: Progress) -> bool:
         return min(self.commit, progress.match) > progress.commit_sent
 
     def _send_commit_notice(self, now: float) -> None:
         self._notice_at = None
         assert self._reads is not None
         for peer, progress in self._progress.items():
-            if self._lacks_commit(progress):
+            if self._needs_commit_notice(progress):
                 progress.commit_sent = commit = min(self.commit, progress.match)
                 self._free.append((peer, Heartbeat(self.term, commit, self._reads.round)))
 

@@ -183,22 +183,22 @@ class Driver:
 
     def _sync(self) -> bool:
         group = self._journal.take_pending()
-        held = self._held
-        if group is None and not held:
+        existing = self._held
+        if group is None and not existing:
             return False
         self._held = []
         if group is None:
-            self._release(held)
+            self._release(existing)
             return False
         core = self._core
         term = core.term
         self._quiet = False
         # A leader's heartbeats and reads must not wait for its own disk, which a quorum can do without.
-        if not self._run_sync(group, lambda error: self._synced(error, held, term), here=not core.is_leader):
+        if not self._run_sync(group, lambda error: self._synced(error, existing, term), here=not core.is_leader):
             self.syncing = True
             return True
-        if held:
-            self._release(held)
+        if existing:
+            self._release(existing)
         core.synced(term)
         if not core.silent:
             self.poke()  # our own vote has made us the leader

@@ -203,7 +203,7 @@ def _feed(fresh: Restoring, chunks: Iterable[bytes]) -> None:
 async def free_state(replaced: Any) -> None:
     """Free a replaced state off the loop, because a large one takes time."""
     if isinstance(replaced, Store):
-        held = [replaced]
+        existing = [replaced]
         del replaced
-        await asyncio.to_thread(lambda: retire(held.pop()))
+        await asyncio.to_thread(lambda: retire(existing.pop()))
         await asyncio.to_thread(release_freed_memory)

@@ -130,8 +130,8 @@ def delete(step: Step, command: DeleteToken) -> bool:
 
 def bootstrap(step: Step, command: BootstrapACL) -> bool:
     """Write the first token, and return whether it was written. A reset must name the previous bootstrap's index."""
-    held = step.store.acl_bootstrap.rows.get("")
-    if held is not None and command.reset_index != held.modify_index:
+    existing = step.store.acl_bootstrap.rows.get("")
+    if existing is not None and command.reset_index != existing.modify_index:
         return False
     _check_token(step.store, command.token)
     _store_token(step, command.token)
@@ -261,8 +261,8 @@ def tokens(store: Store) -> Answer:
 def listed(store: Store) -> Answer:
     """All tokens, including the anonymous one, without the hashes of their secrets."""
     rows = in_order({ANONYMOUS_ID: ANONYMOUS} | store.tokens.rows)
-    shown = [msgspec.structs.replace(row, secret_hash="") for row in rows]
-    return store.answer(shown, ("tokens",))
+    rendered = [msgspec.structs.replace(row, secret_hash="") for row in rows]
+    return store.answer(rendered, ("tokens",))
 
 
 def policy(store: Store, id: str = "", name: str = "") -> Answer:

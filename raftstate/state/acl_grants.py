@@ -54,27 +54,27 @@ def grants_of(store: Store, row: Token, datacenter: str) -> Grants:
             services += found.service_identities
             nodes += found.node_identities
             templated += found.templated_policies
-    held = (policy_of(store, policy_id) for policy_id in sorted(ids))
-    rules = [one.rules for one in held if one is not None and _here(one.datacenters, datacenter)]
-    rules += dict.fromkeys(template_rules(one) for one in templated if _here(one.datacenters, datacenter))
+    existing = (policy_of(store, policy_id) for policy_id in sorted(ids))
+    rules = [item.rules for item in existing if item is not None and _applies_in(item.datacenters, datacenter)]
+    rules += dict.fromkeys(template_rules(item) for item in templated if _applies_in(item.datacenters, datacenter))
     return Grants(
         row.accessor_id,
         row.expiration_time,
         tuple(rules),
-        _distinct_services(one for one in services if _here(one.datacenters, datacenter)),
-        _distinct_nodes(one for one in nodes if one.datacenter in ("", datacenter)),
+        _distinct_services(service for service in services if _applies_in(service.datacenters, datacenter)),
+        _distinct_nodes(node for node in nodes if node.datacenter in ("", datacenter)),
     )
 
 
-def _here(datacenters: tuple[str, ...], datacenter: str) -> bool:
+def _applies_in(datacenters: tuple[str, ...], datacenter: str) -> bool:
     return not datacenters or datacenter in datacenters
 
 
 def _distinct_services(identities: Iterable[ServiceIdentity]) -> tuple[ServiceIdentity, ...]:
-    names = dict.fromkeys(one.service_name for one in identities)
+    names = dict.fromkeys(identity.service_name for identity in identities)
     return tuple(ServiceIdentity(name) for name in names)
 
 
 def _distinct_nodes(identities: Iterable[NodeIdentity]) -> tuple[NodeIdentity, ...]:
-    names = dict.fromkeys(one.node_name for one in identities)
+    names = dict.fromkeys(identity.node_name for identity in identities)
     return tuple(NodeIdentity(name) for name in names)

@@ -48,23 +48,23 @@ def put_account(step: Step, command: SetAcmeAccount) -> bool:
     return True
 
 
-def _shown(row: AcmeCertificate) -> AcmeCertificate:
+def _without_key(row: AcmeCertificate) -> AcmeCertificate:
     return replace(row, sealed_key=b"")
 
 
 def get(store: Store, name: str) -> Answer:
     """A certificate without its key, or None."""
     row = store.of(AcmeCertificates).rows.get(name)
-    return store.answer(_shown(row) if row is not None else None, CERTIFICATES)
+    return store.answer(_without_key(row) if row is not None else None, CERTIFICATES)
 
 
 def list_all(store: Store) -> Answer:
     """All certificates without their keys, by name."""
-    return store.answer([*map(_shown, in_order(store.of(AcmeCertificates).rows))], CERTIFICATES)
+    return store.answer([*map(_without_key, in_order(store.of(AcmeCertificates).rows))], CERTIFICATES)
 
 
 def challenges(store: Store) -> Answer:
     """The pending challenges that gateways must serve, ordered by host."""
     rows = store.of(AcmeCertificates).rows.values()
     found = [challenge for row in rows for challenge in row.challenges]
-    return store.answer(sorted(found, key=lambda one: (one.host, one.token)), CERTIFICATES)
+    return store.answer(sorted(found, key=lambda item: (item.host, item.token)), CERTIFICATES)

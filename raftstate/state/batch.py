@@ -19,16 +19,16 @@ def batch(step: Step, command: c.Batch) -> bool:
     before = config_entries.all_entries(step.store)
     changed: set[tuple[str, str]] = set()
     for change in command.changes:
-        one = change.command
+        item = change.command
         try:
-            if change.index is not None and change.index != _modify_index(step.store, one):
+            if change.index is not None and change.index != _modify_index(step.store, item):
                 raise Refused(CONFLICT, "it has changed since it was read, so nothing was written")
-            if isinstance(one, c.SetConfigEntry | c.DeleteConfigEntry):
-                changed.add((one.kind, one.name))
-            if _RUN[type(one)](step, one) is False and not isinstance(one, _DELETIONS):
+            if isinstance(item, c.SetConfigEntry | c.DeleteConfigEntry):
+                changed.add((item.kind, item.name))
+            if _RUN[type(item)](step, item) is False and not isinstance(item, _DELETIONS):
                 raise Refused(CONFLICT, "its own condition does not hold, so nothing was written")
         except Refused as refused:
-            raise Refused(refused.refusal.code, f"{name_of(one)}: {refused.refusal.message}") from None
+            raise Refused(refused.refusal.code, f"{name_of(item)}: {refused.refusal.message}") from None
     entry_jwt.forget_emptied(step)
     if changed:
         after = config_entries.all_entries(step.store)

@@ -181,7 +181,7 @@ def changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: 
 def _health(store: Store, rows: list[ServiceInstance], passing: bool, *watch: WatchKey) -> Answer:
     found = _with_health(store, rows)
     if passing:
-        found = [one for one in found if all(check.status == PASSING for check in one.checks)]
+        found = [item for item in found if all(check.status == PASSING for check in item.checks)]
     return store.answer(found, *watch)
 
 
@@ -189,12 +189,12 @@ def _with_health(store: Store, rows: list[ServiceInstance]) -> list[InstanceHeal
     nodes, node_level, by_instance = store.nodes.rows, store.checks.node_level, store.checks.by_instance
     found = []
     for row in rows:
-        checks = _of_services(_checks(node_level.get(row.node))) + _checks(by_instance.get((row.node, row.id)))
+        checks = _without_warnings(_checks(node_level.get(row.node))) + _checks(by_instance.get((row.node, row.id)))
         found.append(InstanceHealth(nodes[row.node], row, checks))
     return found
 
 
-def _of_services(checks: tuple[Check, ...]) -> tuple[Check, ...]:
+def _without_warnings(checks: tuple[Check, ...]) -> tuple[Check, ...]:
     """Return a node's checks without its warnings."""
     if len(checks) < 2:
         return checks  # most nodes have only their liveness check

@@ -47,8 +47,8 @@ def written(store: Store, service: str) -> JwtRequirement | None:
     if (row := store.of(EntryJwts).rows.get(service)) is not None:
         return row.jwt
     sources = _sources(store, service)
-    shared = next((one.jwt for one in sources), None)
-    return shared if shared is not None and all(one.jwt == shared for one in sources) else None
+    shared = next((source.jwt for source in sources), None)
+    return shared if shared is not None and all(source.jwt == shared for source in sources) else None
 
 
 def shown(store: Store, service: str) -> JwtRequirement | None:
@@ -57,7 +57,7 @@ def shown(store: Store, service: str) -> JwtRequirement | None:
     An entry cannot express that a source is exempt, so while one is, the others show the requirement as their own.
     """
     jwt = written(store, service)
-    if jwt is None or any(one.jwt is None and one.action != DENY for one in _sources(store, service)):
+    if jwt is None or any(source.jwt is None and source.action != DENY for source in _sources(store, service)):
         return None
     return jwt
 
@@ -99,8 +99,8 @@ def forget_emptied(step: Step) -> None:
     sources have all been exempted."""
     for service in list(step.store.of(EntryJwts).rows):
         sources = _sources(step.store, service)
-        only_denials = bool(sources) and all(one.action == DENY for one in sources)
-        if not only_denials and not any(one.jwt for one in sources):
+        only_denials = bool(sources) and all(source.action == DENY for source in sources)
+        if not only_denials and not any(source.jwt for source in sources):
             forget(step, service)
 
 

@@ -12,7 +12,7 @@ from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.chain.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY, TerminatingEntry
 from raftstate.model.catalog import KIND_TYPICAL
 from raftstate.model.external import GatewayLink
-from raftstate.model.wire import made_from
+from raftstate.model.wire import from_fields_of
 from raftstate.state.answer import Answer
 from raftstate.state.changes import WatchKey
 from raftstate.state.store import Store
@@ -54,12 +54,12 @@ def services_of(store: Store, gateway: str) -> Answer:
     """The services that a gateway's entry links, with ``*`` expanded to every service without a sidecar."""
     row = store.config_entries.rows.get((KIND, gateway))
     form = msgspec.convert(store.config_entries.readable(row) if row is not None else {}, TerminatingEntry)
-    named = {one.name.lower(): one for one in form.services or () if one.name != ALL}
-    links = [made_from(GatewayLink, one, service=one.name) for one in named.values()]
+    named = {service.name.lower(): service for service in form.services or () if service.name != ALL}
+    links = [from_fields_of(GatewayLink, item, service=item.name) for item in named.values()]
     watch: list[WatchKey] = [("config", KIND, gateway)]
-    if (others := next((one for one in form.services or () if one.name == ALL), None)) is not None:
+    if (others := next((service for service in form.services or () if service.name == ALL), None)) is not None:
         watch += [("services",), ("service-places",), ("config-kind", SERVICE_DEFAULTS.name)]
-        link = made_from(GatewayLink, others, service=ALL, from_wildcard=True)
+        link = from_fields_of(GatewayLink, others, service=ALL, from_wildcard=True)
         taken = {*named, gateway.lower()}
         links += [replace(link, service=name) for name in _all_external(store) if name.lower() not in taken]
     return store.answer(sorted(links, key=attrgetter("service")), *watch)

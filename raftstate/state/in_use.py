@@ -47,8 +47,8 @@ def _references(store: Store) -> Iterator[tuple[EntryKey, str]]:
     """Yield each referenced entry with the name of what refers to it."""
     for row in store.config_entries.rows.values():
         yield from ((key, f"{row.kind} {row.name!r}") for key in references_of_entry(row.kind, row.entry))
-    for one in store.intentions.rows.values():
-        yield from ((key, f"intention {intentions.described(one)}") for key in references_of_intention(one))
+    for item in store.intentions.rows.values():
+        yield from ((key, f"intention {intentions.described(item)}") for key in references_of_intention(item))
     for service in store.of(entry_jwt.EntryJwts).rows:
         user = f"{service_intentions.KIND} {service!r}"
         yield from ((key, user) for key in providers_of(entry_jwt.shown(store, service)))

@@ -151,8 +151,8 @@ def keys(store: Store, prefix: str = "", separator: str = "") -> Answer:
 
 def locked(store: Store) -> Answer:
     """Entries that a session has locked, in key order and without their values."""
-    held = [row for rows in store.kv.by_session.values() for row in rows.values()]
-    rows = [msgspec.structs.replace(row, value=None) for row in held if not row.key.startswith(INTERNAL_PREFIX)]
+    existing = [row for rows in store.kv.by_session.values() for row in rows.values()]
+    rows = [msgspec.structs.replace(row, value=None) for row in existing if not row.key.startswith(INTERNAL_PREFIX)]
     index = _tree_index(store, "", list(store.kv.rows.values()))
     return Answer(index, sorted(rows, key=lambda row: row.key), (("kv-prefix", ""),))
 

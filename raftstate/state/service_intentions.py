@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.model.intention import DENY, WILDCARD, Intention, Permission, shown_action, with_jwt
+from raftstate.model.intention import DENY, WILDCARD, Intention, Permission, display_action, with_jwt
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 from raftstate.state import entry_jwt, intentions
@@ -113,7 +113,7 @@ def _modify_index(store: Store, name: str) -> int:
     return store.changed_at(("intention-destination", name)) if rows else 0
 
 
-def _shown(store: Store, name: str) -> dict[str, Any] | None:
+def _entry_response(store: Store, name: str) -> dict[str, Any] | None:
     rows = _rows(store, name)
     if not rows:
         return None
@@ -121,7 +121,7 @@ def _shown(store: Store, name: str) -> dict[str, Any] | None:
     return {
         "Kind": KIND,
         "Name": name,
-        "Sources": [_shown_source(row, jwt=row.jwt != jwt and row.action != DENY) for row in rows],
+        "Sources": [_source_response(row, jwt=row.jwt != jwt and row.action != DENY) for row in rows],
         "Meta": dict(rows[0].meta),
         **({"JWT": plain(jwt)} if jwt is not None else {}),
         "CreateIndex": min(row.create_index for row in rows),
@@ -129,36 +129,36 @@ def _shown(store: Store, name: str) -> dict[str, Any] | None:
     }
 
 
-def _shown_source(row: Intention, *, jwt: bool) -> dict[str, Any]:
+def _source_response(row: Intention, *, jwt: bool) -> dict[str, Any]:
     """``jwt``: whether the source's requirement is its own."""
-    shown: dict[str, Any] = {
+    rendered: dict[str, Any] = {
         "Name": f"{row.source_service}:{row.source_name}" if row.source_service else row.source_name,
         "Type": row.source_type,
         "Precedence": row.precedence,
         "Description": row.description,
     }
     if row.permissions:
-        shown["Permissions"] = [_shown_permission(permission) for permission in row.permissions]
+        rendered["Permissions"] = [_permission_response(permission) for permission in row.permissions]
     else:
-        shown["Action"] = shown_action(row.action)
+        rendered["Action"] = display_action(row.action)
     if jwt and row.jwt is not None:
-        shown["JWT"] = plain(row.jwt)
-    return shown
+        rendered["JWT"] = plain(row.jwt)
+    return rendered
 
 
-def _shown_permission(permission: Permission) -> dict[str, Any]:
-    shown: dict[str, Any] = plain(permission) | {"Action": shown_action(permission.action)}
+def _permission_response(permission: Permission) -> dict[str, Any]:
+    rendered: dict[str, Any] = plain(permission) | {"Action": display_action(permission.action)}
     if permission.jwt is None:
-        del shown["JWT"]
-    return shown
+        del rendered["JWT"]
+    return rendered
 
 
 def get(store: Store, name: str) -> Answer:
     """The intentions on a service as an entry, or None."""
-    return store.answer(_shown(store, name), ("intention-destination", name))
+    return store.answer(_entry_response(store, name), ("intention-destination", name))
 
 
 def list_all(store: Store) -> Answer:
     """An entry for each destination service."""
     names = sorted({key[3] for key in store.intentions.rows if not key[2]})
-    return store.answer([_shown(store, name) for name in names], ("intentions",))
+    return store.answer([_entry_response(store, name) for name in names], ("intentions",))

@@ -90,5 +90,5 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
     def groups(self, row: ConfigEntry) -> Iterable[Group[tuple[str, str], ConfigEntry]]:
         yield self.by_kind, row.kind
         if row.kind == TERMINATING_GATEWAY.name:
-            for name in {str(one.get("Name", "")).lower() for one in row.entry.get("Services") or ()}:
+            for name in {str(item.get("Name", "")).lower() for item in row.entry.get("Services") or ()}:
                 yield self.by_external, name

@@ -70,16 +70,16 @@ class Step:
         if stamped is None:
             return False
         table.put(key, stamped)
-        for one in watch:
-            self.touch(*one)
+        for item in watch:
+            self.touch(*item)
         return True
 
     def remove(self, table: Table[K, Any], key: K, *watch: WatchKey, buried: WatchKey = ()) -> bool:
         """Remove a row, touch the watch keys and bury its own; return False if there is none."""
         if table.remove(key) is None:
             return False
-        for one in watch:
-            self.touch(*one)
+        for item in watch:
+            self.touch(*item)
         if buried:
             self.bury(*buried)
         return True

@@ -39,9 +39,9 @@ class _Failed(Exception):
 
 def txn(step: Step, command: Txn) -> dict[str, Any]:
     """Run the operations in order; when any fails, none takes effect and every failure is reported."""
-    most = TXN_OPERATIONS_MAX if level_of(step.store) else TXN_OPERATIONS_AT_0
-    if len(command.ops) > most:
-        raise Refused(TOO_LARGE, f"Transaction contains too many operations ({len(command.ops)} > {most}): split it")
+    limit = TXN_OPERATIONS_MAX if level_of(step.store) else TXN_OPERATIONS_AT_0
+    if len(command.ops) > limit:
+        raise Refused(TOO_LARGE, f"Transaction contains too many operations ({len(command.ops)} > {limit}): split it")
     results: Results = []
     errors: list[dict[str, Any]] = []
     for number, op in enumerate(command.ops):
@@ -126,8 +126,8 @@ def _existing(entry: KVEntry | None, key: str) -> KVEntry:
 
 
 def _kv_result(entry: KVEntry, *, with_value: bool) -> dict[str, Any]:
-    shown = entry if with_value else msgspec.structs.replace(entry, value=None)
-    return {"KV": plain(shown)}
+    rendered = entry if with_value else msgspec.structs.replace(entry, value=None)
+    return {"KV": plain(rendered)}
 
 
 def _run_node(step: Step, op: TxnNode) -> Results:

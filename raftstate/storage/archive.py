@@ -192,7 +192,7 @@ class _Archive:
                 part = bytes(self._buffer[: self._left])
                 del self._buffer[: len(part)]
                 self._left -= len(part)
-                yield from self._take(part)
+                yield from self._add_member(part)
             elif self._padding:
                 skipped = min(self._padding, len(self._buffer))
                 del self._buffer[:skipped]
@@ -218,7 +218,7 @@ class _Archive:
             raise self._damaged(f"{member.name[:80]!r} is too large")
         self._name, self._left, self._padding = member.name, member.size, -member.size % _BLOCK
 
-    def _take(self, part: bytes) -> Iterator[bytes]:
+    def _add_member(self, part: bytes) -> Iterator[bytes]:
         if self._name in self._sums:
             self._sums[self._name].update(part)
         if self._name in self._texts:

@@ -30,7 +30,7 @@ SLOW_WRITE_S, SLOW_SYNC_S = 0.01, 0.1
 """Limits for a write to the page cache and for a sync. If one takes longer, the disk counts as slow."""
 SLOW_FOR_S = 2.0
 """How long a thread does all writes and syncs of a slow disk."""
-CALM_S = 10.0
+SLOW_DISK_BACKOFF_S = 10.0
 """How long inline syncs are disabled after one took longer than SLOW_SYNC_S."""
 WAIT_S_MAX = 0.002
 """Inline syncs are also disabled when more than half of them take longer than this."""
@@ -122,7 +122,7 @@ class GroupSync:
             failed = error
         took = self._took()
         if took > SLOW_SYNC_S:
-            self._calm_from = time.monotonic() + CALM_S
+            self._calm_from = time.monotonic() + SLOW_DISK_BACKOFF_S
         if took > self._usual_s:
             self._usual_s = min(_USUAL_S_MAX, self._usual_s * (1 + _STEP))
         else:

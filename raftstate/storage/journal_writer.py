@@ -104,13 +104,13 @@ class Writer:
             if self.failed is not None:
                 raise self.failed
             try:
-                made = self._file is None or self._bytes >= self._segment_bytes
-                data = self._begin_segment(commit_index) if made else self._due_certificate(known_index)
+                built = self._file is None or self._bytes >= self._segment_bytes
+                data = self._begin_segment(commit_index) if built else self._due_certificate(known_index)
                 data += self._encode(records)
                 assert self._file is not None
                 self._file.append(data)
                 self._file.sync()
-                if made:
+                if built:
                     self._disk.sync_dir(self._directory)
                     self._close_previous()
                 self._bytes += len(data)

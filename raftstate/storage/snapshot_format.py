@@ -109,9 +109,9 @@ class SnapshotDecoder:
         if self._done and data:
             raise self._damaged("there is data after the end")
         self._buffer += data
-        if self.header is None and not self._take_header():
+        if self.header is None and not self._read_header():
             return
-        while not self._done and (chunk := self._take_chunk()) is not None:
+        while not self._done and (chunk := self._read_chunk()) is not None:
             yield chunk
 
     def finish(self) -> SnapshotSummary:
@@ -120,7 +120,7 @@ class SnapshotDecoder:
             raise self._damaged("the end is missing")
         return SnapshotSummary(self.header, self._chunks, self._bytes, self._sha256.hexdigest())
 
-    def _take_header(self) -> bool:
+    def _read_header(self) -> bool:
         buffer = self._buffer
         if not buffer.startswith(MAGIC[: len(buffer)]):
             raise self._damaged("it has no Lictor snapshot header")
@@ -144,13 +144,13 @@ class SnapshotDecoder:
         del buffer[: end + _CRC.size]
         return True
 
-    def _take_chunk(self) -> bytes | None:
+    def _read_chunk(self) -> bytes | None:
         buffer = self._buffer
         if len(buffer) < _CHUNK.size:
             return None
         length, crc = _CHUNK.unpack_from(buffer)
         if length == _END:
-            self._take_trailer()
+            self._read_trailer()
             return None
         if length > CHUNK_BYTES_MAX:
             raise self._damaged(f"chunk {self._chunks} fails its checksum")
@@ -167,7 +167,7 @@ class SnapshotDecoder:
         self._bytes += length
         return chunk
 
-    def _take_trailer(self) -> None:
+    def _read_trailer(self) -> None:
         buffer = self._buffer
         if len(buffer) < _TRAILER_BYTES:
             return

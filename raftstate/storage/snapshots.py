@@ -23,7 +23,7 @@ __all__ = ["SnapshotMeta", "SnapshotStore", "SnapshotSummary", "SnapshotWriter",
 log = logging.getLogger(__name__)
 
 READ_BYTES = 1 << 20
-KEPT = 2
+RETAINED = 2
 _SUFFIX = ".snapshot"
 _TEMPORARY = ".tmp"
 _INSPECT_ADVICE = "take another backup with `lictor snapshot save`, or use an older one"
@@ -154,7 +154,7 @@ class SnapshotStore:
         with self._lock:
             kept = 0
             for name in self._names():
-                if kept < KEPT:
+                if kept < RETAINED:
                     kept += name not in self._bad
                 elif name not in self._readers:
                     self._good.pop(name, None)

@@ -196,7 +196,7 @@ class Receiver(asyncio.Protocol):
         body = len(data) - _LENGTH_BYTES
         if not buffer and 0 <= body <= self._frame_bytes_max and int.from_bytes(data[:_LENGTH_BYTES], "big") == body:
             # Fast path: the data is exactly one frame.
-            if self._transport is not None and self._take(data[_LENGTH_BYTES:]):
+            if self._transport is not None and self._deliver(data[_LENGTH_BYTES:]):
                 self._on_read()
             return
         buffer += data
@@ -211,13 +211,13 @@ class Receiver(asyncio.Protocol):
                 break
             frame = bytes(buffer[start + _LENGTH_BYTES : end])
             start = end
-            if not self._take(frame):
+            if not self._deliver(frame):
                 return
         del buffer[:start]
         if start:
             self._on_read()
 
-    def _take(self, frame: bytes) -> bool:
+    def _deliver(self, frame: bytes) -> bool:
         """Deliver a frame. If it is invalid, close the link and return False."""
         try:
             self._on_frame(self.peer, frame)

@@ -37,7 +37,7 @@ DIAL_TIMEOUT_S = 2.0
 READ_BYTES = 256 << 10
 CLOSE_TIMEOUT_S = 0.5
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.02, 0.5
-STEADY_S = 1.0
+STABLE_S = 1.0
 """A link that lasts less than this counts as a failed dial, so that two sides that disagree do not spin."""
 
 
@@ -100,7 +100,7 @@ class TlsPeerTransport:
     def silent(self, for_s: float) -> set[str]:
         """Return the peers that have been unreachable for at least `for_s` seconds."""
         since = asyncio.get_running_loop().time() - for_s
-        return {peer for peer, one in self._dialers.items() if one.sender is None and one.down_since <= since}
+        return {peer for peer, item in self._dialers.items() if item.sender is None and item.down_since <= since}
 
     async def start(self) -> None:
         """Begin to dial the peers set so far."""
@@ -205,7 +205,7 @@ class TlsPeerTransport:
         if old is not None:
             old.abort()  # the peer has dialled again, so it no longer uses the old link
         if (dialer := self._dialers.get(receiver.peer)) is not None:
-            dialer.hurry()
+            dialer.dial_now()
 
     def _closed(self, receiver: Receiver) -> None:
         if self._receivers.get(receiver.peer) is receiver:
@@ -230,8 +230,8 @@ class TlsPeerTransport:
                     raise PeerRefused("it does not speak raft")
                 if (name := self._peer_name(tls)) != peer:
                     raise PeerRefused(f"its certificate belongs to {f'server {name!r}' if name else 'no server'}")
-                if why := self._refuses(peer, sender.protocol):
-                    raise PeerRefused(why)
+                if reason := self._refuses(peer, sender.protocol):
+                    raise PeerRefused(reason)
                 await asyncio.shield(sender.ready)
         except BaseException:
             sender.abort()
@@ -264,7 +264,7 @@ class _Dialer:
         self._task = asyncio.get_running_loop().create_task(self._run(), name=f"raft-dial-{peer}")
         self._task.add_done_callback(_report)
 
-    def hurry(self) -> None:
+    def dial_now(self) -> None:
         """Skip the backoff and dial now, because the peer is known to be alive."""
         self._hurry.set()
 
@@ -304,7 +304,7 @@ class _Dialer:
                 log.info("raft: linked to server %s at %s", self._peer, address)
                 began = loop.time()
                 await self._use(self.sender)
-                failures = failures + 1 if loop.time() - began < STEADY_S else 0
+                failures = failures + 1 if loop.time() - began < STABLE_S else 0
                 if not failures:
                     logged.clear()
             await asyncio.sleep(BACKOFF_S_MIN / 2)

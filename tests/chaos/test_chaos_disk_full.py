@@ -48,7 +48,7 @@ def _cluster(directory: Path, *, mounts: bool) -> Iterator[tuple[Supervisor, Sma
             yield supervisor, made[0]
     finally:
         for disks in made:
-            disks.unmake()
+            disks.unmount()
 
 
 class _Writer(threading.Thread):

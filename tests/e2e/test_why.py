@@ -109,7 +109,7 @@ class Stand:
 async def stand(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Stand]:
-    monkeypatch.setattr(view, "NEWS_S", 0.0)  # nobody gathers reports here
+    monkeypatch.setattr(view, "FAILURE_DELAY_S", 0.0)  # nobody gathers reports here
     async with Mesh() as mesh, AsyncExitStack() as stack:
         backend = SigningBackend(TestCa())
         await backend.apply(AddCARoot(CARoot(id="other", name="other", root_cert=mesh.ca.root_pem), sealed_key=b"x"))

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cli.errors import UsageError
-from cli.flags import HelpWanted
+from cli.flags import HelpRequested
 from cli.main import ALIASES, FAMILIES, find, load
 from proxy.clusters import settings as upstream_settings
 
@@ -82,7 +82,7 @@ def _problem(line: str) -> str | None:
     try:
         commands = load(word)
         name, left = find(commands, word, words[1:])
-    except HelpWanted:
+    except HelpRequested:
         return None
     except UsageError as error:
         return str(error)

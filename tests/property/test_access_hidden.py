@@ -236,7 +236,7 @@ async def answers(node: Node, token: str) -> dict[str, tuple[int, str, str]]:
 
 @pytest.mark.parametrize("seed", range(2))
 async def test_what_is_hidden_changes_nothing(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(view, "NEWS_S", 0.0)  # nobody gathers reports here
+    monkeypatch.setattr(view, "FAILURE_DELAY_S", 0.0)  # nobody gathers reports here
     rng = random.Random(seed)
     readable = rng.sample(NAMES[:3], 1 + seed % 2)  # intentions lead to vault, which nobody may read
     hidden = [name for name in NAMES if name not in readable]

@@ -11,7 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from raftstate.acl import DENY, READ, WRITE, BadRules, Rule, compile_rules, parse_rules
-from raftstate.acl.rules import INTENTION, LIST, NAMED, WHOLE, word
+from raftstate.acl.rules import INTENTION, LIST, NAMED, SINGLETON_RESOURCES, word
 
 names = st.text(alphabet="ab/", max_size=4)
 accesses = {name: (DENY, READ, LIST, WRITE) if name == "key" else (DENY, READ, WRITE) for name in NAMED}
@@ -20,7 +20,7 @@ accesses = {name: (DENY, READ, LIST, WRITE) if name == "key" else (DENY, READ, W
 @st.composite
 def rule(draw: st.DrawFn) -> Rule:
     if draw(st.integers(0, 5)) == 0:
-        return Rule(draw(st.sampled_from(WHOLE)), "", False, draw(st.sampled_from((DENY, READ, WRITE))))
+        return Rule(draw(st.sampled_from(SINGLETON_RESOURCES)), "", False, draw(st.sampled_from((DENY, READ, WRITE))))
     resource = draw(st.sampled_from(NAMED))
     said = draw(st.sampled_from((None, DENY, READ, WRITE))) if resource == "service" else None
     access = draw(st.sampled_from(accesses[resource]))
@@ -31,7 +31,7 @@ def naive(rules: list[Rule], default: int, resource: str, name: str) -> int:
     """What Consul's page on rules says, sentence by sentence."""
     if resource == "acl":
         default = DENY
-    if resource in WHOLE:
+    if resource in SINGLETON_RESOURCES:
         said = [one.access for one in rules if one.resource == resource]
         if not said and resource in ("mesh", "peering"):
             said = [one.access for one in rules if one.resource == "operator"]
@@ -63,8 +63,8 @@ def merged(rules: list[Rule], resource: str) -> int:
 @example([Rule("operator", "", False, DENY)], WRITE, "")
 def test_a_decision_is_that_of_the_most_specific_rule(rules: list[Rule], default: int, name: str) -> None:
     authorizer = compile_rules(rules, default)
-    for resource in (*WHOLE, *NAMED, INTENTION):
-        asked = "" if resource in WHOLE else name
+    for resource in (*SINGLETON_RESOURCES, *NAMED, INTENTION):
+        asked = "" if resource in SINGLETON_RESOURCES else name
         granted = naive(rules, default, resource, asked)
         for access in (READ, LIST, WRITE):
             assert authorizer.allows(resource, asked, access) == (granted >= access), (resource, asked, access)
@@ -92,7 +92,7 @@ def test_what_is_said_of_all_names_holds_for_each(rules: list[Rule], default: in
 def as_hcl(rules: list[Rule]) -> str:
     lines = []
     for one in rules:
-        if one.resource in WHOLE:
+        if one.resource in SINGLETON_RESOURCES:
             lines.append(f'{one.resource} = "{word(one.access or DENY)}"')
             continue
         said = f' intentions = "{word(one.intentions)}"' if one.intentions is not None else ""
@@ -104,7 +104,7 @@ def as_hcl(rules: list[Rule]) -> str:
 def as_json(rules: list[Rule]) -> str:
     document: dict[str, object] = {}
     for one in rules:
-        if one.resource in WHOLE:
+        if one.resource in SINGLETON_RESOURCES:
             document[one.resource] = word(one.access or DENY)
             continue
         body = {"policy": word(one.access or DENY)}

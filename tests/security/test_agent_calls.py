@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.acl_tokens import calling_with
+from node.acl_tokens import using_token
 from node.backend import Backend
 from node.errors import NodeError, Refused
 from node.protocol import APPLY, HEARTBEAT, QUERY, SUBSCRIBE, SubscribeRequest, encode
@@ -109,10 +109,10 @@ async def test_an_agent_needs_a_token_for_all_but_its_own_registrations(tmp_path
         leader = await made.leader()
         for what, (rules, call) in NEEDS_TOKEN.items():
             for token in ("", await token_with(leader.backend, 'service "else" { policy = "write" }')):  # type: ignore[arg-type]
-                with calling_with(token), pytest.raises(Refused, match="Permission denied") as refused:
+                with using_token(token), pytest.raises(Refused, match="Permission denied") as refused:
                     await call(agent)
                 assert refused.value.http_status == 403, what
-            with calling_with(await token_with(leader.backend, rules)):  # type: ignore[arg-type]
+            with using_token(await token_with(leader.backend, rules)):  # type: ignore[arg-type]
                 if what == "restore a snapshot":
                     with pytest.raises(NodeError, match="snapshot"):  # it was let in, and is none
                         await call(agent)
@@ -166,7 +166,7 @@ async def test_keys_that_a_token_may_not_read_are_left_out(tmp_path: Path) -> No
             (await leader.backend.apply(c.KVSet(key, b"v"))).unwrap()
         reader = await token_with(leader.backend, 'key_prefix "a/" { policy = "read" }')  # type: ignore[arg-type]
         for mode in ("default", "stale", "consistent", "stale", "stale"):
-            with calling_with(reader):
+            with using_token(reader):
                 found = await agent.query("kv.list", {"prefix": ""}, mode=mode)  # type: ignore[arg-type]
                 names = await agent.query("kv.keys", {"prefix": ""}, mode=mode)  # type: ignore[arg-type]
             assert ([row.key for row in found.decode(list[KVEntry])], found.filtered) == (["a/1"], True), mode
@@ -177,7 +177,7 @@ async def test_keys_that_a_token_may_not_read_are_left_out(tmp_path: Path) -> No
 async def test_a_deleted_token_is_refused_by_the_servers(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=1, clients=1, extra=ACL) as made:
         agent, leader = await _with_nodes(made), await made.leader()
-        with calling_with("5f0b1c4e-9c1d-4a6e-8f57-0d3a1c2b4e5f"), pytest.raises(Refused, match="ACL not found"):
+        with using_token("5f0b1c4e-9c1d-4a6e-8f57-0d3a1c2b4e5f"), pytest.raises(Refused, match="ACL not found"):
             await agent.apply(c.KVSet("a", b"1"))
         assert "a" not in leader.replica.machine.store.kv.rows  # type: ignore[attr-defined]
 
@@ -207,15 +207,15 @@ def test_all_servers_must_report_no_old_agent_for_the_whole_quiet_period() -> No
     servers = ("s1", "s2")
     for now in (0.0, 5.0, 10.0):
         agents.report("s1", [], now)
-        assert not agents.none_left(servers, now), "s2 runs an older release, or is not there"
+        assert not agents.no_lagging_nodes(servers, now), "s2 runs an older release, or is not there"
     for now in (10.0, 14.0, 19.0):
         agents.report("s1", [], now)
         agents.report("s2", ["c1"] if now == 14.0 else [], now)
     assert agents.names(20.0) == ["c1"]
     agents.report("s1", [], 28.0)
     agents.report("s2", [], 28.0)
-    assert not agents.none_left(servers, 28.0)
-    assert agents.none_left(servers, 29.0)
+    assert not agents.no_lagging_nodes(servers, 28.0)
+    assert agents.no_lagging_nodes(servers, 29.0)
     assert agents.names(29.0) == []
     agents.report("s2", [], 60.0)
-    assert not agents.none_left(servers, 60.0), "what happened while it did not report is unknown"
+    assert not agents.no_lagging_nodes(servers, 60.0), "what happened while it did not report is unknown"

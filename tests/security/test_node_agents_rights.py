@@ -10,7 +10,7 @@ import pytest
 
 from node.access.agent_calls import AgentCalls
 from node.errors import NodeError, Refused
-from node.external.verbs import OF_AN_AGENT
+from node.external.verbs import AGENT_VERBS
 from node.protocol import ApplyRequest, OperatorRequest, QueryRequest, SubscribeRequest, encode
 from node.rpc.server import Call
 from node.server.rpc_methods import ServerRpc
@@ -91,7 +91,7 @@ async def test_agents_may_do_what_commands_on_their_hosts_need(method: str, body
         await ask(method, body, AGENT)
 
 
-@pytest.mark.parametrize("verb", sorted(OF_AN_AGENT))
+@pytest.mark.parametrize("verb", sorted(AGENT_VERBS))
 async def test_an_agent_speaks_of_external_nodes_for_itself_alone_and_needs_no_token(verb: str) -> None:
     asked: list[dict[str, Any]] = []
 

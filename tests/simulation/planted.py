@@ -103,8 +103,8 @@ class VotesBeforeSync(RaftCore):
 class CountsItselfUnsynced(RaftCore):
     """The leader counts its own copy before its disk has it."""
 
-    def _held_by(self, server: str) -> int:
-        return self.last_index if server == self.id else super()._held_by(server)
+    def _durable_index_of(self, server: str) -> int:
+        return self.last_index if server == self.id else super()._durable_index_of(server)
 
 
 class VotesForShorterLogs(RaftCore):

@@ -18,7 +18,7 @@ import time
 
 TIMEOUT_S = 5.0
 LOAD_PAUSE_S = 0.02
-STEADY_PAUSE_S = 0.2
+CALL_INTERVAL_S = 0.2
 
 
 def call(address: str, path: str = "/") -> str:
@@ -65,22 +65,22 @@ def load(address: str) -> int:
     while not done.is_set():
         began = time.monotonic()
         try:
-            answer = call(address)
+            response = call(address)
         except (OSError, http.client.HTTPException) as error:
-            answer = f"!{type(error).__name__}: {error}"
-        print(f"{began:.3f} {(time.monotonic() - began) * 1000:.1f} {answer}", flush=True)
+            response = f"!{type(error).__name__}: {error}"
+        print(f"{began:.3f} {(time.monotonic() - began) * 1000:.1f} {response}", flush=True)
         done.wait(LOAD_PAUSE_S)
     return 0
 
 
-def steady(address: str) -> int:
+def call_periodically(address: str) -> int:
     """Call periodically until stopped, ignoring errors."""
     while True:
         try:
             call(address)
         except (OSError, http.client.HTTPException):
             pass
-        time.sleep(STEADY_PAUSE_S)
+        time.sleep(CALL_INTERVAL_S)
 
 
 def main() -> int:
@@ -95,7 +95,7 @@ def main() -> int:
     if mode == "load":
         return load(address)
     if mode == "steady":
-        return steady(address)
+        return call_periodically(address)
     try:
         print(f"Client received: {call(address)}")
     except (OSError, http.client.HTTPException) as error:

@@ -76,8 +76,8 @@ class SidecarCache:
     async def start(self) -> None:
         """Read the files, and watch their views."""
         sidecars = await asyncio.to_thread(self._files.load, FOLDER, SidecarFile)
-        self._sidecars = {one.id: _Sidecar(one) for one in sidecars}
-        users = Counter(view_id for one in sidecars for view_id in one.views)
+        self._sidecars = {sidecar.id: _Sidecar(sidecar) for sidecar in sidecars}
+        users = Counter(view_id for sidecar in sidecars for view_id in sidecar.views)
         for file in await asyncio.to_thread(self._files.load, saved_view.FOLDER, ViewFile):
             view_id = canonical(file.name, file.params)
             if users[view_id]:
@@ -85,8 +85,8 @@ class SidecarCache:
                 self._saved[view_id].users = users[view_id]
             else:
                 self._files.put(saved_view.FOLDER, view_id, None)
-        for one in self._sidecars.values():
-            one.file = msgspec.structs.replace(one.file, views=one.file.views.intersection(self._saved))
+        for sidecar in self._sidecars.values():
+            sidecar.file = msgspec.structs.replace(sidecar.file, views=sidecar.file.views.intersection(self._saved))
         self._tasks.spawn(self._restore())
         self._tasks.spawn(self._sweep())
 
@@ -145,7 +145,7 @@ class SidecarCache:
         loop = asyncio.get_running_loop()
         use_from = loop.time() + self._options.cache_after_s
         restored = list(self._saved.values())
-        while restored := [one for one in restored if one.is_restored and one.users]:
+        while restored := [item for item in restored if item.is_restored and item.users]:
             has_leader = self._backend.contact().known_leader
             for saved in restored:
                 if has_leader:

@@ -80,7 +80,9 @@ class SidecarTokens:
         return self._errors.get(sidecar_id, "") if token is not None and token.secret_hash == hashed else ""
 
     def _saved_grants(self, hashed: str) -> Grants | None:
-        return next((one.grants for one in self._tokens.values() if one.secret_hash == hashed and one.grants), None)
+        return next(
+            (token.grants for token in self._tokens.values() if token.secret_hash == hashed and token.grants), None
+        )
 
     def _begin(self, access: AccessControl, token: TokenFile) -> None:
         if (task := self._watching.get(token.sidecar_id)) is not None:
@@ -102,7 +104,7 @@ class SidecarTokens:
     async def _watch(self, access: AccessControl, sidecar_id: str) -> None:
         needs = self._tokens[sidecar_id].needs
         while True:
-            why = await access.tokens.until_revoked(
+            reason = await access.tokens.until_revoked(
                 self._tokens[sidecar_id].secret_hash,
                 lambda bearer: first_lacking(bearer, needs) is None,
                 lambda grants: self._update(sidecar_id, grants=grants, accessor_id=grants.accessor_id),
@@ -112,7 +114,7 @@ class SidecarTokens:
             if not token.is_default or token.secret_hash == access.hash_for(""):
                 break
             self._update(sidecar_id, secret_hash=access.hash_for(""))  # the agent's default token was rotated
-        self._errors[sidecar_id] = f"{_named(token)} {why}"
+        self._errors[sidecar_id] = f"{_named(token)} {reason}"
         self._on_rejected(sidecar_id, self._errors[sidecar_id])
 
 

@@ -46,7 +46,7 @@ async def connected(
     reader, writer = await reach(
         resolve,
         host,
-        lambda one: asyncio.open_connection(one, port, ssl=tls, server_hostname=name, limit=line_bytes_max),
+        lambda item: asyncio.open_connection(item, port, ssl=tls, server_hostname=name, limit=line_bytes_max),
     )
     try:
         yield reader, writer

@@ -195,6 +195,6 @@ class CheckManager:
                 if not after_s or since is None or not check.row.service_id:
                     continue
                 if now - since > max(after_s, REAP_AFTER_MIN_S):
-                    why = f"check {check.row.check_id} has been critical for too long"
-                    log.warning("deregistering service %s: %s", check.row.service_id, why)
+                    reason = f"check {check.row.check_id} has been critical for too long"
+                    log.warning("deregistering service %s: %s", check.row.service_id, reason)
                     self._tasks.spawn(self._reap(check.row.service_id))

@@ -33,9 +33,9 @@ USER_AGENT = "Lictor Health Check"
 def http_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Probe:
     """Send an HTTP request: 2xx passes, 429 warns."""
     headers: dict[str, list[str]] = dict(definition.header)
-    given = {name.lower() for name, values in headers.items() if any(values)}
+    provided = {name.lower() for name, values in headers.items() if any(values)}
     for name, value in (("User-Agent", USER_AGENT), ("Accept", "text/plain, text/*, */*")):
-        if name.lower() not in given:
+        if name.lower() not in provided:
             headers[name] = [value]
     method = definition.method or "GET"
     method = method.upper() if method.upper() in HTTPMethod.__members__ else method
@@ -70,7 +70,7 @@ def tcp_probe(definition: CheckDefinition, resolve: Resolve = as_given) -> Probe
             async with connected(resolve, host, port, tls_context(definition), definition.tls_server_name):
                 pass
         else:
-            await reach(resolve, host, lambda one: try_port(one, port))
+            await reach(resolve, host, lambda item: try_port(item, port))
         return CheckResult(PASSING, f"TCP connect {definition.tcp}: Success")
 
     return probe

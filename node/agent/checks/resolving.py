@@ -46,9 +46,9 @@ async def external_addresses(host: str) -> list[str]:
 async def reach(resolve: Resolve, host: str, connect: Callable[[str], Awaitable[T]]) -> T:
     """Call ``connect`` on each resolved address, and return the first success. Raises OSError."""
     failure: OSError | None = None
-    for one in await resolve(host):
+    for item in await resolve(host):
         try:
-            return await connect(one)
+            return await connect(item)
         except OSError as error:
             failure = failure or error
     raise failure or OSError(errno.EADDRNOTAVAIL, f"{host[:300]} does not resolve to any address")

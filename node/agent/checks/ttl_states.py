@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from node.host.files import read_kept, write_private
+from node.host.files import read_json_file, write_private
 from node.tasks import Tasks
 
 log = logging.getLogger("lictor.agent.checks")
@@ -74,4 +74,4 @@ class TtlStates:
             log.warning("cannot save the state of TTL checks in %s: %s", self._path, error)
 
     def _load(self) -> dict[str, TtlState]:
-        return read_kept(self._path, dict[str, TtlState]) or {}
+        return read_json_file(self._path, dict[str, TtlState]) or {}

@@ -53,6 +53,6 @@ Connected = Mapping[str, ConnectedSidecar]
 """By sidecar id."""
 
 
-def of_instance(connected: Connected, instance: str) -> ConnectedSidecar | None:
+def for_instance(connected: Connected, instance: str) -> ConnectedSidecar | None:
     """Return the connected sidecar of an instance."""
-    return next((one for one in connected.values() if one.instance == instance), None)
+    return next((item for item in connected.values() if item.instance == instance), None)

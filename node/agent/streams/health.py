@@ -72,12 +72,12 @@ class StreamHealth:
             sidecar.mode = ack.traffic.mode
             self._set(sidecar.id, PASSING, _healthy_output(sidecar))
             self._publish(sidecar.id)
-        trouble = ack.error
+        problem = ack.error
         if sidecar.feed.is_older and (text := sidecar.feed.unsupported_configuration):
-            trouble = f"{text}, because this sidecar runs an older release; restart it"
-        if trouble != sidecar.trouble:
-            sidecar.trouble = trouble
-            self.report_unapplied(sidecar.id, trouble)
+            problem = f"{text}, because this sidecar runs an older release; restart it"
+        if problem != sidecar.trouble:
+            sidecar.trouble = problem
+            self.report_unapplied(sidecar.id, problem)
             self._publish(sidecar.id)
         if ack.draining:
             sidecar.draining = True

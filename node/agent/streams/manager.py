@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 from node.agent.definitions import ServiceDefinition
-from node.agent.local import Brought, LocalState
+from node.agent.local import LocalState, SidecarOrigin
 from node.agent.options import AgentOptions
 from node.agent.sidecars import SidecarFeed, StreamHolder
-from node.agent.streams.connected import ConnectedSidecar, of_instance
+from node.agent.streams.connected import ConnectedSidecar, for_instance
 from node.agent.streams.health import StreamHealth
 from node.agent.streams.limit_shares import LimitShares
 from node.agent.streams.probes import SidecarProbes
@@ -41,7 +41,7 @@ class SidecarStreams:
         options: AgentOptions,
         local: LocalState,
         new_feed: Callable[[ServiceDefinition], SidecarFeed],
-        register: Callable[[ServiceDefinition, Brought], Awaitable[None]],
+        register: Callable[[ServiceDefinition, SidecarOrigin], Awaitable[None]],
     ) -> None:
         self._local, self._new_feed, self._register = local, new_feed, register
         self._connected: dict[str, ConnectedSidecar] = {}
@@ -73,7 +73,7 @@ class SidecarStreams:
         if before is None or not (before.draining or (replaces and before.holder.pid == replaces)):
             before = None
             self._require_free(sidecar_id, definition)
-        requested, brought = self.definitions.latest(definition)
+        requested, origin = self.definitions.latest(definition)
         holder = StreamHolder(pid, time.time())
         definition = self.definitions.complete(requested, is_envoy=holder.is_envoy)
         assert definition.proxy is not None, "a complete registration has a Proxy"
@@ -90,7 +90,7 @@ class SidecarStreams:
             before.feed.close()
         watching: asyncio.Task[None] | None = None
         try:
-            await self._register(definition, brought)
+            await self._register(definition, origin)
             self.health.opened(sidecar_id)
             if acks:
                 self.traffic.subscribe(sidecar)
@@ -122,10 +122,12 @@ class SidecarStreams:
             self._lent.remove(lent)
 
     def _require_free(self, sidecar_id: str, definition: ServiceDefinition) -> None:
-        if (held := self._connected.get(sidecar_id)) is not None:
-            raise StreamHeld(f"sidecar {sidecar_id} is already connected ({held.holder}); stop that process first")
+        if (existing := self._connected.get(sidecar_id)) is not None:
+            raise StreamHeld(
+                f"sidecar {sidecar_id} is already connected ({existing.holder}); stop that process first"
+            )
         instance = definition.proxy.destination_service_id if definition.proxy is not None else ""
-        if (other := of_instance(self._connected, instance)) is not None:
+        if (other := for_instance(self._connected, instance)) is not None:
             raise StreamHeld(
                 f"instance {instance} already has a sidecar: {other.id} ({other.holder}); stop that process before "
                 f"starting {sidecar_id}"
@@ -133,9 +135,9 @@ class SidecarStreams:
 
     def require_ended(self, service_id: str, pid: str) -> None:
         """Raise StreamHeld if a process other than ``pid`` runs this sidecar, or this instance's sidecar."""
-        for one in self._connected.values():
-            if service_id in (one.id, one.instance) and one.holder.pid != pid:
-                raise StreamHeld(f"{service_id} stays registered: another sidecar has taken over ({one.holder})")
+        for item in self._connected.values():
+            if service_id in (item.id, item.instance) and item.holder.pid != pid:
+                raise StreamHeld(f"{service_id} stays registered: another sidecar has taken over ({item.holder})")
 
     def on_ack(self, sidecar_id: str, pid: str, ack: SidecarAck = SidecarAck()) -> bool:  # noqa: B008 - frozen
         """Process a sidecar's acknowledgement. Return whether it came from the process that holds the stream."""
@@ -187,5 +189,5 @@ class SidecarStreams:
     def end_all(self) -> None:
         """End all streams for an agent shutdown. The sidecars keep running, and their checks keep their status."""
         self.health.close()
-        for feed in (*(one.feed for one in self._connected.values()), *(feed for _, feed in self._lent)):
+        for feed in (*(item.feed for item in self._connected.values()), *(feed for _, feed in self._lent)):
             feed.close()

@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Sequence
 
 from node.agent.listener_probes import probe_listener
-from node.agent.streams.connected import Connected, of_instance
+from node.agent.streams.connected import Connected, for_instance
 from raftstate.model.sidecar import Endpoint, ProbeRequest, ProbeResult, SidecarAck
 
 PROBE_WAIT_S = 5.0
@@ -24,7 +24,7 @@ class SidecarProbes:
 
     async def run(self, instance: str, callees: Sequence[Endpoint]) -> tuple[ProbeResult, ...] | None:
         """Have an instance's sidecar probe the callees; None if it cannot, or does not report in time."""
-        sidecar = of_instance(self._connected, instance)
+        sidecar = for_instance(self._connected, instance)
         if sidecar is None or sidecar.feed.watch is None:
             return None
         request = ProbeRequest(uuid.uuid4().hex, tuple(callees))
@@ -41,7 +41,7 @@ class SidecarProbes:
 
     async def of_listeners(self, instance: str, names: Sequence[str]) -> tuple[ProbeResult, ...]:
         """Connect to the listeners of a gateway on this host. There are no results if one of them is unknown."""
-        gateway = of_instance(self._connected, instance)
+        gateway = for_instance(self._connected, instance)
         addresses = gateway.feed.listener_addresses() if gateway is not None else {}
         if len(names) > len(addresses) or not addresses.keys() >= set(names):
             return ()

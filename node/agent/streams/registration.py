@@ -7,8 +7,8 @@ import hashlib
 import msgspec
 
 from node.agent.definitions import BadDefinition, CheckDefinition, ServiceDefinition
-from node.agent.local import Brought, LocalState
-from node.agent.streams.connected import Connected, of_instance
+from node.agent.local import LocalState, SidecarOrigin
+from node.agent.streams.connected import Connected, for_instance
 from node.agent.streams.health import stream_check
 from node.errors import NodeError
 from raftstate.model.catalog import ENVOY_NOTE, KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX
@@ -26,13 +26,13 @@ class SidecarDefinitions:
     def __init__(self, local: LocalState, connected: Connected) -> None:
         self._local, self._connected = local, connected
 
-    def latest(self, definition: ServiceDefinition) -> tuple[ServiceDefinition, Brought]:
+    def latest(self, definition: ServiceDefinition) -> tuple[ServiceDefinition, SidecarOrigin]:
         """Return the registration of a sidecar that opens its stream: the one that it sends, unless it has sent the
         same before and somebody has registered it differently since."""
         digest = hashlib.sha256(msgspec.json.encode(definition)).hexdigest()
         known = self._local.services.get(definition.service_id())
         if known is None or known.brought.digest != digest or known.definition.proxy is None:
-            return definition, Brought(digest, declared=known is not None and known.brought.is_declared)
+            return definition, SidecarOrigin(digest, declared=known is not None and known.brought.is_declared)
         if known.brought.overruled:
             return known.definition, known.brought
         port = known.definition.proxy.local_service_port  # the app's port may have changed since the process started
@@ -82,10 +82,10 @@ class SidecarDefinitions:
         sidecar = self._connected.get(sidecar_id)
         return () if sidecar is None else _checks(sidecar_id, sidecar.instance, sidecar.holder.is_envoy)
 
-    def updated_sidecar(self, instance: str, port_before: int) -> tuple[ServiceDefinition, Brought] | None:
+    def updated_sidecar(self, instance: str, port_before: int) -> tuple[ServiceDefinition, SidecarOrigin] | None:
         """Return the new registration of an instance's sidecar, without checks, if it has registered itself and what
         it inherits has changed. ``port_before``: the port that the app had until now."""
-        sidecar = of_instance(self._connected, instance)
+        sidecar = for_instance(self._connected, instance)
         sidecar_id = sidecar.id if sidecar is not None else instance + SIDECAR_SUFFIX
         known = self._local.services.get(sidecar_id)
         if known is None or not known.brought.digest or known.definition.proxy is None:

@@ -9,7 +9,7 @@ import msgspec
 
 from node.agent.streams.connected import Connected, ConnectedSidecar
 from node.mesh.ledger import Ledger
-from node.mesh.reports import LEFT_OUT_MAX, OUTSIDE_MAX, TROUBLE_MAX, SidecarState
+from node.mesh.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, OUTSIDE_MAX, SidecarState
 from raftstate.model.intention import AUDIT, ENFORCE
 from raftstate.model.observations import merged_observations
 from raftstate.model.sidecar import SidecarAck, Watch
@@ -36,7 +36,7 @@ class TrafficReports:
 
     def subscribe(self, sidecar: ConnectedSidecar) -> None:
         """Ask a sidecar for reports."""
-        served = {sidecar.service, *(one.service for one in sidecar.outside)}
+        served = {sidecar.service, *(item.service for item in sidecar.outside)}
         taps = tuple(tap for tap in self._watch.taps if tap.service in served)
         sidecar.feed.watch = msgspec.structs.replace(self._watch, taps=taps, details=True, reason_codes=True)
 
@@ -90,9 +90,9 @@ class TrafficReports:
             state,
             mode=sidecar.mode,
             configuration="" if not sidecar.applied else "present" if is_current else "old",
-            left_out=sidecar.left_out[:LEFT_OUT_MAX],
-            tested=sidecar.feed.tested(time.time())[:TROUBLE_MAX],
-            tested_by=next((one.name for one in reversed(sidecar.feed.tests) if one.words(time.time())), ""),
+            left_out=sidecar.left_out[:EJECTED_MAX],
+            tested=sidecar.feed.tested(time.time())[:MESSAGE_CHARS_MAX],
+            tested_by=next((test.name for test in reversed(sidecar.feed.tests) if test.words(time.time())), ""),
             copied=sidecar.copied,
             outside=sidecar.outside[:OUTSIDE_MAX],
             observations=sidecar.observations,

@@ -46,7 +46,7 @@ def _restriction(request: web.Request, token: Authorizer) -> str:
         if not lists or token.allows_below("key", path.removeprefix("/v1/kv/"), READ):
             return ""
         return _by_resources(token, "key")
-    if prefix := next((one for one in _ONE_SERVICE if path.startswith(one)), ""):
+    if prefix := next((item for item in _ONE_SERVICE if path.startswith(item)), ""):
         return _by_resources(token, "node") if token.allows("service", path.removeprefix(prefix), READ) else "all"
     return next((_by_resources(token, *kinds) for paths, kinds in _RESOURCES.items() if path.startswith(paths)), "")
 

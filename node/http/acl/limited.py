@@ -18,12 +18,12 @@ T = TypeVar("T", bound=LocalService | LocalCheck)
 
 def limited(ctx: Context, reader: Reader) -> Context:
     """Return a context that exposes only what the request's token may read."""
-    made = copy(ctx)
-    made.reader = reader
-    made.backend = ReadableBackend(ctx.whole, reader)
-    made.local = ReadableLocal(ctx.agent.local, reader)
-    made.mesh = ReadableTraffic(ctx.mesh, reader)
-    return made
+    built = copy(ctx)
+    built.reader = reader
+    built.backend = ReadableBackend(ctx.whole, reader)
+    built.local = ReadableLocal(ctx.agent.local, reader)
+    built.mesh = ReadableTraffic(ctx.mesh, reader)
+    return built
 
 
 class _Readable(Mapping[str, T]):
@@ -39,13 +39,13 @@ class _Readable(Mapping[str, T]):
         return self._reader.may("service", row.service)
 
     def __getitem__(self, id: str) -> T:
-        one = self._held[id]
-        if not self._sees(one):
+        item = self._held[id]
+        if not self._sees(item):
             raise KeyError(id)
-        return one
+        return item
 
     def __iter__(self) -> Iterator[str]:
-        return (id for id, one in self._held.items() if self._sees(one))
+        return (id for id, item in self._held.items() if self._sees(item))
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
@@ -94,7 +94,7 @@ class ReadableTraffic(MeshView):
 
     def _sidecar(self, row: dict[str, Any]) -> dict[str, Any]:
         """Return a sidecar's state. Its failures and dependencies may name any service, node or entry."""
-        seen = row | {"LeftOut": [one for one in row["LeftOut"] if self._sees("service", one["Service"])]}
+        seen = row | {"LeftOut": [item for item in row["LeftOut"] if self._sees("service", item["Service"])]}
         is_unrestricted = self._reader.may_all("service", "node") and self._reader.may("mesh", "")
         return seen if is_unrestricted else seen | {"Observations": None, "Dependencies": None}
 

@@ -12,13 +12,13 @@ from aiohttp import web
 from aiohttp.typedefs import Middleware
 
 from node.access.needs import first_lacking, lacks
-from node.access.reading import NOBODY, Reader
+from node.access.reading import UNPRIVILEGED, Reader
 from node.acl_tokens import AccessControl, Bearer, bearer_token, caller_token, is_anonymous
 from node.errors import Refused
 from node.http.acl.anonymous import mask_filtering
 from node.http.acl.limited import limited
 from node.http.body import Body
-from node.http.context import GIVEN, OPEN, Context, Route
+from node.http.context import OPEN, REQUEST_CONTEXT, Context, Route
 from node.http.errors import HttpError
 from node.http.middleware import foreign
 from node.http.permit import BEARER, COVERED, NEEDS, WATCHED, permit
@@ -60,7 +60,7 @@ def make_enforcer(ctx: Context, control: AccessControl, routes: Mapping[str, Rou
         caller_token.set(control.secret_for(secret))  # for this request's task: the servers check the token too
         if access.kind == OPEN.kind:
             if not access.whole:
-                request[GIVEN] = limited(ctx, NOBODY)
+                request[REQUEST_CONTEXT] = limited(ctx, UNPRIVILEGED)
             return await handler(request)
         bearer = await control.bearer(secret)
         request[BEARER] = bearer
@@ -69,37 +69,39 @@ def make_enforcer(ctx: Context, control: AccessControl, routes: Mapping[str, Rou
             request[COVERED] = access.kind == "path"
         waits = any(name in request.query for name in _BLOCKING)
         if not access.whole and (waits or not bearer.authorizer.everything):
-            request[GIVEN] = limited(ctx, Reader(bearer, partial(control.bearer, secret)))
+            request[REQUEST_CONTEXT] = limited(ctx, Reader(bearer, partial(control.bearer, secret)))
         if route.streams and request.method != "PUT":  # a restore may replace its own token
-            return await _held(control, secret, request, handler)
+            return await _run_while_authorized(control, secret, request, handler)
         response = await handler(request)
         if waits:
             # A blocking query may have waited for minutes: check the token's current permissions.
             bearer = await control.bearer(secret)
-            if lacking := first_lacking(bearer, request.get(NEEDS, ())):
-                raise Refused(lacks(bearer, lacking), http_status=403)
+            if unmet := first_lacking(bearer, request.get(NEEDS, ())):
+                raise Refused(lacks(bearer, unmet), http_status=403)
         if is_anonymous(bearer):
             mask_filtering(request, response, bearer.authorizer)
         if "X-Consul-Index" in response.headers:
             response.headers[DEFAULT_POLICY_HEADER] = default
         content = cast(Any, request.content)
         if isinstance(content, Body) and content.noted is not None:
-            content.holds = partial(control.is_still, bearer, secret, control.hash_for(secret))
+            content.holds = partial(control.has_same_bearer, bearer, secret, control.hash_for(secret))
         return response
 
     return enforce
 
 
-async def _held(control: AccessControl, secret: str, request: web.Request, handler: Next) -> web.StreamResponse:
+async def _run_while_authorized(
+    control: AccessControl, secret: str, request: web.Request, handler: Next
+) -> web.StreamResponse:
     """Run a streaming handler, and close the connection when the token loses a permission that it needs."""
 
     def still(bearer: Bearer) -> bool:
         return first_lacking(bearer, request.get(NEEDS, ())) is None
 
     async def watch() -> None:
-        why = await control.tokens.until_revoked(control.hash_for(secret), still)
+        reason = await control.tokens.until_revoked(control.hash_for(secret), still)
         if request.transport is not None and not request.get(WATCHED):
-            log.info("%s %s was closed: its token %s", request.method, request.path, why)
+            log.info("%s %s was closed: its token %s", request.method, request.path, reason)
             request.transport.close()
 
     watcher = asyncio.get_running_loop().create_task(watch())

@@ -25,9 +25,9 @@ def registration_needs(agent: LocalAgent, definition: ServiceDefinition) -> list
 
     Anything that a gateway's process registers alongside the gateway needs only the gateway's permission.
     """
-    held = agent.local.services.get(definition.service_id())
+    existing = agent.local.services.get(definition.service_id())
     row = definition.to_row(agent.options.node)
-    needs = row_needs(row, held.row.service if held is not None else "")
+    needs = row_needs(row, existing.row.service if existing is not None else "")
     for check in definition.all_checks():
         needs += _replaced(agent, check) + _alias_needs(agent, check)
     if (gateway := agent.local.gateway_of(row)) is not None:
@@ -49,11 +49,11 @@ def check_needs(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
 def _replaced(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
     """Return the permission needed to replace an existing check."""
     id = definition.check_id or definition.name
-    if (held := agent.local.checks.get(id)) is None:
+    if (existing := agent.local.checks.get(id)) is None:
         return []
-    if not held.row.service_name:
+    if not existing.row.service_name:
         return [node_write(agent.options.node)]
-    return [service_write(held.row.service_name).known_as(service_write(id))]
+    return [service_write(existing.row.service_name).known_as(service_write(id))]
 
 
 def _alias_needs(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
@@ -62,37 +62,37 @@ def _alias_needs(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
     if node and node != agent.options.node:
         return [Need("node", READ, node), *([Need("service", READ, id)] if id else [])]
     aliased = agent.local.services.get(id)
-    given = Need("service", READ, id)
-    return [Need("service", READ, aliased.row.service, hidden_as=given)] if aliased is not None else []
+    provided = Need("service", READ, id)
+    return [Need("service", READ, aliased.row.service, hidden_as=provided)] if aliased is not None else []
 
 
-def _of_service(ctx: Context, request: web.Request) -> Iterable[Need]:
+def _service_permissions(ctx: Context, request: web.Request) -> Iterable[Need]:
     id = request.match_info["id"]
-    held = ctx.agent.local.services.get(id)
-    if held is not None:
-        name = (ctx.agent.local.gateway_of(held.row) or held).row.service
+    existing = ctx.agent.local.services.get(id)
+    if existing is not None:
+        name = (ctx.agent.local.gateway_of(existing.row) or existing).row.service
         if may_read(request, "service", name):
             return (service_write(name),)
     require_any_read(request, "service")
-    if held is not None:
+    if existing is not None:
         raise unknown_service(id)
     return ()
 
 
-def _of_check(ctx: Context, request: web.Request) -> Iterable[Need]:
+def _check_permissions(ctx: Context, request: web.Request) -> Iterable[Need]:
     id = request.match_info["id"]
-    held = ctx.agent.local.checks.get(id)
-    if held is not None:
-        service, node = held.row.service_name, ctx.agent.options.node
+    existing = ctx.agent.local.checks.get(id)
+    if existing is not None:
+        service, node = existing.row.service_name, ctx.agent.options.node
         if may_read(request, "service", service) if service else may_read(request, "node", node):
             return (service_write(service) if service else node_write(node),)
     require_any_read(request, "service", "node")
-    if held is not None:
+    if existing is not None:
         raise unknown_check(id)
     return ()
 
 
-OF_SERVICE, OF_CHECK = by_path(_of_service), by_path(_of_check)
+OF_SERVICE, OF_CHECK = by_path(_service_permissions), by_path(_check_permissions)
 """Permission to change the local service or check whose ID is in the path. The handler rejects an unknown ID, and an
 ID hidden by ACLs is treated as unknown.
 """

@@ -37,7 +37,7 @@ SERF_PORT = 8301
 NO_LEADER = "this agent knows of no leader, so the status of the other nodes may be stale"
 
 
-async def ask_shortly(ctx: Context, asked: Verb[A]) -> A | None:
+async def try_verb(ctx: Context, asked: Verb[A]) -> A | None:
     """Run an RPC verb with a short timeout. Return None if it fails or times out."""
     with suppress(NodeError, TimeoutError):
         async with asyncio.timeout(SHORT_WAIT_S):
@@ -83,7 +83,7 @@ async def _by_node(ctx: Context, servers: dict[str, str]) -> dict[str, str]:
 
 async def members(ctx: Context) -> list[MemberRow]:
     """Return every readable node that runs an agent. This node is always included."""
-    known_here = await ask_shortly(ctx, AskServers())  # works without a leader or a token
+    known_here = await try_verb(ctx, AskServers())  # works without a leader or a token
     servers = {server["Node"]: server["Address"] for server in known_here["Servers"]} if known_here else {}
     own = ctx.agent.node_row()
     nodes, failed, warnings = {own.node: own}, set[str](), dict[str, list[str]]()
@@ -118,10 +118,10 @@ async def members(ctx: Context) -> list[MemberRow]:
 async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
     """This agent's configuration and membership information."""
     options = ctx.agent.options
-    leader, found = await asyncio.gather(ask_shortly(ctx, LeaderAddress()), members(ctx))
-    member = next(one for one in found if one.name == options.node)
-    raft = await ask_shortly(ctx, AskStatus()) if options.is_server else None
-    servers = sum(1 for one in found if one.tags["role"] == "consul")
+    leader, found = await asyncio.gather(try_verb(ctx, LeaderAddress()), members(ctx))
+    member = next(item for item in found if item.name == options.node)
+    raft = await try_verb(ctx, AskStatus()) if options.is_server else None
+    servers = sum(1 for item in found if item.tags["role"] == "consul")
     body: AgentSelf = {
         "Config": {
             "Datacenter": options.datacenter,
@@ -198,14 +198,14 @@ async def version(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def members_(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Every node with an agent; with ``?wan=1`` the servers, as ``NODE.DATACENTER``."""
     options = read_options(request.query, request.headers)
-    found = [one for one in await members(ctx) if ctx.may_read("node", one.name)]
+    found = [member for member in await members(ctx) if ctx.may_read("node", member.name)]
     hidden = False
     with suppress(NodeError, TimeoutError):
         async with asyncio.timeout(SHORT_WAIT_S):
             hidden = (await ctx.backend.query("health.agents", {}, mode="stale")).filtered
     if request.query.get("wan"):
-        servers = (one for one in found if one.tags["role"] == "consul")
-        found = [replace(one, name=f"{one.name}.{ctx.agent.options.datacenter}") for one in servers]
+        servers = (item for item in found if item.tags["role"] == "consul")
+        found = [replace(server, name=f"{server.name}.{ctx.agent.options.datacenter}") for server in servers]
     return json_response(filtered(found, options, MemberRow), headers=filtered_by_acls(hidden))
 
 
@@ -249,7 +249,7 @@ async def force_leave(ctx: Context, request: web.Request) -> web.StreamResponse:
     known = await ctx.backend.query("catalog.node", {"node": name})
     if known.raw is None:
         raise HttpError(500, f"agent: No node found with name '{name}'")
-    if any(one.name == name and one.status == ALIVE for one in await members(ctx)):
+    if any(member.name == name and member.status == ALIVE for member in await members(ctx)):
         raise HttpError(500, f"node {name!r} is alive: stop its agent first")
     await write(ctx, request, commands.DeregisterNode(node=name))
     return empty()

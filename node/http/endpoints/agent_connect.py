@@ -34,7 +34,7 @@ LEAF_WAIT_S = 10.0
 LAST_LINE_S = 0.5
 """Time for a sidecar to read the last line before the connection closes, since HTTP clients discard unread data."""
 PID_HEADER = "X-Lictor-Pid"
-ANSWERS_HEADER = "X-Lictor-Answers"
+ACKS_HEADER = "X-Lictor-Answers"
 """``1``: the sidecar acknowledges each line with ``PUT /v1/agent/connect/answer/<sidecar-id>``."""
 
 CHANGES_HEADER = "X-Lictor-Changes"
@@ -124,7 +124,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest(f"the ID in the body ({definition.id!r}) does not match the ID in the path ({sidecar_id!r})")
     definition = msgspec.structs.replace(definition, id=sidecar_id)
     permit(request, *registration_needs(ctx.agent, definition))
-    acks = request.headers.get(ANSWERS_HEADER, "") == "1"
+    acks = request.headers.get(ACKS_HEADER, "") == "1"
     replaces = request.headers.get(REPLACES_HEADER, "")[:20]
     streams = ctx.agent.streams
     is_replaced = request.headers.get(REPLACED_HEADER, "") == "1"
@@ -156,8 +156,8 @@ async def answer(ctx: Context, request: web.Request) -> web.StreamResponse:
     This shows that the sidecar is not stalled. The body is optional.
     """
     sidecar_id = request.match_info["id"]
-    said = await body_as(ctx, request, SidecarAck, optional=True)
-    if not ctx.agent.streams.on_ack(sidecar_id, _pid(request), said):
+    stated = await body_as(ctx, request, SidecarAck, optional=True)
+    if not ctx.agent.streams.on_ack(sidecar_id, _pid(request), stated):
         raise NotFound(f"this process does not hold the configuration stream of sidecar {sidecar_id!r}")
     return empty()
 

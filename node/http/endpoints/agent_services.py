@@ -47,12 +47,12 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 def _shape(ctx: Context, service: LocalService) -> AgentServiceRow:
     """Return a service, including the proxy settings that only its agent knows."""
-    shape, given = agent_service_shape(service.row, ctx.agent.options.datacenter), service.definition.proxy
-    if given is None or not shape.proxy:
+    shape, provided = agent_service_shape(service.row, ctx.agent.options.datacenter), service.definition.proxy
+    if provided is None or not shape.proxy:
         return shape
-    pairs = zip(shape.proxy.upstreams, given.upstreams, strict=True)
-    upstreams = tuple(replace(row, datacenter=one.datacenter) for row, one in pairs)
-    paths = tuple(replace(one, protocol=one.protocol or "http") for one in given.expose.paths)
+    pairs = zip(shape.proxy.upstreams, provided.upstreams, strict=True)
+    upstreams = tuple(replace(row, datacenter=item.datacenter) for row, item in pairs)
+    paths = tuple(replace(path, protocol=path.protocol or "http") for path in provided.expose.paths)
     return replace(shape, proxy=replace(shape.proxy, upstreams=upstreams, expose=ExposeRow(paths=paths)))
 
 
@@ -106,10 +106,10 @@ async def _changed(ctx: Context, item: Item, timeout_s: float, done: Callable[[]
 async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Register a service with this agent, together with its checks and its sidecar."""
     definition = await body_as(ctx, request, ServiceDefinition)
-    given = request.query.get("replace-existing-checks")
-    if given:
+    provided = request.query.get("replace-existing-checks")
+    if provided:
         query_bool(request, "replace-existing-checks")
-    replace_checks = given in ("", "true")  # Consul accepts no other spelling of true here
+    replace_checks = provided in ("", "true")  # Consul accepts no other spelling of true here
     permit(request, *registration_needs(ctx.agent, definition))
     await ctx.agent.registrations.register_service(definition, replace_checks=replace_checks)
     return empty()

@@ -60,5 +60,5 @@ def raft_stats(found: Mapping[str, Any]) -> dict[str, str]:
         "last_log_index": str(found.get("last_index", 0)),
         "last_snapshot_index": str(found.get("snapshot_index", 0)),
         "fsm_pending": str(max(found.get("commit_index", 0) - found.get("applied_index", 0), 0)),
-        "num_peers": str(sum(1 for one in members if one["voter"] and one["id"] != found.get("id"))),
+        "num_peers": str(sum(1 for member in members if member["voter"] and member["id"] != found.get("id"))),
     }

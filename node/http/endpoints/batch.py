@@ -14,7 +14,7 @@ from node.acl_tokens import caller_token
 from node.certificate_keys import with_sealed_keys
 from node.http.context import COMMAND, Context, Routes
 from node.http.endpoints.acl.families import DISABLED, policy_names
-from node.http.endpoints.acl.shapes import PolicyBody, RoleBody, made_policy, made_role
+from node.http.endpoints.acl.shapes import PolicyBody, RoleBody, policy_from_body, role_from_body
 from node.http.endpoints.config import checked_entry
 from node.http.endpoints.intentions import IntentionBody, prepared
 from node.http.endpoints.kv import check_writable, decoded_value
@@ -80,7 +80,7 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     from node.http.dry_run import require_acceptable  # imported late: client agents seldom need the state machine
 
     command = await _permitted(ctx, request)
-    has_roles = any(isinstance(one.command, c.UpsertRole) for one in command.changes)
+    has_roles = any(isinstance(change.command, c.UpsertRole) for change in command.changes)
     await require_acceptable(ctx, command, await policy_names(ctx) if has_roles else {})
     return json_response(True)
 
@@ -88,14 +88,14 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def _permitted(ctx: Context, request: web.Request) -> c.Batch:
     """Return the request's changes. Raises HttpError, or Refused if the token lacks permission."""
     body = await body_as(ctx, request, tuple[ChangeBody, ...])
-    made = _Changes(ctx, request)
-    if any(one.role for one in body):
-        made.policies = await policy_names(ctx)
-    command = c.Batch(tuple(made.change(number, one) for number, one in enumerate(body)))
+    built = _Changes(ctx, request)
+    if any(item.role for item in body):
+        built.policies = await policy_names(ctx)
+    command = c.Batch(tuple(built.change(number, item) for number, item in enumerate(body)))
     if ctx.access is not None:
         await permit_command(ctx, request, command)
-    await require_within_limits(ctx, *(one.command for one in command.changes))
-    await require_http(ctx, *(one.command for one in command.changes))
+    await require_within_limits(ctx, *(change.command for change in command.changes))
+    await require_http(ctx, *(change.command for change in command.changes))
     return command
 
 
@@ -138,11 +138,11 @@ class _Changes:
         assert body.role is not None
         return self._role(number, body.role, deleted=deleted)
 
-    def _id(self, given: str, number: int, what: str, *, deleted: bool) -> str:
+    def _id(self, provided: str, number: int, what: str, *, deleted: bool) -> str:
         """Return the row's ID, generating one for a new row."""
-        if not given and not deleted:
+        if not provided and not deleted:
             return new_id(self._request, f"{what} {number}")
-        return uuid_of(given, f"{what} ID")
+        return uuid_of(provided, f"{what} ID")
 
     def _intention(self, number: int, body: IntentionBody, *, deleted: bool) -> Any:
         id = self._id(body.id, number, "Intention", deleted=deleted)
@@ -155,7 +155,7 @@ class _Changes:
         if deleted:
             self.policies.pop(id, None)
             return c.DeletePolicy(id)
-        row = made_policy(id, body)
+        row = policy_from_body(id, body)
         self.policies[id] = body.name
         return c.UpsertPolicy(row)
 
@@ -163,7 +163,7 @@ class _Changes:
         id = self._id(body.id, number, "Role", deleted=deleted)
         if deleted:
             return c.DeleteRole(id)
-        return c.UpsertRole(made_role(id, body, self.policies))
+        return c.UpsertRole(role_from_body(id, body, self.policies))
 
 
 def _entry(body: dict[str, Any], *, deleted: bool) -> Any:

@@ -11,12 +11,12 @@ from node.http.endpoints.central_config import central_config
 from node.http.endpoints.registrations import Deregistration, Registration, check_datacenter, registration
 from node.http.errors import BadRequest
 from node.http.instances import CatalogInstances
-from node.http.options import about_instances, query_about, read_options
+from node.http.options import instance_params, read_options, subject_params
 from node.http.reading import (
     filter_of,
     filtered,
     has_meta,
-    near_place,
+    near_location,
     nearest,
     query_response,
     read,
@@ -45,7 +45,7 @@ async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All nodes by name."""
     reading = await read(ctx, request, "catalog.nodes")
     rows = with_meta(reading.decode(list[Node]), reading.options, lambda row: row.meta)
-    rows = nearest(rows, await near_place(ctx, reading.options), location_of_node)
+    rows = nearest(rows, await near_location(ctx, reading.options), location_of_node)
     return query_response(reading, filtered([node_shape(row) for row in rows], reading.options, NodeRow))
 
 
@@ -68,7 +68,7 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 async def _instances(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.Response:
     reading = await read(ctx, request, query, params)
-    here, central = await near_place(ctx, reading.options), await central_config(ctx, request)
+    here, central = await near_location(ctx, reading.options), await central_config(ctx, request)
 
     def rows() -> list[CatalogService]:
         found = with_meta(reading.decode(list[CatalogService]), reading.options, lambda row: row.node_meta)
@@ -80,19 +80,19 @@ async def _instances(ctx: Context, request: web.Request, query: str, params: dic
 @routes.add("GET", "/v1/catalog/service/{service:.*}", response=list[CatalogServiceRow])
 async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The instances of a service."""
-    return await _instances(ctx, request, "catalog.service", about_instances(request))
+    return await _instances(ctx, request, "catalog.service", instance_params(request))
 
 
 @routes.add("GET", "/v1/catalog/connect/{service:.*}", response=list[CatalogServiceRow])
 async def connect(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The proxies and Connect-native instances that serve a service."""
-    return await _instances(ctx, request, "catalog.connect", query_about(request, "service"))
+    return await _instances(ctx, request, "catalog.connect", subject_params(request, "service"))
 
 
 @routes.add("GET", "/v1/catalog/node/{node:.*}", response=NodeServices | None)
 async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A node and its services by ID; null if the node is unknown."""
-    reading = await read(ctx, request, "catalog.node", query_about(request, "node"), rows=False)
+    reading = await read(ctx, request, "catalog.node", subject_params(request, "node"), rows=False)
     found = reading.optional(CatalogNode)
     if found is None:
         return query_response(reading, None)
@@ -103,13 +103,13 @@ async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("GET", "/v1/catalog/node-services/{node:.*}", response=NodeServiceList)
 async def node_services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A node and the list of its services."""
-    reading = await read(ctx, request, "catalog.node", query_about(request, "node"), rows=False)
+    reading = await read(ctx, request, "catalog.node", subject_params(request, "node"), rows=False)
     found = reading.optional(CatalogNode)
     if found is None:
         return query_response(reading, {"Node": None, "Services": None})
     central = await central_config(ctx, request)
-    held = [row if central is None else central(row) for row in found.services.values()]
-    rows = filtered([service_shape(row) for row in held], reading.options, ServiceRow)
+    existing = [row if central is None else central(row) for row in found.services.values()]
+    rows = filtered([service_shape(row) for row in existing], reading.options, ServiceRow)
     return query_response(reading, {"Node": node_shape(found.node), "Services": rows})
 
 

@@ -48,18 +48,18 @@ def _proxy(
     if registered is None and not config:
         return None
 
-    def upstream(one: Upstream) -> Upstream:
-        name = one.destination_name
-        config = upstream_config(one.config, name, own)
+    def upstream(item: Upstream) -> Upstream:
+        name = item.destination_name
+        config = upstream_config(item.config, name, own)
         return msgspec.structs.replace(
-            one, config=_with_protocol(config, protocol_of(config), defaults.get(name), everyone)
+            item, config=_with_protocol(config, protocol_of(config), defaults.get(name), everyone)
         )
 
     return msgspec.structs.replace(proxy, config=config, upstreams=tuple(map(upstream, proxy.upstreams)))
 
 
 def _with_protocol(
-    config: dict[str, Any], said: str, defaults: Entry | None, everyone: Entry | None
+    config: dict[str, Any], stated: str, defaults: Entry | None, everyone: Entry | None
 ) -> dict[str, Any]:
-    protocol = said or default_protocol(defaults, everyone)
+    protocol = stated or default_protocol(defaults, everyone)
     return {**config, "protocol": protocol} if protocol else config

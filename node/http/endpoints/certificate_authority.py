@@ -20,7 +20,7 @@ from node.input.consul_json import is_neutral
 from node.verbs import RotateRoot, ask
 from raftstate.model.certificates import CAConfig, CARoot, CARoots, Revocation
 from raftstate.model.durations import parse_duration_s
-from raftstate.model.wire import Wire, made_from
+from raftstate.model.wire import Wire, from_fields_of
 from raftstate.state import commands
 
 routes = Routes("connect", read=OPERATOR_READ, write=OPERATOR_WRITE)
@@ -29,10 +29,10 @@ UNREGISTERED_HEADER = "X-Lictor-Unregistered"
 REVOCATION_KINDS = ("instance", "service", "serial")
 
 
-def _shown(roots: CARoots) -> Roots:
+def _roots_response(roots: CARoots) -> Roots:
     """Return the trust bundle as Consul shows it."""
     rows = [
-        made_from(
+        from_fields_of(
             RootRow,
             root,
             external_trust_domain=roots.trust_domain.partition(".")[0],
@@ -40,7 +40,7 @@ def _shown(roots: CARoots) -> Roots:
         )
         for root in roots.roots
     ]
-    return made_from(Roots, roots, roots=rows)
+    return from_fields_of(Roots, roots, roots=rows)
 
 
 @routes.add("GET", "/v1/connect/ca/roots", access=OPEN, response=Roots, text="application/pem-certificate-chain")
@@ -53,7 +53,7 @@ async def roots(ctx: Context, request: web.Request) -> web.StreamResponse:
             root.root_cert if root.root_cert.endswith("\n") else root.root_cert + "\n" for root in roots.roots
         )
         return web.Response(text=text, headers=reading.headers, content_type="application/pem-certificate-chain")
-    return query_response(reading, _shown(roots))
+    return query_response(reading, _roots_response(roots))
 
 
 @routes.add("GET", "/v1/connect/ca/configuration", response=CAConfigRow)
@@ -63,7 +63,7 @@ async def configuration(ctx: Context, request: web.Request) -> web.StreamRespons
     config = reading.optional(CAConfig)
     if config is None:
         raise NotFound("the certificate authority has not been set up yet: retry once a leader is elected")
-    return query_response(reading, made_from(CAConfigRow, config, state=config.state or None))
+    return query_response(reading, from_fields_of(CAConfigRow, config, state=config.state or None))
 
 
 class ConfigurationBody(ReadBack, frozen=True):
@@ -83,8 +83,8 @@ async def set_configuration(ctx: Context, request: web.Request) -> web.StreamRes
         raise BadRequest(f"CA provider {body.provider!r} is not supported; use the built-in provider, 'consul'")
     if body.force_without_cross_signing:
         raise BadRequest("ForceWithoutCrossSigning: a new root is always cross-signed")
-    held = (await ctx.backend.query("connect.ca_config", {})).raw
-    stored = msgspec.convert(held, CAConfig, from_attributes=False) if held is not None else CAConfig()
+    existing = (await ctx.backend.query("connect.ca_config", {})).raw
+    stored = msgspec.convert(existing, CAConfig, from_attributes=False) if existing is not None else CAConfig()
     if body.state and body.state != stored.state:
         raise BadRequest("State is managed by the CA and cannot be set")
     config = _changed_config(stored.config, body.config)
@@ -92,13 +92,13 @@ async def set_configuration(ctx: Context, request: web.Request) -> web.StreamRes
     return json_response(True)
 
 
-def _changed_config(stored: dict[str, Any], given: dict[str, Any]) -> dict[str, Any]:
+def _changed_config(stored: dict[str, Any], provided: dict[str, Any]) -> dict[str, Any]:
     """Return the configuration with the given ``LeafCertTTL``. Raises BadRequest if another field differs.
 
     Clients read the configuration, change one field, and send all of it back.
     """
     config = {key: value for key, value in stored.items() if key != "LeafCertTTL"}
-    for name, value in given.items():
+    for name, value in provided.items():
         if name.replace("_", "").lower() == "leafcertttl":
             _require_ttl(value)
             config["LeafCertTTL"] = value

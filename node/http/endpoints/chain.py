@@ -32,11 +32,11 @@ _DEFAULTS = Balancing()
 _HASHING = ("maglev", "ring_hash")
 
 
-def shown_chain(plan: Plan, datacenter: str, trust_domain: str) -> Chain:
+def chain_response(plan: Plan, datacenter: str, trust_domain: str) -> Chain:
     """Return a plan as the ``Chain`` of Consul's response. An invalid plan also has ``Error``."""
     domain = f"default.{datacenter}.internal.{trust_domain}"
     resolvers = {node.target: node for node in plan.nodes.values() if isinstance(node, ResolverNode)}
-    shown: Chain = {
+    rendered: Chain = {
         "ServiceName": plan.service,
         "Namespace": "default",
         "Partition": "default",
@@ -50,8 +50,8 @@ def shown_chain(plan: Plan, datacenter: str, trust_domain: str) -> Chain:
         },
     }
     if plan.error:
-        shown["Error"] = plan.error
-    return shown
+        rendered["Error"] = plan.error
+    return rendered
 
 
 def _node(plan: Plan, name: str, node: Node) -> ChainNode:
@@ -65,7 +65,9 @@ def _node(plan: Plan, name: str, node: Node) -> ChainNode:
         splitter: ChainNode = {"Type": "splitter", "Name": name.partition(":")[2], "Splits": splits}
         resolvers = (plan.nodes.get(split.next_node) for split in node.splits)
         hashing = (
-            one.balancing for one in resolvers if isinstance(one, ResolverNode) and one.balancing.policy in _HASHING
+            item.balancing
+            for item in resolvers
+            if isinstance(item, ResolverNode) and item.balancing.policy in _HASHING
         )
         if (first := next(hashing, None)) is not None:
             splitter["LoadBalancer"] = _balancer(first)
@@ -79,39 +81,39 @@ def _node(plan: Plan, name: str, node: Node) -> ChainNode:
         resolver["RequestTimeout"] = format_duration(node.request_timeout_s)
     if node.failover:
         resolver["Failover"] = {"Targets": list(node.failover)}
-    shown: ChainNode = {"Type": "resolver", "Name": node.target, "Resolver": resolver}
+    rendered: ChainNode = {"Type": "resolver", "Name": node.target, "Resolver": resolver}
     if node.balancing.policy:
-        shown["LoadBalancer"] = _balancer(node.balancing)
-    return shown
+        rendered["LoadBalancer"] = _balancer(node.balancing)
+    return rendered
 
 
 def _balancer(balancing: Balancing) -> ChainBalancer:
     """Return a service-resolver's load balancer settings. As in Consul, defaults are omitted."""
-    shown: ChainBalancer = {"Policy": balancing.policy}
+    rendered: ChainBalancer = {"Policy": balancing.policy}
     ring = {}
     if balancing.ring_size_min != _DEFAULTS.ring_size_min:
         ring["MinimumRingSize"] = balancing.ring_size_min
     if balancing.ring_size_max != _DEFAULTS.ring_size_max:
         ring["MaximumRingSize"] = balancing.ring_size_max
     if ring:
-        shown["RingHashConfig"] = ring
+        rendered["RingHashConfig"] = ring
     if balancing.choice_count != _DEFAULTS.choice_count:
-        shown["LeastRequestConfig"] = {"ChoiceCount": balancing.choice_count}
+        rendered["LeastRequestConfig"] = {"ChoiceCount": balancing.choice_count}
     if balancing.hash_policies:
-        shown["HashPolicies"] = [_hash_policy(part) for part in balancing.hash_policies]
-    return shown
+        rendered["HashPolicies"] = [_hash_policy(part) for part in balancing.hash_policies]
+    return rendered
 
 
 def _hash_policy(part: HashPolicy) -> dict[str, Any]:
     cookie = {"Session": part.cookie_session, "TTL": round(part.cookie_ttl_s * 1e9), "Path": part.cookie_path}
-    shown = {
+    rendered = {
         "Field": part.field,
         "FieldValue": part.field_value,
         "CookieConfig": {name: value for name, value in cookie.items() if value},
         "SourceIP": part.source_ip,
         "Terminal": part.terminal,
     }
-    return {name: value for name, value in shown.items() if value}
+    return {name: value for name, value in rendered.items() if value}
 
 
 def _route(plan: Plan, route: Route) -> dict[str, Any]:

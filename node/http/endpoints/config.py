@@ -12,7 +12,7 @@ from node.access.commands import config_need
 from node.access.needs import Need
 from node.certificate_keys import without_key
 from node.http.context import COMMAND, FILTER, Context, Routes, by_path, to_read
-from node.http.endpoints.chain import shown_chain
+from node.http.endpoints.chain import chain_response
 from node.http.endpoints.gateways import with_status
 from node.http.errors import BadRequest, HttpError
 from node.http.options import cas_index
@@ -73,10 +73,10 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     reading = await read(ctx, request, "config.get", {"kind": kind, "name": name}, rows=False)
     if reading.raw is None:
         raise HttpError(404, f'Config entry not found for "{kind}" / "{name}"', reading.headers)
-    return query_response(reading, (await with_status(ctx, [_shown(reading.value)]))[0])
+    return query_response(reading, (await with_status(ctx, [_entry_response(reading.value)]))[0])
 
 
-def _shown(entry: dict[str, Any]) -> dict[str, Any]:
+def _entry_response(entry: dict[str, Any]) -> dict[str, Any]:
     """Return an entry with the empty objects that Consul's responses always include."""
     kind, entry = KINDS.get(entry["Kind"]), without_key(entry)  # servers of a newer release may have other kinds
     return {key: {} for key in kind.always_shown} | entry if kind is not None else entry
@@ -91,8 +91,8 @@ async def list_kind(ctx: Context, request: web.Request) -> web.StreamResponse:
     if not kind:
         entries += (await ctx.backend.query("config.list", {"kind": INTENTIONS})).value
         entries.sort(key=lambda entry: (entry["Kind"], entry["Name"]))
-    shown = await with_status(ctx, [_shown(entry) for entry in entries])
-    return query_response(reading, filtered(shown, reading.options, dict[str, Any]))
+    rendered = await with_status(ctx, [_entry_response(entry) for entry in entries])
+    return query_response(reading, filtered(rendered, reading.options, dict[str, Any]))
 
 
 @routes.add("DELETE", "/v1/config/{kind}/{name:.+}", response=bool | Empty)
@@ -124,7 +124,7 @@ async def discovery_chain(ctx: Context, request: web.Request) -> web.StreamRespo
     reading = await read(ctx, request, "discovery.chain", params, rows=False)
     plan = msgspec.convert(reading.value, Plan)
     roots = (await ctx.backend.query("connect.roots", {}, mode="stale")).decode(CARoots)
-    chain = shown_chain(plan, ctx.agent.options.datacenter, roots.trust_domain)
+    chain = chain_response(plan, ctx.agent.options.datacenter, roots.trust_domain)
     if overrides != Overrides():
         chain["CustomizationHash"] = hashlib.sha256(msgspec.json.encode(overrides)).hexdigest()[:8]
     if overrides.override_protocol:

@@ -10,7 +10,7 @@ import msgspec
 from aiohttp import web
 
 from node.access.needs import node_write
-from node.http.context import BODY, FILTER, OPEN_WHOLE, Context, Routes, to_read
+from node.http.context import BODY, FILTER, OPEN_UNFILTERED, Context, Routes, to_read
 from node.http.endpoints.registrations import check_datacenter
 from node.http.errors import BadRequest, HttpError
 from node.http.options import path_part
@@ -55,7 +55,7 @@ async def _entries(ctx: Context) -> list[NodeCoord]:
     ]
 
 
-@routes.add("GET", "/v1/coordinate/datacenters", access=OPEN_WHOLE, response=list[DatacenterCoords])
+@routes.add("GET", "/v1/coordinate/datacenters", access=OPEN_UNFILTERED, response=list[DatacenterCoords])
 async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The servers' coordinates by datacenter."""
     servers = await ctx.backend.query("catalog.service", {"service": "consul"}, mode="stale")

@@ -61,9 +61,9 @@ async def fire(ctx: Context, request: web.Request) -> web.StreamResponse:
         tag_filter=_pattern(query.get("tag", "")),
     )
     await write(ctx, request, commands.KVSet(key=PREFIX + event.id, value=msgspec.json.encode(event)))
-    held = (await ctx.whole.query("kv.list", {"prefix": PREFIX})).decode(list[KVEntry])
-    oldest_first = sorted(held, key=lambda entry: entry.create_index)
-    for entry in oldest_first[: max(len(held) - EVENTS_MAX, 0)]:
+    existing = (await ctx.whole.query("kv.list", {"prefix": PREFIX})).decode(list[KVEntry])
+    oldest_first = sorted(existing, key=lambda entry: entry.create_index)
+    for entry in oldest_first[: max(len(existing) - EVENTS_MAX, 0)]:
         await ctx.whole.apply(commands.KVDelete(key=entry.key))
     return json_response(event)
 
@@ -80,7 +80,7 @@ def _matches(pattern: str, text: str) -> bool:
     return compiled(pattern).search(text) is not None
 
 
-def concerns(ctx: Context, event: Event) -> bool:
+def targets_this_node(ctx: Context, event: Event) -> bool:
     """Whether an event is for this node."""
     if event.node_filter and not _matches(event.node_filter, ctx.agent.options.node):
         return False
@@ -105,7 +105,7 @@ async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
             event = msgspec.json.decode(entry.value or b"{}", type=Event)
             if not ctx.may_read("event", event.name):
                 hidden = True
-            elif concerns(ctx, event) and (not wanted or event.name == wanted):
+            elif targets_this_node(ctx, event) and (not wanted or event.name == wanted):
                 found.append(msgspec.structs.replace(event, l_time=entry.create_index))
         index = index_of(found[-1].id) if found else 1
         left_s = ends_at - loop.time()

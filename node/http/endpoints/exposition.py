@@ -42,38 +42,38 @@ def _gauge_lines(helps: Mapping[str, str], samples: Iterable[Sample]) -> Iterato
         by_name[sample.name].append(sample)
     for name, series in sorted(by_name.items()):
         yield from _head(name, helps[name], "gauge")
-        yield from (f"{flat(name)}{_labels(each.labels)} {_number(each.value)}" for each in series)
+        yield from (f"{flat(name)}{_labels(item.labels)} {_number(item.value)}" for item in series)
 
 
 def _counter_lines() -> Iterator[str]:
     for name, metric in sorted(COUNTERS.items()):
         yield from _head(name, metric.help, "counter")
-        yield from (f"{name}{_labels(labels)} {_number(each.value)}" for labels, each in _labelled(metric))
+        yield from (f"{name}{_labels(labels)} {_number(item.value)}" for labels, item in _labelled(metric))
     for name, (help, found) in sorted(_by_consul_name(COUNTERS).items()):
         yield from _head(name, help, "counter")
-        yield f"{flat(name)} {_number(sum(each.value for each in found))}"
+        yield f"{flat(name)} {_number(sum(item.value for item in found))}"
 
 
 def _timing_lines() -> Iterator[str]:
     for name, metric in sorted(TIMINGS.items()):
         yield from _head(name, metric.help, "histogram")
-        for labels, each in _labelled(metric):
+        for labels, item in _labelled(metric):
             total = 0
-            for bound, count in zip((*BOUNDS_S, math.inf), each.buckets, strict=True):
+            for bound, count in zip((*BOUNDS_S, math.inf), item.buckets, strict=True):
                 total += count
                 yield f"{name}_bucket{_labels((*labels, ('le', _number(bound))))} {total}"
-            yield f"{name}_sum{_labels(labels)} {_number(each.sum_s)}"
+            yield f"{name}_sum{_labels(labels)} {_number(item.sum_s)}"
             yield f"{name}_count{_labels(labels)} {total}"
     for name, (help, timings) in sorted(_by_consul_name(TIMINGS).items()):
         recent_ms = _recent_ms(timings)
         yield from _head(name, help, "summary")
         yield from (f'{flat(name)}{{quantile="{q}"}} {_number(quantile(recent_ms, q))}' for q in QUANTILES)
-        yield f"{flat(name)}_sum {_number(sum(each.sum_s for each in timings) * 1000)}"
-        yield f"{flat(name)}_count {sum(each.count for each in timings)}"
+        yield f"{flat(name)}_sum {_number(sum(timing.sum_s for timing in timings) * 1000)}"
+        yield f"{flat(name)}_count {sum(timing.count for timing in timings)}"
 
 
 def _recent_ms(timings: list[Timing]) -> list[float]:
-    return sorted(seconds * 1000 for each in timings for seconds in each.recent())
+    return sorted(seconds * 1000 for timing in timings for seconds in timing.recent())
 
 
 def _labelled(metric: Metric[Any]) -> Iterator[tuple[Labels, Any]]:
@@ -95,22 +95,22 @@ def _by_consul_name(metrics: Mapping[str, Metric[Any]]) -> dict[str, tuple[str, 
 def as_json(samples: Iterable[Sample]) -> dict[str, list[dict[str, Any]]]:
     """Return all metrics in Consul's JSON format. Counts and sums are cumulative since the process started."""
     counters = [
-        _json_row(name, labels, each.value, each.value, [])
+        _json_row(name, labels, item.value, item.value, [])
         for name, metric in sorted(COUNTERS.items())
-        for labels, each in _labelled(metric)
+        for labels, item in _labelled(metric)
     ]
     for name, (_, found) in sorted(_by_consul_name(COUNTERS).items()):
-        total = sum(each.value for each in found)
+        total = sum(item.value for item in found)
         counters.append(_json_row(name, (), total, total, []))
     timings = [
-        _json_row(name, labels, each.count, each.sum_s, each.recent())
+        _json_row(name, labels, item.count, item.sum_s, item.recent())
         for name, metric in sorted(TIMINGS.items())
-        for labels, each in _labelled(metric)
+        for labels, item in _labelled(metric)
     ]
     for name, (_, found) in sorted(_by_consul_name(TIMINGS).items()):
-        count, total_ms = sum(each.count for each in found), sum(each.sum_s for each in found) * 1000
+        count, total_ms = sum(item.count for item in found), sum(item.sum_s for item in found) * 1000
         timings.append(_json_row(name, (), count, total_ms, _recent_ms(found)))
-    gauges = [{"Name": each.name, "Value": each.value, "Labels": dict(each.labels)} for each in samples]
+    gauges = [{"Name": sample.name, "Value": sample.value, "Labels": dict(sample.labels)} for sample in samples]
     return {"Gauges": gauges, "Points": [], "Counters": counters, "Samples": timings}
 
 

@@ -17,12 +17,12 @@ routes = Routes("external nodes", read=FILTER)
 async def external(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The nodes registered with ``external-node``, and which agent runs each check or why none does."""
     found = msgspec.convert(await ask(ctx.whole, ListExternal()), list[ExternalNode])
-    shown = [_readable(ctx, node) for node in found if ctx.may_read("node", node.node)]
-    hidden = shown != found
-    return json_response(shown, headers=filtered_by_acls(hidden))
+    rendered = [_readable(ctx, node) for node in found if ctx.may_read("node", node.node)]
+    hidden = rendered != found
+    return json_response(rendered, headers=filtered_by_acls(hidden))
 
 
 def _readable(ctx: Context, node: ExternalNode) -> ExternalNode:
     """Return a node with those checks that the request's token may read."""
-    checks = [one for one in node.checks if not one.service or ctx.may_read("service", one.service)]
+    checks = [check for check in node.checks if not check.service or ctx.may_read("service", check.service)]
     return msgspec.structs.replace(node, checks=tuple(checks))

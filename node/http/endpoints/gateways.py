@@ -62,7 +62,7 @@ async def with_status(ctx: Context, entries: list[dict[str, Any]]) -> list[dict[
         return entries
     known = await entries_of(ctx.whole)
     if any(entry["Kind"] == ACME_CERTIFICATE.name for entry in entries):
-        issued = {one.name: status_field(one) for one in await certificate_statuses_of(ctx.whole, known)}
+        issued = {item.name: status_field(item) for item in await certificate_statuses_of(ctx.whole, known)}
         entries = [
             {**entry, "Status": issued[entry["Name"]]}
             if entry["Kind"] == ACME_CERTIFICATE.name and entry["Name"] in issued
@@ -95,7 +95,7 @@ async def _problems(ctx: Context) -> dict[str, list[str]]:
 async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> list[IngressPath]:
     """Return the ingress routes to a service, including those that reach it through another service's entries."""
     names = sorted((await ctx.whole.query("catalog.services", {}, mode="stale")).value)
-    behind = {one for gateway in gateways(entries) for one, _, _ in services_behind(gateway, entries, names)}
+    behind = {item for gateway in gateways(entries) for item, _, _ in services_behind(gateway, entries, names)}
     leading = {service}
     for name in behind - leading:
         params = {"service": name, "datacenter": ctx.agent.options.datacenter}
@@ -155,7 +155,7 @@ async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     found = [await ctx.backend.query("health.service", {"service": name}) for name in found_in]
 
     def rows() -> list[InstanceHealth]:
-        return [row for one in found for row in one.decode(list[InstanceHealth])]
+        return [row for item in found for row in item.decode(list[InstanceHealth])]
 
     # Always pass a function, to bypass the response cache: its key is the reading, which does not cover the gateways.
     change = await central_config(ctx, request) or (lambda row: row)

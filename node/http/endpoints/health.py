@@ -9,8 +9,17 @@ from aiohttp import web
 from node.http.context import FILTER, Context, Routes
 from node.http.endpoints.central_config import central_config
 from node.http.errors import BadRequest
-from node.http.options import about_instances, query_about, query_bool
-from node.http.reading import Reading, filter_of, near_place, nearest, query_response, read, rows_response, with_meta
+from node.http.options import instance_params, query_bool, subject_params
+from node.http.reading import (
+    Reading,
+    filter_of,
+    near_location,
+    nearest,
+    query_response,
+    read,
+    rows_response,
+    with_meta,
+)
 from node.http.respond import json_list
 from node.http.responses.catalog import HealthRow
 from node.http.shapes import check_row, health_shape
@@ -28,7 +37,7 @@ def _passing(request: web.Request) -> bool:
 async def _instances(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.Response:
     passing = _passing(request)
     reading = await read(ctx, request, query, params)
-    here, central = await near_place(ctx, reading.options), await central_config(ctx, request)
+    here, central = await near_location(ctx, reading.options), await central_config(ctx, request)
 
     def rows() -> list[InstanceHealth]:
         found = reading.decode(list[InstanceHealth])
@@ -45,17 +54,17 @@ async def _instances(ctx: Context, request: web.Request, query: str, params: dic
 @routes.add("GET", "/v1/health/service/{service:.*}", response=list[HealthRow])
 async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A service's instances with their health."""
-    return await _instances(ctx, request, "health.service", about_instances(request))
+    return await _instances(ctx, request, "health.service", instance_params(request))
 
 
 @routes.add("GET", "/v1/health/connect/{service:.*}", response=list[HealthRow])
 async def connect(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The proxies and Connect-native instances that serve a service, with their health."""
-    return await _instances(ctx, request, "health.connect", query_about(request, "service"))
+    return await _instances(ctx, request, "health.connect", subject_params(request, "service"))
 
 
 async def _checks(ctx: Context, reading: Reading) -> web.Response:
-    rows, here = reading.decode(list[Check]), await near_place(ctx, reading.options)
+    rows, here = reading.decode(list[Check]), await near_location(ctx, reading.options)
     if reading.options.cached:
         rows.sort(key=lambda row: (row.node, row.check_id))
     if reading.options.node_meta:
@@ -71,13 +80,13 @@ async def _checks(ctx: Context, reading: Reading) -> web.Response:
 @routes.add("GET", "/v1/health/node/{node:.*}", response=list[Check])
 async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All checks of a node."""
-    return await _checks(ctx, await read(ctx, request, "health.node", query_about(request, "node")))
+    return await _checks(ctx, await read(ctx, request, "health.node", subject_params(request, "node")))
 
 
 @routes.add("GET", "/v1/health/checks/{service:.*}", response=list[Check])
 async def checks(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The checks of a service's instances."""
-    return await _checks(ctx, await read(ctx, request, "health.checks", query_about(request, "service")))
+    return await _checks(ctx, await read(ctx, request, "health.checks", subject_params(request, "service")))
 
 
 @routes.add("GET", "/v1/health/state/{state:.*}", response=list[Check])

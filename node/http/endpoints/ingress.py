@@ -23,7 +23,7 @@ from raftstate.acl import READ
 from raftstate.chain.certificate_status import REMEDY, CertificateStatus, named_by_listeners
 from raftstate.chain.gateway_status import Entries
 from raftstate.chain.ingress_paths import IngressPath
-from raftstate.model.wire import made_from
+from raftstate.model.wire import from_fields_of
 
 routes = Routes("outside", read=BODY)
 
@@ -40,10 +40,12 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
         *(explained(ctx, (gateway, ""), (to, ""), None, tokens=False) for gateway, to in pairs)
     )
     reasons = dict(zip(pairs, (reason for _, reason in found), strict=True))
-    lacking = {one.name: one for one in await certificate_statuses_of(ctx.whole, entries) if not one.is_served}
+    unmet = {
+        status.name: status for status in await certificate_statuses_of(ctx.whole, entries) if not status.is_served
+    }
     by_listener = {(path.gateway, path.listener): path for path in paths}
-    certificates = {key: _certificate(path, entries, lacking) for key, path in by_listener.items()}
-    states = {one.id: one for one in (await report_of(ctx)).objects} if paths else {}
+    certificates = {key: _certificate(path, entries, unmet) for key, path in by_listener.items()}
+    states = {item.id: item for item in (await report_of(ctx)).objects} if paths else {}
     rows = []
     for path in paths:
         reason = certificates[path.gateway, path.listener] or reasons[path.gateway, path.service]
@@ -55,24 +57,24 @@ def _entrance(path: IngressPath, states: Mapping[str, ObjectState]) -> Reason | 
     """Return what is wrong with a path's listener, or with the certificate for its route."""
     listener = states.get(object_id(LISTENER, path.gateway, path.listener or f"port {path.port}"))
     route = states.get(object_id(*path.route.split(" ", 1)))
-    for one, causes in ((listener, ("port", "certificate")), (route, ("certificate",))):
-        if one is not None and one.state == FAILING and one.cause in causes:
-            return Reason(one.cause, one.text, one.remedy)
+    for item, causes in ((listener, ("port", "certificate")), (route, ("certificate",))):
+        if item is not None and item.state == FAILING and item.cause in causes:
+            return Reason(item.cause, item.text, item.remedy)
     return None
 
 
-def _certificate(path: IngressPath, entries: Entries, lacking: Mapping[str, CertificateStatus]) -> Reason | None:
-    """Return the problem with a listener's certificates, if any. ``lacking``: those not issued yet."""
+def _certificate(path: IngressPath, entries: Entries, unmet: Mapping[str, CertificateStatus]) -> Reason | None:
+    """Return the problem with a listener's certificates, if any. ``unmet``: those not issued yet."""
     listener = f"listener {path.listener} of the gateway {path.gateway}"
     if path.missing:
         text = f"{listener} refers to certificates that do not exist: {', '.join(path.missing)}"
         return Reason("certificate", text, "write their configuration entries; see docs/tasks/ingress.md")
     for name in named_by_listeners(entries, path.gateway, path.listener):
-        if (one := lacking.get(name)) is not None:
-            return Reason("certificate", f"{listener} is waiting for its certificate {name}: {one.text}", REMEDY)
+        if (item := unmet.get(name)) is not None:
+            return Reason("certificate", f"{listener} is waiting for its certificate {name}: {item.text}", REMEDY)
     return None
 
 
 def _row(path: IngressPath, reason: Reason) -> IngressRouteStatus:
-    said = {"cause": reason.cause, "text": reason.text, "remedy": reason.remedy}
-    return made_from(IngressRouteStatus, path, status=CAUSES[reason.cause], **said)
+    stated = {"cause": reason.cause, "text": reason.text, "remedy": reason.remedy}
+    return from_fields_of(IngressRouteStatus, path, status=CAUSES[reason.cause], **stated)

@@ -27,9 +27,9 @@ from raftstate.chain.jwt import denial_problems
 from raftstate.chain.parts import unserved_in
 from raftstate.model.clean import Name
 from raftstate.model.identity import Identity
-from raftstate.model.intention import ALLOW, DENY, WILDCARD, HTTPMatch, Intention, shown_action
+from raftstate.model.intention import ALLOW, DENY, WILDCARD, HTTPMatch, Intention, display_action
 from raftstate.model.jwt import JwtRequirement
-from raftstate.model.wire import made_from
+from raftstate.model.wire import from_fields_of
 from raftstate.state import commands
 
 routes = Routes("intentions", read=FILTER, write=COMMAND)
@@ -38,17 +38,17 @@ routes = Routes("intentions", read=FILTER, write=COMMAND)
 def shape(row: Intention) -> IntentionRow:
     """Return an intention as Consul shows it."""
     permissions = tuple(
-        made_from(
+        from_fields_of(
             PermissionRow,
-            one,
-            action=shown_action(one.action),
-            http=msgspec.convert(one.http, HttpMatchRow, from_attributes=True),
-            jwt=one.jwt or UNSET,
+            permission,
+            action=display_action(permission.action),
+            http=msgspec.convert(permission.http, HttpMatchRow, from_attributes=True),
+            jwt=permission.jwt or UNSET,
         )
-        for one in row.permissions
+        for permission in row.permissions
     )
-    action = UNSET if permissions else shown_action(row.action)
-    return made_from(IntentionRow, row, action=action, permissions=permissions, jwt=row.jwt or UNSET)
+    action = UNSET if permissions else display_action(row.action)
+    return from_fields_of(IntentionRow, row, action=action, permissions=permissions, jwt=row.jwt or UNSET)
 
 
 def name_of(reference: str, what: str) -> str:
@@ -120,16 +120,16 @@ class IntentionBody(Intention, frozen=True, kw_only=True):
 
     def intention(self, *, whole: bool = False) -> Intention:
         """Convert to the model's type. ``whole``: an omitted JWT is cleared, not preserved. Raises BadRequest."""
-        given = {name: getattr(self, name) for name in Intention.__struct_fields__}
+        provided = {name: getattr(self, name) for name in Intention.__struct_fields__}
         if self.jwt:
             denied = denial_problems(self.jwt, DENY) if self.action == DENY else ()
             for at, text in (*unserved_in(self.jwt, "JWT"), *denied):
                 raise BadRequest(f"{at}: {text}")
         elif self.jwt is UNSET and not whole:
-            given["jwt"] = None
+            provided["jwt"] = None
         else:
-            given["jwt"] = JwtRequirement()
-        return Intention(**given)
+            provided["jwt"] = JwtRequirement()
+        return Intention(**provided)
 
 
 @routes.add("GET", "/v1/connect/intentions", response=list[IntentionRow])
@@ -172,12 +172,12 @@ async def put_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create or replace the intention for a source and a destination."""
     source, destination = _pair(request)
     body = (await body_as(ctx, request, IntentionBody)).intention()
-    for what, told, given in (
+    for what, reported, provided in (
         ("SourceName", source, body.source_name),
         ("DestinationName", destination, body.destination_name),
     ):
-        if given and name_of(given, what) != told:
-            raise BadRequest(f"{what} {given!r} does not match {told!r} in the query string")
+        if provided and name_of(provided, what) != reported:
+            raise BadRequest(f"{what} {provided!r} does not match {reported!r} in the query string")
     # The query string identifies the intention. An ID in the body was copied from an earlier response, and is
     # ignored.
     row = prepared(body, id=new_id(request, "intention"), source_name=source, destination_name=destination)
@@ -268,8 +268,8 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     body = (await body_as(ctx, request, IntentionBody)).intention()
     if body.id and body.id != intention_id:
         raise BadRequest("the ID in the body does not match the ID in the path")
-    held = await ctx.backend.query("intentions.get", {"id": intention_id})
-    old = held.decode(Intention) if held.raw is not None else None
+    existing = await ctx.backend.query("intentions.get", {"id": intention_id})
+    old = existing.decode(Intention) if existing.raw is not None else None
     if old is None:
         require_any_read(request, INTENTION)
         raise HttpError(500, f"Cannot modify non-existent intention: '{intention_id}'")

@@ -55,13 +55,13 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     if "keys" in request.query:
         params = {"prefix": key, "separator": request.query.get("separator", "")}
         reading = await read(ctx, request, "kv.keys", params, rows=False)
-        names = [name for name in reading.value if _is_shown(name, key)]
+        names = [name for name in reading.value if _is_listed(name, key)]
         return query_response(reading, names) if names or not key else _missing(reading)
     if "recurse" in request.query:
         reading = await read(ctx, request, "kv.list", {"prefix": key}, rows=False)
         rows = reading.raw
         if OWN_KEYS.startswith(key):
-            rows = [row for row in reading.decode(list[KVEntry]) if _is_shown(row.key, key)]
+            rows = [row for row in reading.decode(list[KVEntry]) if _is_listed(row.key, key)]
         return query_response(reading, rows) if rows else _missing(reading)
     if not key:
         raise BadRequest("Missing key name")
@@ -82,7 +82,7 @@ async def without_slash(ctx: Context, request: web.Request) -> web.StreamRespons
     raise HttpError(301, "Moved Permanently", {"Location": f"/v1/kv/{query}"})
 
 
-def _is_shown(name: str, prefix: str) -> bool:
+def _is_listed(name: str, prefix: str) -> bool:
     return prefix.startswith(OWN_KEYS) or not name.startswith(OWN_KEYS)
 
 

@@ -66,14 +66,14 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
     body = await body_as(ctx, request, SimulateBody, optional=True)
     if body.default not in ("", ALLOW, DENY):
         raise BadRequest(f"Default must be allow or deny, not {body.default[:40]!r}")
-    put = [_intention(one) for one in body.intentions]
-    held = (await ctx.backend.query("intentions.list", {})).decode(list[Intention])
-    if unknown := set(body.delete) - {one.id for one in held}:
+    put = [_intention(intention) for intention in body.intentions]
+    existing = (await ctx.backend.query("intentions.list", {})).decode(list[Intention])
+    if unknown := set(body.delete) - {item.id for item in existing}:
         raise BadRequest(f"cannot delete intention {min(unknown)[:80]!r}: it does not exist")
     default = ctx.agent.options.default_allow
-    after = changed(held, put, body.delete), body.default == ALLOW if body.default else default
+    after = changed(existing, put, body.delete), body.default == ALLOW if body.default else default
     pairs, hidden = await _pairs(ctx, request)
-    return json_response(simulated(pairs, (held, default), after), headers=filtered_by_acls(hidden))
+    return json_response(simulated(pairs, (existing, default), after), headers=filtered_by_acls(hidden))
 
 
 async def _pairs(ctx: Context, request: web.Request) -> tuple[list[dict[str, Any]], bool]:
@@ -116,15 +116,15 @@ async def tap(ctx: Context, request: web.Request) -> web.StreamResponse:
     """
     wanted = _tap(request)
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
-    asked = TapRequest(wanted)
-    reply = msgspec.convert(await ctx.whole.operator(TAP, {"request": to_msgpack(asked)}), TapReply)
+    requested = TapRequest(wanted)
+    reply = msgspec.convert(await ctx.whole.operator(TAP, {"request": to_msgpack(requested)}), TapReply)
     await response.prepare(request)
     while request.transport is not None and not request.transport.is_closing():
         # Write even when idle, to detect a disconnected reader so that the sidecars can stop tapping.
         await response.write(b"".join(to_json(call) + b"\n" for call in reply.calls) or b"\n")
         await asyncio.sleep(TAP_EVERY_S)
-        asked = TapRequest(wanted, reply.after)
-        reply = msgspec.convert(await ctx.whole.operator(TAP, {"request": to_msgpack(asked)}), TapReply)
+        requested = TapRequest(wanted, reply.after)
+        reply = msgspec.convert(await ctx.whole.operator(TAP, {"request": to_msgpack(requested)}), TapReply)
     return response
 
 

@@ -71,7 +71,7 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
         if not lost:
             raise
         mesh = Mesh({"Pairs": [], "Sidecars": [], "Silent": []}, _is_local(ctx), lost)
-    if is_stale and not lost and all(one.level > STOPPED for one in find_problems(mesh)):
+    if is_stale and not lost and all(problem.level > STOPPED for problem in find_problems(mesh)):
         await ctx.mesh.refresh()
         mesh, counts, hidden = await _mesh(ctx, lost)
     unverified = "there is no leader" if lost else "" if may_diagnose(ctx) else RESTRICTED
@@ -129,7 +129,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
         lost_quorum,
         server_nodes,
         frozenset(name for name in silent & server_nodes if ctx.may_read("node", name)),
-        [*checks, *(one for one in warnings.decode(list[Check]) if one.check_id.startswith(NODE_WARNING))],
+        [*checks, *(item for item in warnings.decode(list[Check]) if item.check_id.startswith(NODE_WARNING))],
         instances,
         {node.node: NO_AGENT for node in external if any(check.why == NO_AGENT for check in node.checks)},
         allowed,
@@ -141,7 +141,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
     )
     counts = {
         "Servers": len(server_nodes),
-        "Agents": len({one.node for one in agents.decode(list[Check])} - server_nodes),
+        "Agents": len({item.node for item in agents.decode(list[Check])} - server_nodes),
         "Services": len(
             [name for name in services.raw if name != SERVER_SERVICE and not _is_sidecars(name, services.raw)]
         ),
@@ -195,7 +195,7 @@ async def _instances(ctx: Context, checks: Iterable[Check]) -> list[InstanceHeal
     for node in [check.node for check in checks if check.check_id == SERF_HEALTH][:SILENT_NODES_MAX]:
         found = await ctx.backend.query("catalog.node", {"node": node}, mode="stale")
         if found.raw is not None:
-            names |= {one.service for one in found.decode(CatalogNode).services.values()}
+            names |= {service.service for service in found.decode(CatalogNode).services.values()}
     rows = [row async for row in CatalogInstances(ctx, sorted(names - {SERVER_SERVICE}))]
     apps = {row.service.proxy.destination_service_name for row in rows if row.service.proxy is not None}
     return rows + [row async for row in CatalogInstances(ctx, sorted(apps - names))]
@@ -206,7 +206,7 @@ async def _decided(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tuple[Pairs
 
     Return those that the intentions now allow, and those that have per-request permissions.
     """
-    denied = [(one["Source"], one["Destination"]) for one in pairs if one["LastRefusal"] or one["LastAudited"]]
+    denied = [(pair["Source"], pair["Destination"]) for pair in pairs if pair["LastRefusal"] or pair["LastAudited"]]
     allowed, by_request = set(), set()
     for destination in {to for _, to in denied}:
         params = {"by": "destination", "name": destination, "instance": "*"}

@@ -13,7 +13,7 @@ from typing import Any
 from aiohttp import web
 
 from node.http.context import AGENT_READ, Context, Routes
-from node.http.endpoints.agent import ask_shortly
+from node.http.endpoints.agent import try_verb
 from node.http.endpoints.exposition import Sample, as_json, prometheus
 from node.http.respond import json_response
 from node.http.responses.agent import AgentMetrics
@@ -80,10 +80,10 @@ async def gauges(ctx: Context) -> list[Sample]:
     """Return the current values of this node's gauges."""
     found = [*_agent_gauges(ctx), *_process_gauges(ctx)]
     if ctx.agent.options.is_server:
-        status, rows = await asyncio.gather(ask_shortly(ctx, AskStatus()), ask_shortly(ctx, AskRows()))
+        status, rows = await asyncio.gather(try_verb(ctx, AskStatus()), try_verb(ctx, AskRows()))
         found += [*_raft_gauges(status or {}), *_state_gauges(rows or {})]
         if status and status["state"] == "leader":
-            found += _autopilot_gauges(await ask_shortly(ctx, AskHealth()))
+            found += _autopilot_gauges(await try_verb(ctx, AskHealth()))
             rows_of = await ctx.whole.query("public_certificates.list", {}, mode="stale")
             found += _acme_gauges(rows_of.decode(list[AcmeCertificate]))
     return found
@@ -151,11 +151,11 @@ def _autopilot_gauges(health: AutopilotHealth | None) -> Iterator[Sample]:
 
 
 def _acme_gauges(certificates: Iterable[AcmeCertificate]) -> Iterator[Sample]:
-    for one in certificates:
-        labels = (("certificate", one.name),)
-        yield Sample("lictor.acme.failures", one.failures, labels)
-        if one.expires_at:
-            left_s = datetime.fromisoformat(one.expires_at).timestamp() - time.time()
+    for certificate in certificates:
+        labels = (("certificate", certificate.name),)
+        yield Sample("lictor.acme.failures", certificate.failures, labels)
+        if certificate.expires_at:
+            left_s = datetime.fromisoformat(certificate.expires_at).timestamp() - time.time()
             yield Sample("lictor.acme.expires_seconds", left_s, labels)
 
 

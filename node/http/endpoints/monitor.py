@@ -67,7 +67,7 @@ async def monitor(ctx: Context, request: web.Request) -> web.StreamResponse:
     if not count.isdecimal() or len(count) > 6:
         raise BadRequest(f"recent must be a number of lines, not {count[:20]!r}")
     formatter = JsonFormatter() if as_json else ConsulFormatter()
-    past = "".join(f"{formatter.format(one)}\n" for one in recent.since(LEVELS[level], int(count)))
+    past = "".join(f"{formatter.format(item)}\n" for item in recent.since(LEVELS[level], int(count)))
     if request.query.get("follow", "true") == "false":
         return web.Response(text=past)
     queue = LineQueue(LEVELS[level], formatter)

@@ -49,7 +49,7 @@ def describe(table: list[Route], version: str) -> dict[str, Any]:
             component["additionalProperties"] = False  # responses have only the declared fields
     schemas = dict(zip(kinds, shapes, strict=True))
     paths: dict[str, dict[str, Any]] = {}
-    for route in (one for one in table if one.path.startswith("/v1/")):
+    for route in (item for item in table if item.path.startswith("/v1/")):
         path = _PARAMETER.sub(r"{\1}", route.path)
         names = _PARAMETER.findall(route.path)
         for method in route.methods:

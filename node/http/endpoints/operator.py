@@ -111,15 +111,15 @@ async def configuration(ctx: Context, request: web.Request) -> web.StreamRespons
 @routes.add("DELETE", "/v1/operator/raft/peer", response=bool)
 async def remove_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Remove a server: ``?id=`` or ``?address=``."""
-    given = {name: request.query[name] for name in ("id", "address") if request.query.get(name)}
-    if len(given) != 1:
+    provided = {name: request.query[name] for name in ("id", "address") if request.query.get(name)}
+    if len(provided) != 1:
         raise BadRequest("Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
     try:
-        await ask(ctx.backend, RemovePeer(**given))
+        await ask(ctx.backend, RemovePeer(**provided))
     except NodeError as error:
         if error.http_status != 404:
             raise
-        ((name, value),) = given.items()
+        ((name, value),) = provided.items()
         raise HttpError(500, f'{name} "{value}" was not found in the Raft configuration: {error}') from error
     return json_response(True)
 
@@ -130,10 +130,10 @@ async def add_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
 
     A Lictor extension, which must be called on a server. A server with ``join = true`` does this automatically.
     """
-    given = {name: request.query.get(name, "") for name in ("id", "address")}
-    if not all(given.values()):
+    provided = {name: request.query.get(name, "") for name in ("id", "address")}
+    if not all(provided.values()):
         raise BadRequest("Must specify ?id with the server's node name and ?address with its RPC host:port")
-    await ask(ctx.backend, AddPeer(**given))
+    await ask(ctx.backend, AddPeer(**provided))
     return json_response(True)
 
 
@@ -203,10 +203,12 @@ async def set_autopilot_configuration(ctx: Context, request: web.Request) -> web
     """
     body = await body_as(ctx, request, AutopilotBody)
     present: Mapping[str, Any] = await ask(ctx.backend, AskSettings())
-    for field, why in _FIXED.items():
-        name, given = consul_name(field), getattr(body, field)
-        if given != present[name] and not is_neutral(given):
-            raise BadRequest(f"{name} can only be {json.dumps(present[name])} here, not {json.dumps(given)}: {why}")
+    for field, reason in _FIXED.items():
+        name, provided = consul_name(field), getattr(body, field)
+        if provided != present[name] and not is_neutral(provided):
+            raise BadRequest(
+                f"{name} can only be {json.dumps(present[name])} here, not {json.dumps(provided)}: {reason}"
+            )
     trailing = body.max_trailing_logs or DEFAULTS.max_trailing_logs  # Go clients send 0 for an unset field
     config = AutopilotConfig(body.cleanup_dead_servers, trailing, body.min_quorum)
     done = await write(ctx, request, SetAutopilot(config, cas_index(request)))

@@ -8,7 +8,7 @@ from node.http.context import Context
 from node.http.endpoints.kv import check_writable
 from node.http.endpoints.registrations import Registration, registration
 from node.http.errors import BadRequest, HttpError
-from node.http.front.writes import Maker
+from node.http.front.writes import CommandBuilder
 from node.input.consul_json import loads
 from raftstate.state import commands
 
@@ -26,7 +26,7 @@ def _set_key(ctx: Context, key: str, body: bytes) -> commands.KVSet:
     return commands.KVSet(key, body)
 
 
-PLAIN_WRITES: Mapping[tuple[str, str], Maker] = {
+PLAIN_WRITES: Mapping[tuple[str, str], CommandBuilder] = {
     ("PUT", "/v1/catalog/register"): _register,
     ("PUT", "/v1/kv/{key}"): _set_key,
 }

@@ -25,16 +25,18 @@ NODES_MAX = 3
 async def ports(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Test connections from other hosts to this host's sidecars. No data is sent."""
     own = ctx.agent.options.node
-    proxies = [one.row.proxy for one in ctx.agent.local.services.values() if one.row.kind == KIND_CONNECT_PROXY]
-    callees = [(one.destination_service_name, own, one.destination_service_id) for one in proxies if one is not None][
-        :PROBE_TARGETS_MAX
-    ]
+    proxies = [item.row.proxy for item in ctx.agent.local.services.values() if item.row.kind == KIND_CONNECT_PROXY]
+    callees = [
+        (proxy.destination_service_name, own, proxy.destination_service_id) for proxy in proxies if proxy is not None
+    ][:PROBE_TARGETS_MAX]
     nodes = await _others(ctx) if callees else []
     replies = await asyncio.gather(*(_try(ctx, node, callees) for node in nodes))
     found = [
-        PortProbe(From=node, Service=service, Instance=instance, Address=one.address, Cause=one.cause, Text=one.text)
+        PortProbe(
+            From=node, Service=service, Instance=instance, Address=item.address, Cause=item.cause, Text=item.text
+        )
         for node, reply in zip(nodes, replies, strict=True)
-        for (service, _, instance), one in zip(callees, reply.tried, strict=False)
+        for (service, _, instance), item in zip(callees, reply.tried, strict=False)
     ]
     return json_response(found)
 
@@ -45,7 +47,7 @@ async def _others(ctx: Context) -> list[str]:
     checks = (await ctx.backend.query("health.agents", {}, mode="stale")).decode(list[Check])
     alive = {row.node for row in checks if row.status == PASSING}
     nodes = (await ctx.backend.query("catalog.nodes", {}, mode="stale")).decode(list[Node])
-    return sorted(one.node for one in nodes if one.node in alive and one.node != own.node)[:NODES_MAX]
+    return sorted(node.node for node in nodes if node.node in alive and node.node != own.node)[:NODES_MAX]
 
 
 async def _try(ctx: Context, node: str, callees: list[tuple[str, str, str]]) -> TrialReply:

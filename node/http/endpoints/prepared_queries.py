@@ -39,7 +39,7 @@ from raftstate.model.clean import Name
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.prepared_query import PreparedQuery, QueryTemplate, ServiceQuery
 from raftstate.model.query_template import BadTemplate, check_template
-from raftstate.model.wire import Wire, made_from
+from raftstate.model.wire import Wire, from_fields_of
 from raftstate.state import commands as c
 
 
@@ -179,21 +179,21 @@ async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 def query_row(row: PreparedQuery, token: str) -> PreparedQueryRow:
     """Return a prepared query as Consul shows it."""
-    asked = row.service
-    service = made_from(
+    requested = row.service
+    service = from_fields_of(
         ServiceQueryRow,
-        asked,
+        requested,
         failover={"NearestN": 0, "Datacenters": None, "Targets": None},
-        ignore_check_ids=asked.ignore_check_ids or None,
-        tags=asked.tags or None,
-        node_meta=asked.node_meta or None,
-        service_meta=asked.service_meta or None,
+        ignore_check_ids=requested.ignore_check_ids or None,
+        tags=requested.tags or None,
+        node_meta=requested.node_meta or None,
+        service_meta=requested.service_meta or None,
         peer="",
     )
-    return made_from(PreparedQueryRow, row, token=token, service=service, dns=DnsRow(row.dns_ttl))
+    return from_fields_of(PreparedQueryRow, row, token=token, service=service, dns=DnsRow(row.dns_ttl))
 
 
-async def _shown(ctx: Context, request: web.Request, rows: list[PreparedQuery]) -> list[PreparedQueryRow]:
+async def _query_responses(ctx: Context, request: web.Request, rows: list[PreparedQuery]) -> list[PreparedQueryRow]:
     """Return the responses for queries. Their tokens are shown only with ``acl:write``."""
     bearer = request.get(BEARER)
     secrets: dict[str, str] = {}
@@ -211,7 +211,7 @@ def _manages(bearer: Bearer) -> bool:
 async def queries(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All prepared queries."""
     reading = await read(ctx, request, "prepared_query.list", rows=False)
-    return query_response(reading, await _shown(ctx, request, reading.decode(list[PreparedQuery])))
+    return query_response(reading, await _query_responses(ctx, request, reading.decode(list[PreparedQuery])))
 
 
 @routes.add("GET", "/v1/query/{id}", response=list[PreparedQueryRow])
@@ -222,7 +222,7 @@ async def query(ctx: Context, request: web.Request) -> web.StreamResponse:
     if row is None:
         require_any_read(request, "query")
         raise NotFound(NOT_FOUND)
-    return query_response(reading, await _shown(ctx, request, [row]))
+    return query_response(reading, await _query_responses(ctx, request, [row]))
 
 
 async def _may_read(ctx: Context, row: PreparedQuery) -> bool:
@@ -241,8 +241,8 @@ async def explain(ctx: Context, request: web.Request) -> web.StreamResponse:
     if not await _may_read(ctx, row):
         require_any_read(request, "query")
         raise NotFound(NOT_FOUND)
-    (shown,) = await _shown(ctx, request, [row])
-    value: ExplainedRow = {"Query": shown, **freshness(ctx.backend.contact(), consistency_name(mode))}
+    (rendered,) = await _query_responses(ctx, request, [row])
+    value: ExplainedRow = {"Query": rendered, **freshness(ctx.backend.contact(), consistency_name(mode))}
     return json_response(value)
 
 
@@ -266,7 +266,7 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
     found = in_order(found, here)
     value: ExecutedRow = {
         "Service": row.service.service,
-        "Nodes": [health_shape(one) for one in (found[:limit] if limit else found)],
+        "Nodes": [health_shape(item) for item in (found[:limit] if limit else found)],
         "DNS": DnsRow(row.dns_ttl),
         "Datacenter": ctx.agent.options.datacenter,
         "PeerName": "",
@@ -278,9 +278,9 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 def _limit(request: web.Request) -> int:
-    given = request.query.get("limit", "")
-    if not given:
+    provided = request.query.get("limit", "")
+    if not provided:
         return 0
-    if not (given.isascii() and given.removeprefix("-").isdigit()) or len(given) > 10:
-        raise BadRequest(f"Bad limit: {given[:20]!r} is not a number")
-    return max(int(given), 0)
+    if not (provided.isascii() and provided.removeprefix("-").isdigit()) or len(provided) > 10:
+        raise BadRequest(f"Bad limit: {provided[:20]!r} is not a number")
+    return max(int(provided), 0)

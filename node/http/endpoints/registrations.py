@@ -14,8 +14,8 @@ from node.http.errors import BadRequest, HttpError
 from node.http.ids import uuid_of
 from raftstate.model.catalog import STATUSES, Check, Node, ServiceInstance, Weights
 from raftstate.model.clean import Address, Name, TaggedAddress
-from raftstate.model.durations import format_duration, given_duration_s
-from raftstate.model.wire import Wire, made_from
+from raftstate.model.durations import format_duration, input_duration_s
+from raftstate.model.wire import Wire, from_fields_of
 from raftstate.state import commands
 
 
@@ -46,7 +46,7 @@ class ServiceBody(ServiceInstance, frozen=True, kw_only=True):
         check_datacenter(ctx, self.datacenter)
         if self.node not in ("", node):
             raise BadRequest(f"Service.Node is {self.node[:80]!r}, but the registration is for node {node[:80]!r}")
-        return made_from(
+        return from_fields_of(
             ServiceInstance,
             self,
             node=node,
@@ -99,19 +99,19 @@ class DefinitionBody(Wire, frozen=True):
         stored = {name: value for name, value in msgspec.to_builtins(self).items() if value}
         for name in stored.keys() & _DURATIONS:
             try:
-                stored[name] = format_duration(given_duration_s(stored[name]))
+                stored[name] = format_duration(input_duration_s(stored[name]))
             except ValueError as error:
                 raise BadRequest(f"Request decode failed: Definition.{name}: {error}") from None
         return stored
 
     def type(self) -> str:
         """Return the type of the check, as Consul names it; empty if the definition has none."""
-        for kind, given in (
+        for kind, provided in (
             ("script", self.script_args), ("http", self.http), ("tcp", self.tcp), ("udp", self.udp),
             ("grpc", self.grpc), ("h2ping", self.h2ping), ("os_service", self.os_service),
             ("alias", self.alias_node or self.alias_service), ("ttl", self.ttl),
         ):  # fmt: skip
-            if given:
+            if provided:
                 return kind
         return ""
 
@@ -151,7 +151,7 @@ class CheckBody(ReadBack, frozen=True):
             raise BadRequest("Must provide CheckID or Name of a check")
         if self.status and self.status not in STATUSES:
             raise BadRequest(f"Invalid check status: {self.status[:40]!r}")
-        return made_from(
+        return from_fields_of(
             Check,
             self,
             node=self.node or node,
@@ -159,11 +159,11 @@ class CheckBody(ReadBack, frozen=True):
             status=self.status or "critical",
             type=self.type or self.definition.type(),
             definition=self.definition.stored(),
-            **_OF_THE_STATE,
+            **_SERVER_MANAGED_FIELDS,
         )
 
 
-_OF_THE_STATE = {"service_name": "", "service_tags": (), "create_index": 0, "modify_index": 0}
+_SERVER_MANAGED_FIELDS = {"service_name": "", "service_tags": (), "create_index": 0, "modify_index": 0}
 
 
 class NodeBody(ReadBack, frozen=True):
@@ -206,9 +206,9 @@ class Deregistration(Wire, frozen=True):
     """Ignored, as in Consul. Old clients send it."""
 
 
-def check_datacenter(ctx: Context, given: str) -> None:
+def check_datacenter(ctx: Context, provided: str) -> None:
     """Reject a body for another datacenter, as Consul does. Raises HttpError."""
-    if given and given.lower() != ctx.agent.options.datacenter.lower():
+    if provided and provided.lower() != ctx.agent.options.datacenter.lower():
         raise HttpError(500, "No path to datacenter")
 
 

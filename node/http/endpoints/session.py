@@ -11,14 +11,14 @@ from aiohttp import web
 from node.http.context import COMMAND, FILTER, Context, Routes
 from node.http.errors import BadRequest, HttpError, NotFound
 from node.http.ids import new_id
-from node.http.options import path_part, query_about
+from node.http.options import path_part, subject_params
 from node.http.reading import query_response, read
 from node.http.respond import json_response
 from node.http.responses.common import Created
 from node.http.writing import body_as, write
-from raftstate.model.durations import given_duration_s, parse_duration_s
+from raftstate.model.durations import input_duration_s, parse_duration_s
 from raftstate.model.kv import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, DEFAULT_LOCK_DELAY_NS, ServiceCheck, Session
-from raftstate.model.wire import Wire, made_from
+from raftstate.model.wire import Wire, from_fields_of
 from raftstate.state import commands
 
 routes = Routes("session", read=FILTER, write=COMMAND)
@@ -47,10 +47,10 @@ class SessionBody(Wire, frozen=True):
 
         As in Consul, null also excludes it.
         """
-        if any(not given for given in (self.checks, self.node_checks) if given is not msgspec.UNSET):
+        if any(not provided for provided in (self.checks, self.node_checks) if provided is not msgspec.UNSET):
             return ()
-        given = (*(self.node_checks or ()), *(self.checks or ()))
-        return tuple(dict.fromkeys(given if self.node_checks is not msgspec.UNSET else (SERF, *given)))
+        provided = (*(self.node_checks or ()), *(self.checks or ()))
+        return tuple(dict.fromkeys(provided if self.node_checks is not msgspec.UNSET else (SERF, *provided)))
 
 
 class SessionRow(Session, frozen=True, kw_only=True):
@@ -59,12 +59,12 @@ class SessionRow(Session, frozen=True, kw_only=True):
     service_checks: tuple[ServiceCheck, ...] | None  # type: ignore[assignment]
 
 
-def _lock_delay_ns(given: str | int | float | None) -> int:
+def _lock_delay_ns(provided: str | int | float | None) -> int:
     """Return a delay within Consul's bounds."""
-    if given is None:
+    if provided is None:
         return DEFAULT_LOCK_DELAY_NS
     try:
-        return min(max(round(given_duration_s(given) * 1e9), 0), LOCK_DELAY_MAX_NS)
+        return min(max(round(input_duration_s(provided) * 1e9), 0), LOCK_DELAY_MAX_NS)
     except (ValueError, OverflowError) as error:
         raise BadRequest(f"Request decode failed: LockDelay: {error}") from error
 
@@ -82,10 +82,10 @@ def _require_ttl(ttl: str, least_s: float) -> None:
 
 def session_row(session: Session) -> SessionRow:
     """Return a session as Consul shows it."""
-    return made_from(SessionRow, session, service_checks=session.service_checks or None)
+    return from_fields_of(SessionRow, session, service_checks=session.service_checks or None)
 
 
-async def _shown(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.Response:
+async def _sessions_response(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.Response:
     reading = await read(ctx, request, query, params, rows=False)
     return query_response(
         reading, [session_row(session) for session in reading.decode(list[Session])] if reading.raw else []
@@ -139,16 +139,16 @@ async def renew(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("GET", "/v1/session/info/{id:.*}", response=list[SessionRow])
 async def info(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A list containing the session, or an empty list if it does not exist."""
-    return await _shown(ctx, request, "session.info", {"id": _id(request)})
+    return await _sessions_response(ctx, request, "session.info", {"id": _id(request)})
 
 
 @routes.add("GET", "/v1/session/list", response=list[SessionRow])
 async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All sessions."""
-    return await _shown(ctx, request, "session.list", {})
+    return await _sessions_response(ctx, request, "session.list", {})
 
 
 @routes.add("GET", "/v1/session/node/{node:.*}", response=list[SessionRow])
 async def list_node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The sessions of a node."""
-    return await _shown(ctx, request, "session.node", query_about(request, "node"))
+    return await _sessions_response(ctx, request, "session.node", subject_params(request, "node"))

@@ -23,12 +23,12 @@ async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
     agent, sidecar_id = ctx.agent, instance + SIDECAR_SUFFIX
     reserved: set[int] = set()
     declared = False
-    for one in agent.local.services.values():
-        proxy = one.row.proxy
+    for item in agent.local.services.values():
+        proxy = item.row.proxy
         if proxy and proxy.destination_service_name == service and proxy.destination_service_id == instance:
-            declared |= one.row.id == sidecar_id and one.brought.is_declared
+            declared |= item.row.id == sidecar_id and item.brought.is_declared
         else:
-            reserved |= {one.row.port, *(each.local_bind_port for each in (proxy.upstreams if proxy else ()))}
+            reserved |= {item.row.port, *(item.local_bind_port for item in (proxy.upstreams if proxy else ()))}
     defaults = agent.cache.rows("config.get", {"kind": "proxy-defaults", "name": "global"})
     return json_response(
         SidecarStartup(

@@ -169,11 +169,13 @@ async def txn(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 def _command(number: int, operation: Operation, ctx: Context) -> commands.TxnOp:
-    given = [part for part in (operation.kv, operation.node, operation.service, operation.check) if part is not None]
-    if len(given) != 1:
+    provided = [
+        part for part in (operation.kv, operation.node, operation.service, operation.check) if part is not None
+    ]
+    if len(provided) != 1:
         raise BadRequest(f"operation {number} must have exactly one of KV, Node, Service, Check")
     try:
-        return given[0].command(ctx)
+        return provided[0].command(ctx)
     except BadRequest as error:
         raise BadRequest(f"operation {number}: {error.text}") from error
 
@@ -190,9 +192,9 @@ def _result(result: dict[str, Any]) -> TxnResult:
     ((kind, row),) = result.items()
     if kind in _SHAPES:
         model, shape = _SHAPES[kind]
-        shown = msgspec.to_builtins(shape(msgspec.convert(row, model)))
+        rendered = msgspec.to_builtins(shape(msgspec.convert(row, model)))
         for tags in ("Tags", "ServiceTags"):
-            if shown.get(tags) == ():
-                shown[tags] = None  # as in Consul, although its service lists use []
-        return {kind: shown}  # type: ignore[misc]
+            if rendered.get(tags) == ():
+                rendered[tags] = None  # as in Consul, although its service lists use []
+        return {kind: rendered}  # type: ignore[misc]
     return {"KV": row}

@@ -55,7 +55,7 @@ from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW_JWT, AUDIT, Intention, without_jwt
 from raftstate.model.plan import Plan, ResolverNode, RouterNode, SplitterNode, Target
 from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
-from raftstate.model.wire import made_from, to_msgpack
+from raftstate.model.wire import from_fields_of, to_msgpack
 from raftstate.state.intentions import described
 
 routes = Routes("why", read=BODY)
@@ -88,15 +88,15 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     source, destination = await resolved(ctx, query["source"]), await resolved(ctx, query["destination"])
     needs = (Need("service", READ, source[0]), Need("service", READ, destination[0]))
     permit(request, *needs, intention_need(destination[0], READ))
-    asked = (method or "GET", path or "/") if path or method else None
-    facts, reason = await explained(ctx, source, destination, asked)
+    requested = (method or "GET", path or "/") if path or method else None
+    facts, reason = await explained(ctx, source, destination, requested)
     tried = tuple(
-        made_from(InstanceProbe, one.tried, instance=one.id, node=one.node)
-        for one in facts.callees
-        if one.tried is not None
+        from_fields_of(InstanceProbe, callee.tried, instance=callee.id, node=callee.node)
+        for callee in facts.callees
+        if callee.tried is not None
     )
     troubles = instance_problems((*facts.callers, *facts.callees), reason.cause)
-    return json_response(made_from(Why, reason, status=CAUSES[reason.cause], tried=tried, troubles=troubles))
+    return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], tried=tried, troubles=troubles))
 
 
 async def _of_url(ctx: Context, text: str, method: str) -> web.StreamResponse:
@@ -113,7 +113,7 @@ async def _of_url(ctx: Context, text: str, method: str) -> web.StreamResponse:
 
     steps, reason = await explain_url(ctx, url, method, explain_calls)
     return json_response(
-        made_from(Why, reason, status=CAUSES[reason.cause], tried=(), troubles=[], steps=tuple(steps))
+        from_fields_of(Why, reason, status=CAUSES[reason.cause], tried=(), troubles=[], steps=tuple(steps))
     )
 
 
@@ -147,12 +147,14 @@ async def _proxy_failure(ctx: Context, facts: Facts, *, is_failing: bool) -> Rea
     traffic = (await ctx.mesh.read())[1]
     services = (facts.destination, *facts.routed_to)
     streaks = [
-        one for one in sustained(proxies_of(traffic)) if one.source == facts.source and one.destination in services
+        item
+        for item in sustained(proxies_of(traffic))
+        if item.source == facts.source and item.destination in services
     ]
-    for one in failures(streaks, traffic["Pairs"], await entries_of(ctx.backend) if streaks else {}):
-        if one.problem.cause == "timeout" or not (one.is_counted or is_failing):
-            remedy = f"check the log of the sidecar of {facts.source}" if one.problem.cause == "failures" else ""
-            return Reason("errors", one.problem.text, remedy or one.problem.remedy)
+    for failure in failures(streaks, traffic["Pairs"], await entries_of(ctx.backend) if streaks else {}):
+        if failure.problem.cause == "timeout" or not (failure.is_counted or is_failing):
+            remedy = f"check the log of the sidecar of {facts.source}" if failure.problem.cause == "failures" else ""
+            return Reason("errors", failure.problem.text, remedy or failure.problem.remedy)
     return None
 
 
@@ -180,7 +182,9 @@ class _FactCollector:
         splits, routed_by = self._splits(plan)
         # Failover targets come last.
         targets = list(
-            dict.fromkeys([split.targets[0] for split in splits] + [one for split in splits for one in split.targets])
+            dict.fromkeys(
+                [split.targets[0] for split in splits] + [item for split in splits for item in split.targets]
+            )
         )
         callees: list[Party] = []
         found: dict[Target, frozenset[tuple[str, str]]] = {}
@@ -190,19 +194,21 @@ class _FactCollector:
             parties, proxies, apps = await self._parties(target.service, self._destination[1])
             ports |= {app.service.port for app in apps}
             try:
-                reached = {(one.node, one.service_id): one for one in endpoints_of(proxies, target)}
+                reached = {
+                    (endpoint.node, endpoint.service_id): endpoint for endpoint in endpoints_of(proxies, target)
+                }
             except BadFilter as error:
                 plan = msgspec.structs.replace(plan, error=f"subset {target.subset}: {error}")
                 break
             endpoints |= reached
-            there = [one for one in parties if not target.filter or (one.node, one.id) in reached]
-            callees += there
-            found[target] = frozenset((one.node, one.id) for one in there)
+            existing = [party for party in parties if not target.filter or (party.node, party.id) in reached]
+            callees += existing
+            found[target] = frozenset((item.node, item.id) for item in existing)
         services = tuple(dict.fromkeys(target.service for target in targets))
         routed_to = () if destination in services else services  # splits or failover may add other services
         caller, verdict = await self._verdict(services[0] if services else destination, callers, callees)
         is_gateway, leads = await self._gateway(destination)
-        callers.sort(key=lambda one: one.id != caller)  # this caller sends the probes
+        callers.sort(key=lambda item: item.id != caller)  # this caller sends the probes
         facts = Facts(
             source,
             destination,
@@ -219,12 +225,12 @@ class _FactCollector:
             routed_by=routed_by,
             subset=targets[0].subset if len(targets) == 1 else "",
             callees=tuple(callees),
-            is_outside=any(one.gateway for one in endpoints.values()),
+            is_outside=any(endpoint.gateway for endpoint in endpoints.values()),
             shares=tuple(
                 Share(
                     split.percent,
                     split.targets[0].named,
-                    frozenset().union(*(found.get(one, ()) for one in split.targets)),
+                    frozenset().union(*(found.get(item, ()) for item in split.targets)),
                 )
                 for split in (splits if not self._destination[1] else ())
             ),
@@ -238,28 +244,30 @@ class _FactCollector:
         traffic = (await self._ctx.mesh.read())[1]
         services = facts.routed_to or (facts.destination,)
         rows = [row for row in traffic["Pairs"] if row["Source"] == facts.source and row["Destination"] in services]
-        callers = {one.id for one in facts.callers}
+        callers = {caller.id for caller in facts.callers}
         left_out = {
-            one["Instance"]: f"ejected by a sidecar of {facts.source} until {one['Until'][11:19]}: {one['Reason']}"
+            item["Instance"]: f"ejected by a sidecar of {facts.source} until {item['Until'][11:19]}: {item['Reason']}"
             for sidecar in traffic["Sidecars"]
             if sidecar["Instance"] in callers
-            for one in sidecar["LeftOut"]
-            if one["Service"] in services
+            for item in sidecar["LeftOut"]
+            if item["Service"] in services
         }
         older = set(older_sidecars(traffic["Sidecars"])) if facts.verdict.needs_token else set()
-        unable = "its sidecar is of an older release, which cannot verify JWTs"
+        unavailable = "its sidecar is of an older release, which cannot verify JWTs"
         callees = [
             msgspec.structs.replace(
-                one, left_out=left_out.get(one.id, ""), tokens=unable if (one.node, one.id) in older else ""
+                callee,
+                left_out=left_out.get(callee.id, ""),
+                tokens=unavailable if (callee.node, callee.id) in older else "",
             )
-            for one in facts.callees
+            for callee in facts.callees
         ]
         # Servers of an older release omit this field.
-        told = (one.get("Tested") for one in traffic["Sidecars"] if one["Service"] in services)
-        tested = next(filter(None, told), "")
+        reported = (item.get("Tested") for item in traffic["Sidecars"] if item["Service"] in services)
+        tested = next(filter(None, reported), "")
         met = [_recent_calls(row) for row in rows]
         if not tokens:
-            met = [msgspec.structs.replace(one, token="") for one in met]
+            met = [msgspec.structs.replace(item, token="") for item in met]
         return msgspec.structs.replace(facts, met=tuple(met), callees=tuple(callees), tested=tested)
 
     async def _rows(self, query: str, kind: Any, **params: Any) -> Any:
@@ -297,7 +305,7 @@ class _FactCollector:
             for row in rows
         ]
         if rows and revoked.reason(Identity(service=rows[0].service.service)):
-            parties = [msgspec.structs.replace(one, service_revoked=True) for one in parties]
+            parties = [msgspec.structs.replace(party, service_revoked=True) for party in parties]
         if not rows and not instance and await self._has_destination(service):
             parties = [Party(service, "", outside=True, external=True)]
         return parties, proxies, apps
@@ -334,12 +342,12 @@ class _FactCollector:
             return [_Split(100.0, (Target("", destination),))], ""
         from proxy.router.routes import route_of  # imported late: agents do not route requests
 
-        asked = (
+        requested = (
             RequestView(self._asked[0].encode(), self._asked[1].encode(), NO_HEADERS)
             if self._asked is not None
             else None
         )
-        route = route_of(plan, asked)
+        route = route_of(plan, requested)
         name = route.next_node if route is not None else plan.start
         node = plan.nodes[name]
         routed_by = "router" if isinstance(plan.nodes[plan.start], RouterNode) else "resolver"
@@ -349,9 +357,9 @@ class _FactCollector:
         else:
             resolvers = [(100.0, node)]
         splits = [
-            _Split(percent, tuple(plan.targets[id] for id in (one.target, *one.failover)))
-            for percent, one in resolvers
-            if isinstance(one, ResolverNode)
+            _Split(percent, tuple(plan.targets[id] for id in (item.target, *item.failover)))
+            for percent, item in resolvers
+            if isinstance(item, ResolverNode)
         ]
         return splits, f"service-{routed_by} {destination}"
 
@@ -360,10 +368,10 @@ class _FactCollector:
 
         Intentions may name individual instances, so the decision for an instance can differ from its service's.
         """
-        able = [one.id for one in callers if not (one.agent or one.sidecar)] or [one.id for one in callers]
+        able = [item.id for item in callers if not (item.agent or item.sidecar)] or [item.id for item in callers]
         audited = await self._is_audited(service)
         refused: tuple[str, Verdict] | None = None
-        for callee in [one.id for one in callees[:PROBE_TARGETS_MAX]] or [""]:
+        for callee in [item.id for item in callees[:PROBE_TARGETS_MAX]] or [""]:
             rows = await self._rows(
                 "intentions.match", list[Intention], by="destination", name=service, instance=callee or "*"
             )
@@ -376,7 +384,7 @@ class _FactCollector:
                     decision = policy.decide_request(source, service, callee, request)
                     needs_token = not older.decide_request(source, service, callee, request).allowed
                 else:
-                    needs_token = any(one.action == ALLOW_JWT for one in decision.permissions)
+                    needs_token = any(permission.action == ALLOW_JWT for permission in decision.permissions)
                 named = described(decision.intention) if decision.intention is not None else ""
                 reason = decision.reason.rpartition(": ")[2]
                 verdict = Verdict(decision.allowed, named, bool(decision.permissions), reason, needs_token, audited)
@@ -400,17 +408,19 @@ class _FactCollector:
 
     async def _tried(self, facts: Facts, endpoints: dict[tuple[str, str], Endpoint]) -> Facts:
         """Return the facts with the results of probes from the first caller that can send them."""
-        caller = next((one for one in facts.callers if not (one.agent or one.sidecar)), None)
+        caller = next((item for item in facts.callers if not (item.agent or item.sidecar)), None)
         wanted = [
-            endpoints[one.node, one.id]
-            for one in facts.callees
-            if (one.node, one.id) in endpoints and not (one.agent or one.sidecar)
+            endpoints[callee.node, callee.id]
+            for callee in facts.callees
+            if (callee.node, callee.id) in endpoints and not (callee.agent or callee.sidecar)
         ][:PROBE_TARGETS_MAX]
         if caller is None or not wanted:
             return facts
-        outcomes = await self._try(caller, [(one.service, one.node, one.service_id) for one in wanted])
-        tried = {(one.node, one.service_id): outcome for one, outcome in zip(wanted, outcomes, strict=False)}
-        callees = [msgspec.structs.replace(one, tried=tried.get((one.node, one.id))) for one in facts.callees]
+        outcomes = await self._try(caller, [(item.service, item.node, item.service_id) for item in wanted])
+        tried = {(item.node, item.service_id): outcome for item, outcome in zip(wanted, outcomes, strict=False)}
+        callees = [
+            msgspec.structs.replace(callee, tried=tried.get((callee.node, callee.id))) for callee in facts.callees
+        ]
         return msgspec.structs.replace(facts, callees=tuple(callees))
 
     async def _try(self, caller: Party, callees: Sequence[tuple[str, str, str]]) -> Sequence[ProbeResult]:
@@ -430,8 +440,8 @@ def _has_upstream(sidecar: InstanceHealth, service: str, ports: set[int]) -> boo
     """Whether a sidecar has an upstream for a service, by name or by port."""
     proxy = sidecar.service.proxy
     return proxy is None or any(
-        (one.destination_name or one.upstream_name) == service or (one.destination_port or -1) in ports
-        for one in proxy.upstreams
+        (upstream.destination_name or upstream.upstream_name) == service or (upstream.destination_port or -1) in ports
+        for upstream in proxy.upstreams
     )
 
 

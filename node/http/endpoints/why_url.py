@@ -19,8 +19,8 @@ Explain = Callable[[str, str], Awaitable[tuple[Facts, Reason]]]
 
 async def explain_url(ctx: Context, url: Url, method: str, explain: Explain) -> tuple[list[Step], Reason]:
     """Return the stages that a request passes, and what stops it. Of several gateways, one that works is chosen."""
-    states = {one.id: one for one in (await report_of(ctx)).objects}
-    by_gateway = {one.parents[0]: one for one in reversed(listeners_for(url, states.values()))}
+    states = {item.id: item for item in (await report_of(ctx)).objects}
+    by_gateway = {item.parents[0]: item for item in reversed(listeners_for(url, states.values()))}
     found = []
     for listener in by_gateway.values():
         steps: list[Step] = []
@@ -28,7 +28,7 @@ async def explain_url(ctx: Context, url: Url, method: str, explain: Explain) -> 
     if not found:
         text = f"no gateway has an {'HTTPS' if url.is_tls else 'HTTP'} listener for {url.host} on port {url.port}"
         return [], Reason("port", text, "to see the listeners: lictor status -all")
-    return min(found, key=lambda one: (one[1].cause != NOTHING, -len(one[0])))
+    return min(found, key=lambda item: (item[1].cause != NOTHING, -len(item[0])))
 
 
 async def _follow(
@@ -68,13 +68,13 @@ async def _follow(
         if rule.action.redirect is not None:
             return Reason(NOTHING, "the gateway responds with a redirect")
         return Reason("route", f"rule {number} of the route {route} has no service", "add one to its Services")
-    for backend in [one for one in rule.backends if one.weight]:
+    for backend in [item for item in rule.backends if item.weight]:
         facts, reason = await explain(gateway.name, backend.service)
         if facts.verdict.allowed:
             steps.append(Step("intention", facts.verdict.intention or "allowed by default"))
         if reason.cause != NOTHING:
             return reason
-        steps.append(Step("instances", f"{backend.service}: {', '.join(one.named for one in facts.callees)}"))
+        steps.append(Step("instances", f"{backend.service}: {', '.join(callee.named for callee in facts.callees)}"))
     return Reason(NOTHING, f"nothing is blocking {method} {url.host}{url.target}")
 
 

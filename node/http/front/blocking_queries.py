@@ -20,7 +20,7 @@ from node.errors import NodeError
 from node.http.body import Body, Parked
 from node.http.front.client import Client
 from node.http.front.heads import Head
-from node.http.front.repeated_reads import Ask
+from node.http.front.repeated_reads import StaleRead
 from node.http.options import wait_of
 from node.http.request_metrics import count, status_of
 from node.tasks import Tasks
@@ -63,7 +63,7 @@ class Parking:
         """Park a request for ``parked.wait_s`` at most; then ``reader.take`` or ``reader.again`` is called."""
         self._enter(reader, head, parked, parked.wait_s)
 
-    def enter_at_once(self, reader: Client, head: Head, ask: Ask) -> bool:
+    def enter_at_once(self, reader: Client, head: Head, ask: StaleRead) -> bool:
         """Park a request without running its handler, if that would find nothing newer; else return False."""
         parked = head.parked
         try:

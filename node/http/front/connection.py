@@ -18,7 +18,7 @@ from node.http.front import repeated_reads as repeats
 from node.http.front.heads import HEAD_BYTES_MAX, Head
 from node.http.front.listener import HttpListener
 from node.http.front.repeated_headers import RequestStream
-from node.http.front.responses import brief, encode, failure
+from node.http.front.responses import closing_response, encode, failure
 from node.http.request_log import Exchange, logs_every_request
 from node.http.request_metrics import path_of, status_of
 from raftstate.loop_load import LOOP
@@ -242,7 +242,7 @@ class Connection(asyncio.Protocol):
         listener = self._listener
         try:
             response = await listener.handle(head, listener.request(head, body, self))
-            made = encode(response, closing=listener.closing)
+            built = encode(response, closing=listener.closing)
             if listener.repeats:
                 repeats.store(head, body, cast(web.Response, response), guarded=not listener.plain)
         except Parked:
@@ -255,7 +255,7 @@ class Connection(asyncio.Protocol):
             # Like aiohttp: send a short response, log the traceback, and close the connection.
             log.exception("%s %s failed outside its handler", head.method, path_of(head.match))
             return encode(failure(500), closing=True)
-        return made
+        return built
 
     def take(self, response: bytes, *, ends: bool) -> None:
         """Send the response to the current request, then continue with the next request."""
@@ -355,7 +355,7 @@ class Connection(asyncio.Protocol):
         if transport is None or transport.is_closing():
             return
         self._listener.request_log.record_rejected_connection(self._peer, status, text)
-        transport.write(brief(status, reason, text))
+        transport.write(closing_response(status, reason, text))
         if not self._listener.linger(self):
             transport.close()
         elif transport.can_write_eof():

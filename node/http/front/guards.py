@@ -56,9 +56,9 @@ class Admission:
         """Count a connection and return None, or reject it and return (status, reason, text)."""
         client, loopback = client_of(address)
         if self.open >= self.connections_max:
-            why = 503, "Service Unavailable", "This node has too many open HTTP connections; try again in a moment"
+            reason = 503, "Service Unavailable", "This node has too many open HTTP connections; try again in a moment"
         elif self._by_client[client] >= (self._per_loopback if loopback else self._per_client):
-            why = 429, "Too Many Requests", "Too many open HTTP connections from your address; use fewer at a time"
+            reason = 429, "Too Many Requests", "Too many open HTTP connections from your address; use fewer at a time"
         else:
             self.open += 1
             self._by_client[client] += 1
@@ -74,7 +74,7 @@ class Admission:
             )  # fmt: skip
         if not self._by_client[client]:
             del self._by_client[client]
-        return why
+        return reason
 
     def leave(self, address: str) -> None:
         """Stop counting a connection that `enter` counted."""

@@ -22,7 +22,7 @@ from node.acl_tokens import Bearer
 HEAD_BYTES_MAX = 8000
 """Largest plain head; below aiohttp's limit for a single line."""
 FIELDS_MAX = 48
-HELD_BYTES_MAX = 2048
+CACHED_BYTES_MAX = 2048
 """Larger heads are parsed each time."""
 BODY_BYTES_MAX = 64 * 1024
 """Largest body of a plain request. It is fully buffered before the handler runs."""
@@ -166,14 +166,14 @@ class HeadCache:
 
     def head(self, data: bytes) -> Head | None:
         """Return the parsed head; None: the request is for aiohttp."""
-        held = self._held.pop(data, None)
-        if held is not None:
-            self._held[data] = held
-            return held
+        existing = self._held.pop(data, None)
+        if existing is not None:
+            self._held[data] = existing
+            return existing
         head = self._parse(data)
         if head is None or self._streamed(head.target):
             return None
-        if head.method == "GET" and len(data) <= HELD_BYTES_MAX:
+        if head.method == "GET" and len(data) <= CACHED_BYTES_MAX:
             self._held[data] = head
             if len(self._held) > self._entries_max:
                 del self._held[next(iter(self._held))]
@@ -182,7 +182,7 @@ class HeadCache:
     def _parse(self, data: bytes) -> Head | None:
         end = data.find(b"\r\n") + 2
         line = _LINE.fullmatch(data, 0, end)
-        if line is None or len(data) - end > HELD_BYTES_MAX:
+        if line is None or len(data) - end > CACHED_BYTES_MAX:
             return parse_head(data)
         below = data[end:]
         fields = self._fields.pop(below, None)

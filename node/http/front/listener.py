@@ -16,7 +16,7 @@ from node.http.front.blocking_queries import Newer, Parking
 from node.http.front.client import Client
 from node.http.front.guards import Admission, Deadlines, FrontOptions
 from node.http.front.heads import Head, HeadCache
-from node.http.front.repeated_reads import Ask
+from node.http.front.repeated_reads import StaleRead
 from node.http.front.routing import Router
 from node.http.front.writes import Writes
 
@@ -38,7 +38,7 @@ class HttpListener:
         server: web.Server,
         options: FrontOptions,
         streams: tuple[str, ...],
-        ask: Ask | None,
+        ask: StaleRead | None,
         newer: Newer,
         writes: Writes | None,
         *,
@@ -51,7 +51,7 @@ class HttpListener:
         self.make_aiohttp_protocol = server
         self._make_request = cast(Any, server.request_factory)
         self.repeats = ask is not None
-        self.ask: Ask = ask or _never
+        self.ask: StaleRead = ask or _never
         self.parking = Parking(newer)
         self.writes = writes
         self.request_log = app[CONTEXT].request_log
@@ -101,8 +101,8 @@ class HttpListener:
         """Close all connections except aiohttp's. Requests in flight get ``timeout_s`` to finish."""
         self.closing = True
         await self.parking.close()
-        own = [one for one in self.connections if not one.served_by_aiohttp()]
-        tasks = [one.task for one in own if one.task is not None]
+        own = [item for item in self.connections if not item.served_by_aiohttp()]
+        tasks = [item.task for item in own if item.task is not None]
         for connection in own:
             if connection.task is None and not (self.writes and self.writes.pending(connection)):
                 connection.close()

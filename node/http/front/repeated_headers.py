@@ -16,7 +16,7 @@ SINGLE = frozenset(
     | {b"etag", b"max-forwards", b"server", b"user-agent"}
 )
 """Single-valued headers whose duplicates can be dropped safely (``Content-Length`` only if the values match)."""
-HELD_BYTES_MAX = 64 * 1024
+BUFFERED_BYTES_MAX = 64 * 1024
 """Maximum bytes of an incomplete head or line to buffer. Beyond it, aiohttp gets them unchanged."""
 
 _Next = Literal["head", "chunk", "trailers", "unknown"]
@@ -76,12 +76,12 @@ class RequestStream:
                 break
             end = self._end(data)
             if not end:
-                if len(data) <= HELD_BYTES_MAX:
+                if len(data) <= BUFFERED_BYTES_MAX:
                     break
                 self._next = "unknown"
                 continue
             part, data = data[:end], data[end:]
-            passed.append(self._take(part))
+            passed.append(self._consume(part))
             passed.append(data[: self._body])
             data, self._body = data[self._body :], max(0, self._body - len(data))
         self._held = data
@@ -94,7 +94,7 @@ class RequestStream:
         at = data.find(mark)
         return 0 if at < 0 else at + len(mark)
 
-    def _take(self, part: bytes) -> bytes:
+    def _consume(self, part: bytes) -> bytes:
         """Update the state from a head, chunk size or trailer. Return the bytes to pass on in its place."""
         if self._next == "trailers":
             if part == b"\r\n":

@@ -28,7 +28,7 @@ from raftstate.metrics import Counter
 BODY_BYTES_MAX = 64 * 1024
 """Largest body that is stored."""
 
-Ask = Callable[[str, Mapping[str, Any]], QueryResult | None]
+StaleRead = Callable[[str, Mapping[str, Any]], QueryResult | None]
 """A stale read that returns None where it would have to wait."""
 
 
@@ -61,18 +61,18 @@ MARKS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Policy", "Con
 
 def store(head: Head, body: Body, response: web.Response, *, guarded: bool) -> None:
     """Cache a response whose handler recorded its query. ``guarded``: ACLs are enabled."""
-    made = response.body
+    built = response.body
     if body.noted is None or (guarded and body.holds is None):
         return
-    if response.status == 200 and isinstance(made, bytes) and len(made) <= BODY_BYTES_MAX:
+    if response.status == 200 and isinstance(built, bytes) and len(built) <= BODY_BYTES_MAX:
         marks = "".join([f"{name}: {response.headers[name]}\r\n" for name in MARKS if name in response.headers])
-        head.memo = Memo(*body.noted, made, response_counter(head.method, head.match, "200"), body.holds, marks)
+        head.memo = Memo(*body.noted, built, response_counter(head.method, head.match, "200"), body.holds, marks)
 
 
 _SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
 
 
-def cached_response(memo: Memo, ask: Ask) -> bytes | None:
+def cached_response(memo: Memo, ask: StaleRead) -> bytes | None:
     """Return the cached response, or None if its rows or the token's permissions changed, or the query must wait."""
     try:
         if memo.holds is not None and not memo.holds():

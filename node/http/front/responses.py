@@ -53,7 +53,7 @@ def json_ok(body: bytes) -> bytes:
     return f"HTTP/1.1 200 OK\r\n{lines}Server: {SERVER_SOFTWARE}\r\n\r\n".encode() + body
 
 
-def brief(status: int, reason: str, text: str) -> bytes:
+def closing_response(status: int, reason: str, text: str) -> bytes:
     """Return a short plain-text response that closes the connection."""
     body = text.encode() + b"\n"
     headers = {

@@ -12,7 +12,7 @@ from node.http.context import CONTEXT
 from node.http.front.connection import Connection
 from node.http.front.guards import FrontOptions
 from node.http.front.listener import HttpListener
-from node.http.front.writes import Maker, Writes
+from node.http.front.writes import CommandBuilder, Writes
 from node.http.middleware import guard
 
 AIOHTTP_IDLE_S = 120.0
@@ -27,7 +27,7 @@ class FrontRunner(web.AppRunner):
         app: web.Application,
         options: FrontOptions,
         streams: tuple[str, ...],
-        makers: Mapping[tuple[str, str], Maker],
+        makers: Mapping[tuple[str, str], CommandBuilder],
     ) -> None:
         # A handler is cancelled when its client hangs up: a blocking query ends, and the end of a sidecar's stream
         # is seen at once.

@@ -41,7 +41,7 @@ from raftstate.model.wire import to_json
 if TYPE_CHECKING:
     from raftstate.state.commands import Command
 
-Maker = Callable[[Context, str, bytes], "Command"]
+CommandBuilder = Callable[[Context, str, bytes], "Command"]
 """Builds a request's command from the last path parameter (or an empty string) and the body.
 
 Raises HttpError or BadJson, in which case the handler takes the request and sends the error response.
@@ -54,7 +54,7 @@ class Writes:
     ``makers`` has the functions that make commands, by method and path; a path may end in ``{key}``.
     """
 
-    def __init__(self, ctx: Context, makers: Mapping[tuple[str, str], Maker]) -> None:
+    def __init__(self, ctx: Context, makers: Mapping[tuple[str, str], CommandBuilder]) -> None:
         self._ctx = ctx
         self._fixed = {at: make for at, make in makers.items() if "{" not in at[1]}
         self._below = [
@@ -92,7 +92,7 @@ class Writes:
         LOOP.requests -= 1  # a pending write is not load: it waits for raft
         return True
 
-    def _find(self, head: Head) -> tuple[Maker, str, str] | None:
+    def _find(self, head: Head) -> tuple[CommandBuilder, str, str] | None:
         """Return the function that builds a request's command, the route's path, and the path parameter."""
         target = head.target
         make = self._fixed.get((head.method, target))

@@ -1,7 +1,7 @@
 """Base types for responses, and responses shared by several endpoints.
 
 A response has its own type if its fields differ from the model's row. Fields have the same names as in the model, so
-`raftstate.model.wire.made_from` can copy their values from a row.
+`raftstate.model.wire.from_fields_of` can copy their values from a row.
 """
 
 from __future__ import annotations

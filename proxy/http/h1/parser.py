@@ -116,9 +116,9 @@ class RequestParser:
         self._head_text = None
         self._url = b""
         self._fields = []
-        self._count_held(0)
+        self._account_buffered(0)
 
-    def _count_held(self, size: int) -> bool:
+    def _account_buffered(self, size: int) -> bool:
         """Set how many bytes the memory budget counts; return False when that is too much."""
         before, self._held_bytes = self._held_bytes, size
         return before == size or self._memory.recount(before, size)
@@ -252,7 +252,7 @@ class RequestParser:
             size += FIELD_BYTES * count + (len(self._head_text) if self._head_text is not None else 0)
         if count > self._options.header_count_max:
             self._refuse(BadRequest(431, "request has too many headers or trailers"))
-        elif not self._count_held(size):
+        elif not self._account_buffered(size):
             self._refuse(BadRequest(503, "the proxy is buffering too many incomplete requests", OUT_OF_MEMORY))
 
     def _rewrite(self, refused: RefusedHead, data: bytes) -> None:
@@ -261,11 +261,11 @@ class RequestParser:
         self._fields = []
         self._url = b""
         try:
-            made = refused.add(data)
+            built = refused.add(data)
         except HeadRefused as error:
             self._refuse(BadRequest(400, f"malformed request: {error}"))
             return
-        if made is None:
+        if built is None:
             self._incomplete_bytes = refused.size
             if refused.size > self._options.head_bytes_max:
                 self._refuse(BadRequest(431, "request headers are too large"))
@@ -276,22 +276,22 @@ class RequestParser:
         self._restart()
         self._method, self._target = refused.method, refused.target
         self._rewritten = True
-        self._parse(made[0])
+        self._parse(built[0])
         self._rewritten = False
         self._method = self._target = b""
-        if made[1]:
-            self._parse(made[1])
+        if built[1]:
+            self._parse(built[1])
 
     def resume(self) -> None:
         """Resume parsing, because the server did not switch protocols."""
-        held, self.held = self.held, None
+        existing, self.held = self.held, None
         self._restart()
-        if held:
-            self.feed(held)
+        if existing:
+            self.feed(existing)
 
     def _refuse(self, refusal: BadRequest) -> None:
         self._refused_head = None
-        self._count_held(0)
+        self._account_buffered(0)
         if self.stopped:
             return  # what follows the connection's last request is ignored
         self.stopped = True
@@ -318,7 +318,7 @@ class RequestParser:
             if method == b"CONNECT" and head.has_body:
                 refused = BadRequest(400, "a CONNECT must not have a body")
         self._message = None
-        self._count_held(0)
+        self._account_buffered(0)
         if refused is not None:
             self._refuse(refused)
         elif method == b"CONNECT" or (head.upgrade and not head.chunked and not head.http10):

@@ -105,27 +105,27 @@ class RefusedHead:
 
         Raises :class:`HeadRefused`.
         """
-        held = self._data
-        held += data
+        existing = self._data
+        existing += data
         if not self._searched:
-            while held.startswith((b"\r", b"\n")):
-                del held[0]  # empty lines before a message are skipped (RFC 9112, section 2.2)
+            while existing.startswith((b"\r", b"\n")):
+                del existing[0]  # empty lines before a message are skipped (RFC 9112, section 2.2)
             if self._is_request:
-                self._check_method(bytes(held[: _METHOD_BYTES_MAX + 1]))
-        first = held.find(b"\n")
+                self._check_method(bytes(existing[: _METHOD_BYTES_MAX + 1]))
+        first = existing.find(b"\n")
         if first < 0:
             return None
-        bare = held[first - 1 : first] != b"\r"
-        if bare and self._is_request and not held.startswith(b"CONNECT "):
+        bare = existing[first - 1 : first] != b"\r"
+        if bare and self._is_request and not existing.startswith(b"CONNECT "):
             raise HeadRefused("its lines end in a bare line feed")
         blank = b"\n\n" if bare else b"\r\n\r\n"
-        end = held.find(blank, max(0, self._searched - len(blank)))
-        self._searched = len(held)
-        if bare and b"\r" in held[: end if end >= 0 else len(held)]:
+        end = existing.find(blank, max(0, self._searched - len(blank)))
+        self._searched = len(existing)
+        if bare and b"\r" in existing[: end if end >= 0 else len(existing)]:
             raise HeadRefused("some of its lines end in a bare line feed and some do not")
         if end < 0:
             return None
-        head, rest = bytes(held[: end + len(blank)]), bytes(held[end + len(blank) :])
+        head, rest = bytes(existing[: end + len(blank)]), bytes(existing[end + len(blank) :])
         if bare:
             head = head.replace(b"\n", b"\r\n")
         if not self._is_request:
@@ -162,7 +162,7 @@ def _with_plain_fields(head: bytes) -> bytes:
 def _with_one_length(head: bytes) -> bytes:
     """Return the head with duplicate ``Content-Length`` headers merged, if they are all equal."""
     found: list[bytes] = _LENGTH.findall(head)
-    values = {value.strip(b" \t") for each in found for value in each.split(b",")}
+    values = {value.strip(b" \t") for item in found for value in item.split(b",")}
     if len(values) != 1 or found == list(values):
         return head
     end = head.index(b"\r\n")

@@ -31,7 +31,7 @@ _CHUNKED_HEAD: Final = b"HTTP/1.1 200 \r\ntransfer-encoding: chunked\r\n\r\n"
 """What llhttp gets in place of a scanned head, so that it parses the chunks that follow."""
 
 
-def _was_asked_for(switched: bytes, asked: bytes) -> bool:
+def _was_requested(switched: bytes, asked: bytes) -> bool:
     """Whether the protocols to which a server switched are among those that the request asked for."""
     return set(protocols(switched)) <= set(protocols(asked))
 
@@ -180,9 +180,9 @@ class UpstreamConnection(ChannelProtocol):
         self._refused_head = None
         self._head_text = None
         self._fields = []
-        self._count_held(0)
+        self._account_buffered(0)
 
-    def _count_held(self, size: int) -> bool:
+    def _account_buffered(self, size: int) -> bool:
         """Set how many bytes the memory budget counts; return False when that is too much."""
         before, self._held_bytes = self._held_bytes, size
         return before == size or self._memory.recount(before, size)
@@ -202,10 +202,10 @@ class UpstreamConnection(ChannelProtocol):
         count = len(self._fields)
         if self.busy and count > self._options.response_header_count_max:
             return BadResponse("the app's response has too many headers or trailers")
-        held = self._incomplete_bytes
-        if held:
-            held += FIELD_BYTES * count + (len(self._head_text) if self._head_text is not None else 0)
-        if not self._count_held(held):
+        existing = self._incomplete_bytes
+        if existing:
+            existing += FIELD_BYTES * count + (len(self._head_text) if self._head_text is not None else 0)
+        if not self._account_buffered(existing):
             return OutOfMemoryBudget("the proxy is buffering too many incomplete responses")
         return None
 
@@ -327,11 +327,11 @@ class UpstreamConnection(ChannelProtocol):
         self._fields = []
         self._reason = b""
         try:
-            made = refused.add(data)
+            built = refused.add(data)
         except HeadRefused as error:
             self._fail(BadResponse(f"{_MALFORMED}: {error}"))
             return False
-        if made is None:
+        if built is None:
             self._refused_head = refused
             self._incomplete_bytes = 0
             problem = self._memory_problem(refused.size)
@@ -340,13 +340,13 @@ class UpstreamConnection(ChannelProtocol):
             return problem is None
         self._refused_head = None
         self._parser = None
-        return self._feed(made[0] + made[1], later)
+        return self._feed(built[0] + built[1], later)
 
     def _switch(self, rest: bytes) -> None:
         """Hand the connection over: what follows is another protocol's, beginning with ``rest``."""
         self._switched = True
         self._parser = None
-        self._count_held(0)
+        self._account_buffered(0)
         self._owner.response_switched(self, rest)
 
     def _flush(self) -> None:
@@ -429,7 +429,7 @@ class UpstreamConnection(ChannelProtocol):
             if status < 100:
                 raise BadResponse("the app's response has no three-digit status")
             if status == 101:
-                if not request.upgrade or not _was_asked_for(head.upgrade, request.upgrade):
+                if not request.upgrade or not _was_requested(head.upgrade, request.upgrade):
                     raise BadResponse("the app switched protocols without being asked to")
                 if not parser.should_upgrade():
                     raise BadResponse("the app switched protocols without saying so in Connection")

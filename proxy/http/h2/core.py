@@ -121,7 +121,7 @@ class Http2Core(FrameSender):
         events: list[Event] = []
         try:
             if self._preface:
-                data = self._take_preface(data)
+                data = self._consume_preface(data)
             if self._partial_frame:
                 data = self._partial_frame + data
                 self._partial_frame = b""
@@ -140,7 +140,7 @@ class Http2Core(FrameSender):
                 kind, flags = data[at + 3], data[at + 4]
                 at = begin + size
                 try:
-                    self._take_frame(kind, flags, stream_id, data[begin:at], events)
+                    self._on_frame(kind, flags, stream_id, data[begin:at], events)
                 except StreamError as error:
                     self._fail_stream(kind, stream_id, size, error, events)
             if at < have:
@@ -152,44 +152,44 @@ class Http2Core(FrameSender):
             raise
         return events
 
-    def _take_preface(self, data: bytes) -> bytes:
+    def _consume_preface(self, data: bytes) -> bytes:
         expected = self._preface[: len(data)]
         if data[: len(expected)] != expected:
             raise protocol_error("no HTTP/2: the preface is wrong")
         self._preface = self._preface[len(expected) :]
         return data[len(expected) :]
 
-    def _take_frame(self, kind: int, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+    def _on_frame(self, kind: int, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         """Dispatch a frame by its type."""
         if self._block_id and (kind != CONTINUATION or stream_id != self._block_id):
             raise protocol_error("a frame within a header block")
         if kind == DATA:
-            self._take_data(flags, stream_id, payload, events)
+            self._on_data(flags, stream_id, payload, events)
             return
         if kind == HEADERS:
             self.used_frames += 1
-            self._take_headers(flags, stream_id, payload, events)
+            self._on_headers(flags, stream_id, payload, events)
             return
         self.idle_frames += 1
         if kind == WINDOW_UPDATE:
-            self._take_window(stream_id, payload, events)
+            self._on_window_update(stream_id, payload, events)
         elif kind == CONTINUATION:
             if not self._block_id:
                 raise protocol_error("CONTINUATION outside a header block")
-            self._take_fragment(flags, payload, events)
+            self._on_continuation(flags, payload, events)
         elif kind == RST_STREAM:
-            self._take_reset(stream_id, payload, events)
+            self._on_reset(stream_id, payload, events)
         elif kind == PRIORITY:
-            self._take_priority(stream_id, payload)
+            self._on_priority(stream_id, payload)
         elif kind == PUSH_PROMISE:
             raise protocol_error("PUSH_PROMISE, though push is disabled")
         elif kind in (SETTINGS, PING, GOAWAY):
             if stream_id:
                 raise protocol_error("SETTINGS, PING or GOAWAY on a stream")
             if kind == SETTINGS:
-                self._take_settings(flags, payload, events)
+                self._on_settings(flags, payload, events)
             elif kind == PING:
-                self._take_ping(flags, payload, events)
+                self._on_ping(flags, payload, events)
             elif len(payload) < 8:
                 raise frame_size_error("GOAWAY of less than eight bytes")
             else:
@@ -211,7 +211,7 @@ class Http2Core(FrameSender):
             return not stream_id & 1 or stream_id >= self._next_id
         return not stream_id & 1 or stream_id > self.last_stream_id
 
-    def _take_data(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+    def _on_data(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         flow = len(payload)
         if not stream_id:
             raise protocol_error("DATA without a stream")
@@ -252,7 +252,7 @@ class Http2Core(FrameSender):
         if stream.end_sent:
             del self._streams[stream.id]
 
-    def _take_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
+    def _on_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if not stream_id:
             raise protocol_error("HEADERS without a stream")
         if flags & (PADDED | PRIORITIZED):
@@ -264,14 +264,14 @@ class Http2Core(FrameSender):
                 check_dependency(stream_id, payload)
                 payload = payload[5:]
         if flags & END_HEADERS:
-            self._take_block(flags & END_STREAM != 0, stream_id, payload, events)
+            self._on_header_block(flags & END_STREAM != 0, stream_id, payload, events)
         else:
             self._block_id = stream_id
             self._block_flags = flags
             self._fragments = [payload]
             self._block_bytes = len(payload)
 
-    def _take_fragment(self, flags: int, payload: bytes, events: list[Event]) -> None:
+    def _on_continuation(self, flags: int, payload: bytes, events: list[Event]) -> None:
         self._fragments.append(payload)
         self._block_bytes += len(payload)
         if len(self._fragments) > BLOCK_FRAMES_MAX or self._block_bytes > BLOCK_BYTES_MAX:
@@ -280,12 +280,12 @@ class Http2Core(FrameSender):
             stream_id, block = self._block_id, b"".join(self._fragments)
             self._block_id = 0
             self._fragments = []
-            self._take_block(self._block_flags & END_STREAM != 0, stream_id, block, events)
+            self._on_header_block(self._block_flags & END_STREAM != 0, stream_id, block, events)
 
-    def _take_block(self, end: bool, stream_id: int, block: bytes, events: list[Event]) -> None:
+    def _on_header_block(self, end: bool, stream_id: int, block: bytes, events: list[Event]) -> None:
         message = self._decoder.read(block)  # also when unwanted: each block may change the decoder's table
         if not self._client and stream_id & 1 and stream_id > self.last_stream_id:
-            self._take_request(end, stream_id, message, events)
+            self._on_request(end, stream_id, message, events)
             return
         stream = self._streams.get(stream_id)
         if stream is None:
@@ -304,9 +304,9 @@ class Http2Core(FrameSender):
             self._end_received(stream)
             events.append(TrailersReceived(stream_id, message))
         else:
-            self._take_response(end, stream, message, events)
+            self._on_response(end, stream, message, events)
 
-    def _take_request(self, end: bool, stream_id: int, message: FieldList, events: list[Event]) -> None:
+    def _on_request(self, end: bool, stream_id: int, message: FieldList, events: list[Event]) -> None:
         self.last_stream_id = stream_id
         if len(self._streams) >= self._streams_max:
             self._refused += 1
@@ -322,7 +322,7 @@ class Http2Core(FrameSender):
         self._streams[stream_id] = stream
         events.append(RequestReceived(stream_id, message, head, end=end))
 
-    def _take_response(self, end: bool, stream: Stream, message: FieldList, events: list[Event]) -> None:
+    def _on_response(self, end: bool, stream: Stream, message: FieldList, events: list[Event]) -> None:
         message.check_response()
         status = message.status
         if status >= 200:
@@ -341,7 +341,7 @@ class Http2Core(FrameSender):
                 raise Http2Error(ErrorCodes.ENHANCE_YOUR_CALM, "informational responses without end")
         events.append(ResponseReceived(stream.id, message, status, end=end))
 
-    def _take_reset(self, stream_id: int, payload: bytes, events: list[Event]) -> None:
+    def _on_reset(self, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:
             raise frame_size_error("RST_STREAM is not of four bytes")
         if not stream_id or self._is_idle(stream_id):
@@ -350,7 +350,7 @@ class Http2Core(FrameSender):
             self._resets.add(stream_id, by_us=False)
             events.append(StreamReset(stream_id, number_at(payload, 0)))
 
-    def _take_priority(self, stream_id: int, payload: bytes) -> None:
+    def _on_priority(self, stream_id: int, payload: bytes) -> None:
         if not stream_id:
             raise protocol_error("PRIORITY without a stream")
         if len(payload) != 5:
@@ -361,7 +361,7 @@ class Http2Core(FrameSender):
 
     # Windows, settings, pings
 
-    def _take_window(self, stream_id: int, payload: bytes, events: list[Event]) -> None:
+    def _on_window_update(self, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:
             raise frame_size_error("WINDOW_UPDATE is not of four bytes")
         size = number_at(payload, 0) & WINDOW_MAX
@@ -385,7 +385,7 @@ class Http2Core(FrameSender):
             raise StreamError(ErrorCodes.FLOW_CONTROL_ERROR, "a window larger than 2^31-1 bytes")
         events.append(WindowUpdated(stream_id))
 
-    def _take_settings(self, flags: int, payload: bytes, events: list[Event]) -> None:
+    def _on_settings(self, flags: int, payload: bytes, events: list[Event]) -> None:
         if flags & ACK:
             if payload:
                 raise frame_size_error("an acknowledgement of SETTINGS with content")
@@ -426,7 +426,7 @@ class Http2Core(FrameSender):
         elif code == CONNECT_PROTOCOL and value > 1:
             raise protocol_error(f"ENABLE_CONNECT_PROTOCOL is {value}")
 
-    def _take_ping(self, flags: int, payload: bytes, events: list[Event]) -> None:
+    def _on_ping(self, flags: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 8:
             raise frame_size_error("PING is not of eight bytes")
         if not flags & ACK:

@@ -156,7 +156,7 @@ class Http2Connection(StreamRelay):
     def expire(self) -> None:
         """End exchanges whose deadline has passed, or the connection when it was idle for too long."""
         now = self.now = monotonic()
-        late = [each for each in self._exchanges.values() if each.deadline <= now]
+        late = [item for item in self._exchanges.values() if item.deadline <= now]
         for exchange in late:
             if not exchange.over:
                 self._timed_out(exchange)
@@ -169,7 +169,7 @@ class Http2Connection(StreamRelay):
         if idle:
             self.drain()
         elif self._exchanges:
-            self.deadline = min([each.deadline for each in self._exchanges.values()])
+            self.deadline = min([item.deadline for item in self._exchanges.values()])
 
     # Events of the client's connection
 

@@ -16,7 +16,7 @@ from proxy.http.h2.events import Event
 from proxy.http.h2.exchange import StreamPeer
 from proxy.http.h2.fields import FieldList
 from proxy.http.h2.frames import LAST_STREAM_ID, goaway
-from proxy.http.h2.window_growth import FAR_S, WindowGrowth
+from proxy.http.h2.window_growth import GROWTH_RTT_S_MIN, WindowGrowth
 from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import NO_PEER, Channel, Data
 
@@ -234,7 +234,7 @@ class Http2Endpoint(StreamPeer):
     def _settings_exchanged(self) -> None:
         self._stop_settings_timer()
         round_trip_s = monotonic() - self._settings_sent_at
-        if self._memory is not None and round_trip_s >= FAR_S:
+        if self._memory is not None and round_trip_s >= GROWTH_RTT_S_MIN:
             self._growth = WindowGrowth(self.core, self._memory, round_trip_s)
 
     def write_eof(self) -> None:

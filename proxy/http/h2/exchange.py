@@ -268,10 +268,10 @@ def pump(
                     replay.add(piece, end=False)
                 part.data = part.data[room:]
                 exchange.waiting_bytes -= room
-                given = room if room < part.flow else part.flow
-                part.flow -= given
+                provided = room if room < part.flow else part.flow
+                part.flow -= provided
                 if source is not None:
-                    source.acknowledge(source_id, given)
+                    source.acknowledge(source_id, provided)
                 continue
         parts.pop(0)
         exchange.waiting_bytes -= size

@@ -109,14 +109,14 @@ class FrameSender:
         self.used_frames += 1
         block = self._encoder.encode_list(message)
         flags = END_STREAM if end else 0
-        most = self._peer_frame_bytes
-        if len(block) <= most:
+        limit = self._peer_frame_bytes
+        if len(block) <= limit:
             self._frame(HEADERS, flags | END_HEADERS, stream_id, block)
         else:
-            self._frame(HEADERS, flags, stream_id, block[:most])
-            for at in range(most, len(block), most):
-                last = at + most >= len(block)
-                self._frame(CONTINUATION, END_HEADERS if last else 0, stream_id, block[at : at + most])
+            self._frame(HEADERS, flags, stream_id, block[:limit])
+            for at in range(limit, len(block), limit):
+                last = at + limit >= len(block)
+                self._frame(CONTINUATION, END_HEADERS if last else 0, stream_id, block[at : at + limit])
         if end:
             self._end_sent(stream)
         return True

@@ -66,20 +66,20 @@ def frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:
 
 def goaway(last_stream_id: int, code: int) -> bytes:
     """Return a GOAWAY frame: the last stream that was processed, and why no more are."""
-    made: bytes = _longs(last_stream_id, code)
-    return frame(GOAWAY, 0, 0, made)
+    built: bytes = _longs(last_stream_id, code)
+    return frame(GOAWAY, 0, 0, built)
 
 
 def setting(code: int, value: int) -> bytes:
     """Encode one setting of a SETTINGS frame (section 6.5.1)."""
-    made: bytes = _setting(code, value)
-    return made
+    built: bytes = _setting(code, value)
+    return built
 
 
 def number(value: int) -> bytes:
     """Return 32 bits: an error code or a window increment."""
-    made: bytes = _long(value)
-    return made
+    built: bytes = _long(value)
+    return built
 
 
 def number_at(data: bytes, at: int) -> int:

@@ -211,13 +211,13 @@ class StreamRelay(ExchangeOwner):
 
     def _account(self, exchange: StreamExchange) -> None:
         """Count the bytes that the exchange holds; drop it when the process holds too much."""
-        held = exchange.head_bytes + exchange.waiting_bytes
+        existing = exchange.head_bytes + exchange.waiting_bytes
         if exchange.replay is not None:
-            held += exchange.replay.size
-        grown = held - exchange.counted_bytes
+            existing += exchange.replay.size
+        grown = existing - exchange.counted_bytes
         if not grown or exchange.over:
             return
-        exchange.counted_bytes = held
+        exchange.counted_bytes = existing
         memory = self._manager.memory
         memory.held += grown
         if grown > 0 and memory.over:
@@ -233,7 +233,7 @@ class StreamRelay(ExchangeOwner):
         """End the exchange: all of its response was sent."""
         exchange.pipeline.on_end(exchange, self.now)
         if not exchange.request_complete:
-            self._let_end(exchange.client_stream_id)
+            self._discard_request(exchange.client_stream_id)
         self._release_server(exchange, None if exchange.request_ended else ErrorCodes.NO_ERROR)
         self._remove(exchange)
 
@@ -377,7 +377,7 @@ class StreamRelay(ExchangeOwner):
         self._endpoint.send_fields(stream_id, response_fields(head), end=not (body and fits))
         if body and fits:
             self._endpoint.send_data(stream_id, body, end=True)
-        self._let_end(stream_id)
+        self._discard_request(stream_id)
 
     def _revoke(self, exchange: StreamExchange, reply: LocalReply) -> None:
         """End an exchange that the filters no longer allow."""
@@ -390,7 +390,7 @@ class StreamRelay(ExchangeOwner):
         exchange.to_client = []
         self._end_early(exchange, reply, ErrorCodes.CANCEL)
 
-    def _let_end(self, stream_id: int) -> None:
+    def _discard_request(self, stream_id: int) -> None:
         """After an early response, discard the rest of the request, and delay the reset.
 
         Some clients lose a response that arrives together with a reset (RFC 9113, section 8.1).

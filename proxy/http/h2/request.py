@@ -71,11 +71,11 @@ class Http2Request(RequestHead):
         unchanged = headers is self._sent_headers and target == self._sent_target and scheme == self._sent_scheme
         if known is not None and unchanged:
             return known
-        made = request_fields(edited, scheme)
+        built = request_fields(edited, scheme)
         if self.is_shared:
-            made.is_shared = True
-            self._sent, self._sent_headers, self._sent_target, self._sent_scheme = made, headers, target, scheme
-        return made
+            built.is_shared = True
+            self._sent, self._sent_headers, self._sent_target, self._sent_scheme = built, headers, target, scheme
+        return built
 
 
 def request_fields(request: RequestView, scheme: bytes) -> FieldList:

@@ -109,12 +109,12 @@ class Http2UpstreamConnection(Upstream):
         return not self.settings_known and count >= self._streams_before_settings
 
     @property
-    def takes_none(self) -> bool:
+    def allows_no_streams(self) -> bool:
         """Whether the server takes no streams at all, so that a further connection would be of no use."""
         return self.settings_known and not (self.closed or self.going_away or self.endpoint.core.peer_streams_max)
 
     @property
-    def takes_requests(self) -> bool:
+    def accepts_requests(self) -> bool:
         """Whether a request can be sent now."""
         return not (self.endpoint.closed or self.going_away or self.full)
 
@@ -210,8 +210,8 @@ class Http2UpstreamConnection(Upstream):
         if self._windows_grew:
             self._windows_grew = False
             self._send_more(owners)
-        for each in owners:
-            each.flush()
+        for item in owners:
+            item.flush()
         self.flush()
 
     def _stream_event(self, exchange: StreamExchange, event: Event) -> None:
@@ -239,11 +239,11 @@ class Http2UpstreamConnection(Upstream):
             self._windows_grew = True
         elif isinstance(event, GoAwayReceived):
             self.going_away = True
-            for each in [x for stream_id, x in self.exchanges.items() if stream_id > event.last_stream_id]:
-                each.owner.now = self._now
-                owners.add(each.owner)
-                self.release(each)
-                each.owner.not_processed(each, going_away=True)
+            for item in [x for stream_id, x in self.exchanges.items() if stream_id > event.last_stream_id]:
+                item.owner.now = self._now
+                owners.add(item.owner)
+                self.release(item)
+                item.owner.not_processed(item, going_away=True)
         elif not self.endpoint.count_control_frame():
             self.cut(ProxyError("makes us answer but reads nothing"))
         elif isinstance(event, SettingsReceived):

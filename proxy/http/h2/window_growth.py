@@ -11,7 +11,7 @@ from typing import Final
 from proxy.http.h2.core import Http2Core
 from proxy.mux.flow import MemoryBudget
 
-FAR_S: Final = 0.005
+GROWTH_RTT_S_MIN: Final = 0.005
 """Windows do not grow for a peer with a shorter round-trip time."""
 BYTES_PER_S: Final = 128 * 1024 * 1024
 """The rate that a stream's window is to allow."""

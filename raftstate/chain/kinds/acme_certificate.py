@@ -116,11 +116,11 @@ def challenge_for(form: AcmeEntry, listeners: Collection[Listener]) -> str:
     """
     if form.challenge or form.uses_dns:
         return form.challenge or DNS_01
-    asked = [one.tls.client_validation for one in listeners if one.tls is not None]
-    if any(one is not None and not one.allow_missing for one in asked):
+    requests = [listener.tls.client_validation for listener in listeners if listener.tls is not None]
+    if any(item is not None and not item.allow_missing for item in requests):
         return HTTP_01  # the CA has no client certificate to present
-    plain = {one.port for one in listeners if one.protocol == "http" and one.tls is None}
-    secure = {one.port for one in listeners if one.tls is not None}
+    plain = {listener.port for listener in listeners if listener.protocol == "http" and listener.tls is None}
+    secure = {listener.port for listener in listeners if listener.tls is not None}
     if HTTP_PORT in plain or (plain and HTTPS_PORT not in secure):
         return HTTP_01
     return TLS_ALPN_01

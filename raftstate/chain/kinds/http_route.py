@@ -92,17 +92,17 @@ class RouteMatch(Part, frozen=True):
         yield from self.paths.problem(PATH_MATCHES, "Path", named=False)
         if self.paths.match in ("exact", "prefix") and not self.paths.value.startswith("/"):
             yield "Path.Value", f"{self.paths.value!r} must begin with '/'"
-        for place, header in enumerate(self.headers):
-            yield from header.problem(HEADER_MATCHES, f"Headers[{place}]")
-        for place, query in enumerate(self.query):
-            yield from query.problem(QUERY_MATCHES, f"Query[{place}]")
+        for position, header in enumerate(self.headers):
+            yield from header.problem(HEADER_MATCHES, f"Headers[{position}]")
+        for position, query in enumerate(self.query):
+            yield from query.problem(QUERY_MATCHES, f"Query[{position}]")
 
     def unserved(self) -> Problems:
-        given = [("Path", self.paths)]
-        given += [(f"Headers[{number}]", one) for number, one in enumerate(self.headers)]
-        given += [(f"Query[{number}]", one) for number, one in enumerate(self.query)]
-        for at, one in given:
-            if one.match == "regex" and (problem := regex_problem(one.value)):
+        provided = [("Path", self.paths)]
+        provided += [(f"Headers[{number}]", header) for number, header in enumerate(self.headers)]
+        provided += [(f"Query[{number}]", item) for number, item in enumerate(self.query)]
+        for at, item in provided:
+            if item.match == "regex" and (problem := regex_problem(item.value)):
                 yield f"{at}.Value", problem
 
 
@@ -259,7 +259,7 @@ class Rule(Part, frozen=True):
             yield "Services", "a rule can have either Services or a RequestRedirect, not both"
 
     def unserved(self) -> Problems:
-        of_services = [(f"Services[{n}].Filters", one.filters) for n, one in enumerate(self.services)]
+        of_services = [(f"Services[{n}].Filters", service.filters) for n, service in enumerate(self.services)]
         kinds = {match.paths.match for match in self.matches}
         for at, filters in (("Filters", self.filters), *of_services):
             if filters is not None:
@@ -279,8 +279,8 @@ class Rule(Part, frozen=True):
                 }
                 for field in (field for field, value in of_rules.items() if value):
                     yield f"{at}.{field}", "applies to a whole rule: set it in the Filters of the rule"
-        if any(one.weight for one in self.services):
-            for idle in (one.name for one in self.services if not one.weight):
+        if any(service.weight for service in self.services):
+            for idle in (service.name for service in self.services if not service.weight):
                 warn(f"service {idle[:80]!r} has Weight 0 and gets no requests; Consul would treat that as Weight 1")
 
 
@@ -303,15 +303,15 @@ class HttpRouteEntry(StatusEntry, frozen=True):
 
     def problems(self) -> Problems:
         yield from count(self.rules, "Rules")
-        for number in repeated(rule.name or place for place, rule in enumerate(self.rules)):
+        for number in repeated(rule.name or position for position, rule in enumerate(self.rules)):
             yield f"Rules[{number}].Name", f"{self.rules[number].name!r} is the name of an earlier rule"
         for number, name in enumerate(self.hostnames):
             yield from hostname(name, f"Hostnames[{number}]")
 
     def unserved(self) -> Problems:
         paths = [match.paths for rule in self.rules for match in rule.matches]
-        regex = min((one.value for one in paths if one.match == "regex"), key=len, default="")
-        prefix = max((one.value for one in paths if one.match == "prefix"), key=len, default="")
+        regex = min((path.value for path in paths if path.match == "regex"), key=len, default="")
+        prefix = max((path.value for path in paths if path.match == "prefix"), key=len, default="")
         if regex and len(regex) < len(prefix):
             warn(
                 f"requests that match both the regex {regex[:80]!r} and the prefix {prefix[:80]!r} take the regex's "

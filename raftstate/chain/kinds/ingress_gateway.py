@@ -68,9 +68,9 @@ class IngressService(Form, frozen=True):
         return tuple(dict.fromkeys(_PORT.sub("", host) for host in self.hosts))
 
     def problems(self) -> Problems:
-        for place, host in enumerate(self.hosts):
+        for position, host in enumerate(self.hosts):
             if any(hostname(_PORT.sub("", host).replace("_", "a"), "")):
-                yield from hostname(host, f"Hosts[{place}]")
+                yield from hostname(host, f"Hosts[{position}]")
 
 
 class IngressListener(Part, frozen=True):
@@ -92,13 +92,13 @@ class IngressListener(Part, frozen=True):
         yield from count(self.services, "Services")
         owners: dict[str, str] = {}
         for number, service in enumerate(self.services):
-            for host in (one for one in service.hostnames if one not in service.hosts):
+            for host in (item for item in service.hostnames if item not in service.hosts):
                 if owners.setdefault(host.lower(), service.name) != service.name:
                     yield f"Services[{number}].Hosts", f"{host!r} is listed twice: ports do not tell hosts apart"
         plain = self.protocol.lower() in ("", "tcp")
         if plain and len(self.services) > 1:
             yield "Services", "a tcp listener can have only one service"
-        for number in repeated(one.name for one in self.services):
+        for number in repeated(item.name for item in self.services):
             yield f"Services[{number}].Name", f"{self.services[number].name!r} is listed twice"
         hosts: set[str] = set()
         for number, service in enumerate(self.services):
@@ -109,9 +109,9 @@ class IngressListener(Part, frozen=True):
                 yield f"{at}.Hosts", "requires a named service and an HTTP protocol"
             if plain and (service.request_headers or service.response_headers):
                 yield at, "header changes require an HTTP protocol"
-            for place, host in enumerate(service.hosts):
+            for position, host in enumerate(service.hosts):
                 if host.lower() in hosts:
-                    yield f"{at}.Hosts[{place}]", f"{host!r} is listed twice"
+                    yield f"{at}.Hosts[{position}]", f"{host!r} is listed twice"
                 hosts.add(host.lower())
 
 
@@ -124,20 +124,20 @@ class IngressEntry(Entry, frozen=True):
 
     def needed_level(self) -> Needed:
         """Return the feature level that the ``Hosts`` require."""
-        hosts = (host for one in self.listeners for service in one.services for host in service.hosts)
+        hosts = (host for listener in self.listeners for service in listener.services for host in service.hosts)
         newer = any(":" in host or "_" in host for host in hosts)
         return Needed(2, "a host with a port or an underscore") if newer else NOTHING
 
     def problems(self) -> Problems:
         yield from count(self.listeners, "Listeners")
-        for number in repeated(one.port for one in self.listeners):
+        for number in repeated(listener.port for listener in self.listeners):
             yield f"Listeners[{number}].Port", f"{self.listeners[number].port} is the port of an earlier listener"
 
     def unserved(self) -> Problems:
-        for number, one in enumerate(self.listeners):
-            for place, named in enumerate(one.services):
-                if "*" in named.hostnames and tls_of(self, one) is not None:
-                    at = f"Listeners[{number}].Services[{place}].Hosts"
+        for number, listener in enumerate(self.listeners):
+            for position, named in enumerate(listener.services):
+                if "*" in named.hostnames and tls_of(self, listener) is not None:
+                    at = f"Listeners[{number}].Services[{position}].Hosts"
                     yield at, "'*' cannot be used with TLS, because the certificate must list the hosts"
         for field, value in (self.defaults or {}).items():
             if value:

@@ -24,7 +24,16 @@ from raftstate.model.wire import Wire
 
 DISCOVERY_TYPES = ("STRICT_DNS", "LOGICAL_DNS", "STATIC")
 """The Envoy discovery types that are equivalent to Lictor's DNS lookup."""
-_MADE_BY_PROXIES = ("host", "connection", "content-length", "transfer-encoding", "upgrade", "te", "trailer", "expect")
+_RESERVED_HEADERS = (
+    "host",
+    "connection",
+    "content-length",
+    "transfer-encoding",
+    "upgrade",
+    "te",
+    "trailer",
+    "expect",
+)
 
 
 class LocalKeys(Part, frozen=True):
@@ -183,10 +192,10 @@ class ProviderEntry(Entry, frozen=True):
             )
         yield from count(self.locations, "Locations")
         for number, location in enumerate(self.locations):
-            given = [one for one in (location.header, location.query_param, location.cookie) if one is not None]
-            if len(given) != 1:
+            provided = [item for item in (location.header, location.query_param, location.cookie) if item is not None]
+            if len(provided) != 1:
                 yield f"Locations[{number}]", "must have exactly one of Header, QueryParam and Cookie"
-            elif not given[0].name:
+            elif not provided[0].name:
                 yield f"Locations[{number}]", "must have a Name"
         if self.clock_skew_seconds < 0:
             yield "ClockSkewSeconds", "must not be negative"
@@ -205,8 +214,8 @@ def token_locations(entry: Mapping[str, Any]) -> tuple[JwtLocation, ...]:
     As in Consul, a cookie is forwarded, because it is usually the app's session. ``Forward = false`` removes it.
     """
     locations = [
-        {**one, "Cookie": {"Forward": True, **one["Cookie"]}} if one.get("Cookie") else one
-        for one in entry.get("Locations") or ()
+        {**item, "Cookie": {"Forward": True, **item["Cookie"]}} if item.get("Cookie") else item
+        for item in entry.get("Locations") or ()
     ]
     return msgspec.convert(locations, tuple[JwtLocation, ...]) or DEFAULT_LOCATIONS
 
@@ -240,16 +249,16 @@ def _forwarding(forwarding: JwtForwarding) -> Problems:
     if not forwarding.header_name and not forwarding.claim_headers:
         yield "Forwarding", "must have a HeaderName for all claims, or ClaimHeaders for individual ones"
     names = [("Forwarding.HeaderName", forwarding.header_name)] if forwarding.header_name else []
-    for number, one in enumerate(forwarding.claim_headers):
-        names.append((f"Forwarding.ClaimHeaders[{number}].Name", one.name))
-        if not one.path or not all(one.path):
+    for number, header in enumerate(forwarding.claim_headers):
+        names.append((f"Forwarding.ClaimHeaders[{number}].Name", header.name))
+        if not header.path or not all(header.path):
             yield f"Forwarding.ClaimHeaders[{number}].Path", 'must name a claim, such as ["sub"]'
     taken: set[str] = set()
     for at, name in names:
         plain = name.lower().replace("_", "-")
         if not name:
             yield at, "must not be empty"
-        elif plain in _MADE_BY_PROXIES or plain.startswith("x-forwarded-"):
+        elif plain in _RESERVED_HEADERS or plain.startswith("x-forwarded-"):
             yield at, f"{name!r} cannot be used because proxies set it: choose another name, such as X-Claims"
         elif plain in taken:
             yield at, f"{name!r} is used twice: give each header its own name"

@@ -109,16 +109,16 @@ class MeshEntry(Entry, frozen=True):
 def normalization_of(entry: Mapping[str, Any] | None) -> RequestNormalization | None:
     """Return what a stored ``mesh`` entry specifies for incoming requests; None if that is the default."""
     http = msgspec.convert(entry.get("HTTP"), Http | None) if entry else None
-    given = http.incoming.request_normalization if http is not None and http.incoming is not None else None
-    if given is None:
+    provided = http.incoming.request_normalization if http is not None and http.incoming is not None else None
+    if provided is None:
         return None
     slashes, underscores = (
-        given.path_with_escaped_slashes_action.upper(),
-        given.headers_with_underscores_action.upper(),
+        provided.path_with_escaped_slashes_action.upper(),
+        provided.headers_with_underscores_action.upper(),
     )
     settings = RequestNormalization(
-        given.insecure_disable_path_normalization,
-        given.merge_slashes,
+        provided.insecure_disable_path_normalization,
+        provided.merge_slashes,
         slashes if slashes in ESCAPED_SLASH_ACTIONS else "",
         underscores if underscores in UNDERSCORE_ACTIONS else "",
     )

@@ -10,7 +10,7 @@ import msgspec
 from raftstate.chain.exposed import exposed_problems
 from raftstate.chain.form import Entry, Part, Problems
 from raftstate.chain.kinds.record import Kind, Page
-from raftstate.chain.unserved import BALANCED, NO_LOCALITY, OF_PROXIES, asks
+from raftstate.chain.unserved import BALANCED, NO_LOCALITY, PROXY_FIELDS, is_non_default
 from raftstate.model.plan import PROTOCOLS
 from raftstate.model.sidecar import settings_of
 
@@ -29,7 +29,7 @@ _ENVOY = (
 )  # fmt: skip
 _CONFIG = ("protocol", "bind_address", "bind_port", "balance_inbound_connections", *_NUMBERS, *_ENVOY)
 """The ``Config`` keys that sidecars read."""
-_OF_GATEWAYS = ("envoy_gateway_", "envoy_mesh_gateway_", "envoy_dns_discovery_type")
+_GATEWAY_PREFIXES = ("envoy_gateway_", "envoy_mesh_gateway_", "envoy_dns_discovery_type")
 """Prefixes of settings that apply only to gateways. Consul's sidecars ignore them too."""
 
 
@@ -70,7 +70,7 @@ class GlobalEntry(Entry, frozen=True):
     envoy_extensions: list[Any] | None = None
 
     fields_unserved = {
-        **OF_PROXIES,
+        **PROXY_FIELDS,
         "FailoverPolicy": ("failover always follows the order of a service-resolver's targets", ("sequential",)),
         "PrioritizeByLocality": (NO_LOCALITY, ("none",)),
     }
@@ -84,11 +84,11 @@ class GlobalEntry(Entry, frozen=True):
         yield from exposed_problems({"Expose": self.expose})
         for name, value in (self.config or {}).items():
             at, key = f"Config[{str(name)[:80]!r}]", str(name).lower()
-            if key not in _CONFIG and not key.startswith(_OF_GATEWAYS) and asks(value, ()):
+            if key not in _CONFIG and not key.startswith(_GATEWAY_PREFIXES) and is_non_default(value, ()):
                 yield at, f"is not supported; known: {', '.join(_CONFIG)}"
             if key in _JSON and value and not _is_json(value):
                 yield at, "is not valid JSON"
-            if key == "balance_inbound_connections" and asks(value, BALANCED[1]):
+            if key == "balance_inbound_connections" and is_non_default(value, BALANCED[1]):
                 yield at, BALANCED[0]
             if key in _NUMBERS and not _is_number(value):
                 yield at, f"{value!r} is not a non-negative number"

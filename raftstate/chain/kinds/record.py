@@ -66,10 +66,10 @@ class Kind:
 def _named(value: Any, *path: str) -> Iterator[str]:
     """Yield the service names at a path of an entry, which need not be valid. The wildcard ``*`` is skipped."""
     if isinstance(value, list | tuple):
-        for each in value:
-            yield from _named(each, *path)
+        for item in value:
+            yield from _named(item, *path)
     elif path and isinstance(value, Mapping):
-        for each in value.values() if path[0] == "*" else (value.get(path[0]),):
-            yield from _named(each, *path[1:])
+        for item in value.values() if path[0] == "*" else (value.get(path[0]),):
+            yield from _named(item, *path[1:])
     elif not path and isinstance(value, str) and value not in ("", "*"):
         yield value

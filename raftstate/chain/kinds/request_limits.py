@@ -59,10 +59,15 @@ def limits_of(name: str, form: LimitsEntry) -> RequestLimits:
     """Return an entry's limits in the form that sidecars receive."""
     limits = [
         RequestLimit(
-            one.requests_per_second, one.requests_max_burst, one.http, one.per.lower(), one.header, one.claim
+            limit.requests_per_second,
+            limit.requests_max_burst,
+            limit.http,
+            limit.per.lower(),
+            limit.header,
+            limit.claim,
         )
-        for one in form.limits
-        if one.requests_per_second > 0
+        for limit in form.limits
+        if limit.requests_per_second > 0
     ]
     return RequestLimits(f"request-limits {name!r}", tuple(limits), shared=True, entry=("request-limits", name))
 

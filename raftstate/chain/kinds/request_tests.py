@@ -16,7 +16,7 @@ from raftstate.model.times import read_time, time_of
 
 PARTS_MAX = 32
 DELAY_S_MAX = 300.0
-LASTS_S_MAX = 30 * 86_400.0
+DURATION_S_MAX = 30 * 86_400.0
 _END = "a time such as 2030-01-31T18:00:00Z, or a duration such as 30m or 48h"
 
 
@@ -80,13 +80,14 @@ def _share(percent: float) -> Problems:
 def tests_of(name: str, form: TestsEntry) -> RequestTests:
     """Return an entry's faults and mirrors in the form that sidecars receive."""
     faults = (
-        Fault(one.percent, parse_duration_s(one.delay), one.status, one.callers, one.http) for one in form.faults
+        Fault(fault.percent, parse_duration_s(fault.delay), fault.status, fault.callers, fault.http)
+        for fault in form.faults
     )
     try:
         until = read_time(form.until)
     except ValueError:
         until = 0.0  # validation rejects this on write
-    mirrors = (Mirror(one.service, one.percent, one.http) for one in form.mirrors)
+    mirrors = (Mirror(mirror.service, mirror.percent, mirror.http) for mirror in form.mirrors)
     return RequestTests(f"request-tests {name!r}", until, tuple(faults), tuple(mirrors), name)
 
 
@@ -96,7 +97,7 @@ def with_end(entry: dict[str, Any], now: float) -> dict[str, Any]:
     Raises ValueError.
     """
     until = _end(str(entry["Until"]), now)
-    if until > now + LASTS_S_MAX:
+    if until > now + DURATION_S_MAX:
         raise ValueError(f"{REQUEST_TESTS.name}: Until: {entry['Until']} is more than 30 days away")
     return {**entry, "Until": time_of(until)}
 

@@ -11,7 +11,7 @@ from raftstate.chain.exposed import exposed_problems
 from raftstate.chain.form import Duration, Entry, Form, Part, Problems
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.chain.rate_limits import rate_limit_problems
-from raftstate.chain.unserved import BALANCED, GATEWAY, OF_PROXIES
+from raftstate.chain.unserved import BALANCED, GATEWAY, PROXY_FIELDS
 from raftstate.model.plan import PROTOCOLS
 
 _LAMBDA = "serverless.consul.hashicorp.com/"
@@ -108,7 +108,7 @@ class DefaultsEntry(Entry, frozen=True):
     envoy_extensions: list[Any] | None = None
 
     fields_unserved = {
-        **OF_PROXIES,
+        **PROXY_FIELDS,
         "BalanceInboundConnections": BALANCED,
         "MaxRequestHeadersKB": ("is not supported: request headers are always limited to 64 KB", ()),
         "ExternalSNI": ("is not supported: set the service's SNI in a terminating-gateway", ()),
@@ -131,9 +131,13 @@ class DefaultsEntry(Entry, frozen=True):
                 yield f"Meta[{key!r}]", "give the AWS Lambda function a URL, and set its host as the Destination"
         try:
             found = destination({"Destination": self.destination})
-            if found is not None and self.protocol not in ("", "tcp") and any("*" in one for one in found.addresses):
-                why = "callers select the host through TLS SNI"
-                yield "Destination.Addresses", f"a wildcard host requires Protocol tcp, not {self.protocol}: {why}"
+            if (
+                found is not None
+                and self.protocol not in ("", "tcp")
+                and any("*" in address for address in found.addresses)
+            ):
+                reason = "callers select the host through TLS SNI"
+                yield "Destination.Addresses", f"a wildcard host requires Protocol tcp, not {self.protocol}: {reason}"
         except BadDestination as error:
             yield f"Destination.{error.field}".rstrip("."), str(error)
         yield from exposed_problems({"Expose": self.expose})

@@ -52,7 +52,7 @@ class TerminatingEntry(Entry, frozen=True):
     def problems(self) -> Problems:
         yield from count(self.services, "Services")
         services = self.services or ()
-        for number in repeated(one.name.lower() for one in services):
+        for number in repeated(service.name.lower() for service in services):
             text = f"{services[number].name!r} is listed twice: merge its settings into one item"
             yield f"Services[{number}].Name", text
 

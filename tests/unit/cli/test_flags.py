@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from cli.errors import UsageError
-from cli.flags import Args, Command, Flag, HelpWanted, duration, parse, port, ratio, usage, whole, words_of
+from cli.flags import Args, Command, Flag, HelpRequested, duration, parse, port, ratio, usage, whole, words_of
 from cli.main import ALIASES, FAMILIES, find, load, main
 from raftstate.model.input_warnings import WarningsTo
 
@@ -134,7 +134,7 @@ def test_errors_are_one_clear_sentence(typed: list[str], text: str) -> None:
 
 def test_help_wins_over_errors_before_it() -> None:
     for flag in ("-h", "-help", "--help"):
-        with pytest.raises(HelpWanted):
+        with pytest.raises(HelpRequested):
             parse(_command(), "do", ["-name", "x", flag])
 
 

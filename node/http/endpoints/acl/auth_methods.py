@@ -11,7 +11,7 @@ from msgspec import UNSET
 
 from node.http.body import ReadBack
 from node.http.context import ACL_READ, ACL_WRITE, Context, Routes
-from node.http.endpoints.acl.families import Family, add_endpoints, opened, when_enabled
+from node.http.endpoints.acl.families import Family, add_endpoints, decrypt_secrets, when_enabled
 from node.http.endpoints.acl.shapes import HIDDEN
 from node.http.errors import BadRequest
 from node.http.responses.acl import AuthMethodRow, BindingRuleRow
@@ -21,7 +21,7 @@ from raftstate.model.acl import TemplateVariables
 from raftstate.model.auth_method import AuthMethod, BindingRule, MethodConfig
 from raftstate.model.clean import Name
 from raftstate.model.durations import format_duration
-from raftstate.model.wire import made_from
+from raftstate.model.wire import from_fields_of
 from raftstate.state import commands as c
 
 routes = Routes("auth methods", when_enabled, read=ACL_READ, write=ACL_WRITE)
@@ -51,7 +51,7 @@ class BindingRuleBody(ReadBack, frozen=True):
     bind_vars: TemplateVariables | None = None
 
 
-async def _made_method(
+async def _method_from_body(
     ctx: Context, body: AuthMethodBody, name: str, old: AuthMethod | None
 ) -> tuple[AuthMethod, str]:
     if not name:
@@ -74,7 +74,7 @@ async def _methods(
     ctx: Context, request: web.Request, rows: Sequence[AuthMethod], listed: bool
 ) -> list[AuthMethodRow]:
     return [
-        made_from(
+        from_fields_of(
             AuthMethodRow,
             row,
             max_token_ttl=format_duration(row.max_token_ttl_s) if row.max_token_ttl_s else "",
@@ -89,11 +89,13 @@ async def _config(ctx: Context, request: web.Request, row: AuthMethod) -> dict[s
     config: dict[str, Any] = msgspec.to_builtins(row.config)
     if row.sealed_secret:
         name = method_name(row.name)
-        config["OIDCClientSecret"] = (await opened(ctx, request, {name: row.sealed_secret})).get(name, HIDDEN)
+        config["OIDCClientSecret"] = (await decrypt_secrets(ctx, request, {name: row.sealed_secret})).get(
+            name, HIDDEN
+        )
     return config
 
 
-async def _made_rule(
+async def _rule_from_body(
     ctx: Context, body: BindingRuleBody, id: str, old: BindingRule | None
 ) -> tuple[BindingRule, str]:
     method = body.auth_method or (old.auth_method if old is not None else "")
@@ -110,7 +112,7 @@ async def _rules(
 ) -> list[BindingRuleRow]:
     method = request.query.get("authmethod", "") if listed else ""
     found = [row for row in rows if method in ("", row.auth_method)]
-    return [made_from(BindingRuleRow, row, bind_vars=row.bind_vars or UNSET) for row in found]
+    return [from_fields_of(BindingRuleRow, row, bind_vars=row.bind_vars or UNSET) for row in found]
 
 
 add_endpoints(
@@ -121,7 +123,7 @@ add_endpoints(
         AuthMethod,
         AuthMethodBody,
         AuthMethodRow,
-        make=_made_method,
+        make=_method_from_body,
         show=_methods,
         upsert=c.UpsertAuthMethod,
         delete=c.DeleteAuthMethod,
@@ -138,7 +140,7 @@ add_endpoints(
         BindingRule,
         BindingRuleBody,
         BindingRuleRow,
-        make=_made_rule,
+        make=_rule_from_body,
         show=_rules,
         upsert=c.UpsertBindingRule,
         delete=c.DeleteBindingRule,

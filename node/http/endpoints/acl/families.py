@@ -52,7 +52,7 @@ async def replace(ctx: Context, request: web.Request, what: str, command: AclCom
         raise HttpError(409, f"{what}: it has changed since you read it: read it again, and repeat the change")
 
 
-async def opened(ctx: Context, request: web.Request, sealed: Mapping[str, bytes]) -> dict[str, str]:
+async def decrypt_secrets(ctx: Context, request: web.Request, sealed: Mapping[str, bytes]) -> dict[str, str]:
     """Decrypt secrets and return them by name; none if the request's token lacks ``acl:write``."""
     bearer = request.get(BEARER)
     if bearer is None or not bearer.authorizer.allows("acl", "", WRITE):
@@ -70,12 +70,12 @@ async def role_names(ctx: Context) -> dict[str, str]:
     return {row.id: row.name for row in (await ctx.backend.query("acl.roles")).decode(list[Role])}
 
 
-def given_id(request: web.Request, what: str) -> str:
+def id_from_path(request: web.Request, what: str) -> str:
     """Return the UUID in the path, in lowercase. The anonymous token's name is also accepted. Raises BadRequest."""
-    given: str = request.match_info["id"]
-    if (what, given) == ("token", ANONYMOUS_NAME):
+    provided: str = request.match_info["id"]
+    if (what, provided) == ("token", ANONYMOUS_NAME):
         return ANONYMOUS_ID
-    return uuid_of(given, f"Invalid {what} ID")
+    return uuid_of(provided, f"Invalid {what} ID")
 
 
 Row = TypeVar("Row")
@@ -104,12 +104,12 @@ class Family(Generic[Row, Body]):
     named: bool = False
     """Whether rows with an id can be read by their names too."""
 
-    def _given(self, request: web.Request) -> dict[str, str]:
+    def _key_params(self, request: web.Request) -> dict[str, str]:
         """Return the key or name in the path as query parameters. Raises BadRequest."""
         name = request.match_info.get("name")
-        return {"id": given_id(request, self.what)} if name is None else {"name": name}
+        return {"id": id_from_path(request, self.what)} if name is None else {"name": name}
 
-    async def _held(self, ctx: Context, key: str) -> Row | None:
+    async def _stored_row(self, ctx: Context, key: str) -> Row | None:
         """Read the row with this key from the leader."""
         found = await ctx.backend.query(f"acl.{self.what.replace(' ', '_')}", {self.key: key})
         return found.decode(self.row) if found.raw is not None else None
@@ -122,7 +122,9 @@ class Family(Generic[Row, Body]):
 
     async def read(self, ctx: Context, request: web.Request) -> web.StreamResponse:
         """Return one row by key or name."""
-        reading = await read(ctx, request, f"acl.{self.what.replace(' ', '_')}", self._given(request), rows=False)
+        reading = await read(
+            ctx, request, f"acl.{self.what.replace(' ', '_')}", self._key_params(request), rows=False
+        )
         if reading.raw is None:
             raise HttpError(404, f"Requested {self.what} does not exist: ACL not found", reading.headers)
         return query_response(reading, (await self.show(ctx, request, [reading.decode(self.row)], False))[0])
@@ -131,32 +133,32 @@ class Family(Generic[Row, Body]):
         """Create a row. If rows are identified by name, this replaces any row with the same name."""
         body: Any = await body_as(ctx, request, self.body)
         if self.key == "name":
-            return await self._put(ctx, request, body, body.name, await self._held(ctx, body.name))
+            return await self._put(ctx, request, body, body.name, await self._stored_row(ctx, body.name))
         if body.id:
             raise BadRequest(f"Cannot specify the ID when creating a new {self.what}")
         return await self._put(ctx, request, body, new_id(request, f"acl {self.what}"), None)
 
     async def update(self, ctx: Context, request: web.Request) -> web.StreamResponse:
         """Replace a row."""
-        key, body = self._given(request)[self.key], await body_as(ctx, request, self.body)
-        given = getattr(body, self.key)
-        if given and (given if self.key == "name" else given.lower()) != key:
+        key, body = self._key_params(request)[self.key], await body_as(ctx, request, self.body)
+        provided = getattr(body, self.key)
+        if provided and (provided if self.key == "name" else provided.lower()) != key:
             raise BadRequest(f"{self.what.capitalize()} {self.key.upper()} in URL and payload do not match")
-        old = await self._held(ctx, key)
+        old = await self._stored_row(ctx, key)
         if old is None and self.key == "id":
             raise NotFound(f"Requested {self.what} does not exist: ACL not found")
         return await self._put(ctx, request, body, key, old)
 
     async def remove(self, ctx: Context, request: web.Request) -> web.StreamResponse:
         """Delete a row."""
-        await write(ctx, request, self.delete(self._given(request)[self.key]))
+        await write(ctx, request, self.delete(self._key_params(request)[self.key]))
         return json_response(True)
 
     async def _put(self, ctx: Context, request: web.Request, body: Body, key: str, old: Any) -> web.Response:
         row, secret = await self.make(ctx, body, key, old)
         command = self.upsert(row, cas_index=old.modify_index if old else 0)
         await replace(ctx, request, f"{self.what.capitalize()} {key}", command, secret)
-        written = await self._held(ctx, key)
+        written = await self._stored_row(ctx, key)
         assert written is not None
         return json_response((await self.show(ctx, request, [written], False))[0])
 
@@ -164,7 +166,7 @@ class Family(Generic[Row, Body]):
 def add_endpoints(routes: Routes, family: Family[Any, Any], *, listing: str, deletion: str) -> None:
     """Add a family's endpoints. ``listing`` and ``deletion`` are the summaries of the list and delete endpoints."""
     what, path = family.what, f"/v1/acl/{family.what.replace(' ', '-')}"
-    one, a_row = f"{path}/{{{family.key}}}", f"{'an' if what[0] in 'aeiou' else 'a'} {what}"
+    item, a_row = f"{path}/{{{family.key}}}", f"{'an' if what[0] in 'aeiou' else 'a'} {what}"
 
     def add(methods: str, path: str, handler: Handler, name: str, summary: str, **described: Any) -> None:
         routes.add(methods, path, name=name.replace(" ", "_"), summary=summary, **described)(handler)
@@ -176,6 +178,6 @@ def add_endpoints(routes: Routes, family: Family[Any, Any], *, listing: str, del
     if family.named:
         by_name = f"{path}/name/{{name:.+}}"
         add("GET", by_name, family.read, f"{what} by name", f"{a_row.capitalize()} by name", response=family.response)
-    add("GET", one, family.read, what, f"{a_row.capitalize()} by {family.key}", response=family.response)
-    add("PUT", one, family.update, f"update {what}", f"Replace {a_row}", **written)
-    add("DELETE", one, family.remove, f"delete {what}", deletion, response=bool)
+    add("GET", item, family.read, what, f"{a_row.capitalize()} by {family.key}", response=family.response)
+    add("PUT", item, family.update, f"update {what}", f"Replace {a_row}", **written)
+    add("DELETE", item, family.remove, f"delete {what}", deletion, response=bool)

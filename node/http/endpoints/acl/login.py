@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from node.acl_tokens import calling_with
+from node.acl_tokens import using_token
 from node.http.acl.middleware import request_token
-from node.http.context import OPEN_WHOLE, Context, Routes
+from node.http.context import OPEN_UNFILTERED, Context, Routes
 from node.http.endpoints.acl.families import when_enabled
 from node.http.endpoints.acl.tokens import show_token
 from node.http.respond import json_response
@@ -15,7 +15,7 @@ from node.http.writing import body_as
 from node.verbs import Login, LoginCallback, LoginUrl, Logout, NewToken, Verb, ask
 from raftstate.model.wire import Wire
 
-routes = Routes("login", when_enabled, write=OPEN_WHOLE)
+routes = Routes("login", when_enabled, write=OPEN_UNFILTERED)
 
 
 class LoginBody(Wire, frozen=True):
@@ -45,9 +45,9 @@ class CallbackBody(Wire, frozen=True):
 
 
 async def _token(ctx: Context, request: web.Request, asked: Verb[NewToken]) -> web.Response:
-    made = await ask(ctx.backend, asked)
-    with calling_with(made["secret"]):
-        return await show_token(ctx, request, made["accessor_id"], made["secret"])
+    built = await ask(ctx.backend, asked)
+    with using_token(built["secret"]):
+        return await show_token(ctx, request, built["accessor_id"], built["secret"])
 
 
 @routes.add("POST", "/v1/acl/login", body=LoginBody, response=TokenRow)
@@ -67,8 +67,8 @@ async def logout(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def auth_url(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Return the URL at which a browser logs in to an auth method's OIDC provider."""
     body = await body_as(ctx, request, AuthUrlBody)
-    asked = LoginUrl(body.auth_method, body.redirect_uri, body.client_nonce, body.meta or {})
-    return json_response({"AuthURL": await ask(ctx.backend, asked)})
+    requested = LoginUrl(body.auth_method, body.redirect_uri, body.client_nonce, body.meta or {})
+    return json_response({"AuthURL": await ask(ctx.backend, requested)})
 
 
 @routes.add("POST", "/v1/acl/oidc/callback", body=CallbackBody, response=TokenRow)

@@ -8,7 +8,14 @@ from aiohttp import web
 
 from node.http.context import ACL_READ, ACL_WRITE, Context, Routes
 from node.http.endpoints.acl.families import Family, add_endpoints, policy_names, when_enabled
-from node.http.endpoints.acl.shapes import PolicyBody, RoleBody, made_policy, made_role, policy_row, role_row
+from node.http.endpoints.acl.shapes import (
+    PolicyBody,
+    RoleBody,
+    policy_from_body,
+    policy_row,
+    role_from_body,
+    role_row,
+)
 from node.http.errors import BadRequest
 from node.http.responses.acl import PolicyRow, RoleRow
 from raftstate.model.acl import Policy, Role
@@ -17,20 +24,20 @@ from raftstate.state import commands as c
 routes = Routes("policies", when_enabled, read=ACL_READ, write=ACL_WRITE)
 
 
-async def _made_policy(ctx: Context, body: PolicyBody, id: str, old: Policy | None) -> tuple[Policy, str]:
+async def _policy_and_secret(ctx: Context, body: PolicyBody, id: str, old: Policy | None) -> tuple[Policy, str]:
     if not body.name:
         raise BadRequest("Invalid Policy: no Name is set")
-    return made_policy(id, body), ""
+    return policy_from_body(id, body), ""
 
 
 async def _policies(ctx: Context, request: web.Request, rows: Sequence[Policy], listed: bool) -> list[PolicyRow]:
     return [policy_row(row, listed=listed) for row in rows]
 
 
-async def _made_role(ctx: Context, body: RoleBody, id: str, old: Role | None) -> tuple[Role, str]:
+async def _role_and_secret(ctx: Context, body: RoleBody, id: str, old: Role | None) -> tuple[Role, str]:
     if not body.name:
         raise BadRequest("Invalid Role: no Name is set")
-    return made_role(id, body, await policy_names(ctx)), ""
+    return role_from_body(id, body, await policy_names(ctx)), ""
 
 
 async def _roles(ctx: Context, request: web.Request, rows: Sequence[Role], listed: bool) -> list[RoleRow]:
@@ -46,7 +53,7 @@ add_endpoints(
         Policy,
         PolicyBody,
         PolicyRow,
-        make=_made_policy,
+        make=_policy_and_secret,
         show=_policies,
         upsert=c.UpsertPolicy,
         delete=c.DeletePolicy,
@@ -63,7 +70,7 @@ add_endpoints(
         Role,
         RoleBody,
         RoleRow,
-        make=_made_role,
+        make=_role_and_secret,
         show=_roles,
         upsert=c.UpsertRole,
         delete=c.DeleteRole,

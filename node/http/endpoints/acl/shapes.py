@@ -28,7 +28,7 @@ from raftstate.model.acl import (
 )
 from raftstate.model.clean import Name
 from raftstate.model.input_warnings import warn
-from raftstate.model.wire import Wire, consul_name, made_from
+from raftstate.model.wire import Wire, consul_name, from_fields_of
 
 HIDDEN = "<hidden>"
 """Placeholder for a redacted secret."""
@@ -99,33 +99,33 @@ _IDENTITY = re.compile(r"[a-z0-9]([a-z0-9_-]*[a-z0-9])?")
 """The names that Consul accepts in a service identity."""
 
 
-def service_identities(given: tuple[ServiceIdentity, ...] | None) -> tuple[ServiceIdentity, ...]:
+def service_identities(provided: tuple[ServiceIdentity, ...] | None) -> tuple[ServiceIdentity, ...]:
     """Return the service identities of a token or role, with a warning for a name that Consul would reject."""
-    for one in given or ():
-        if not _IDENTITY.fullmatch(one.service_name):
+    for item in provided or ():
+        if not _IDENTITY.fullmatch(item.service_name):
             warn(
-                f"service identity {one.service_name[:80]!r} works here, but could not be moved to Consul, which"
+                f"service identity {item.service_name[:80]!r} works here, but could not be moved to Consul, which"
                 " allows only lowercase letters, digits, hyphens and underscores"
             )
-    return given or ()
+    return provided or ()
 
 
-def templated(given: tuple[TemplatedPolicyBody, ...] | None) -> tuple[TemplatedPolicy, ...]:
+def templated(provided: tuple[TemplatedPolicyBody, ...] | None) -> tuple[TemplatedPolicy, ...]:
     """Return the templated policies of a token or role. Raises BadRequest that names the template."""
     rows: dict[TemplatedPolicy, None] = {}
-    for one in given or ():
-        variables = one.template_variables
+    for item in provided or ():
+        variables = item.template_variables
         if variables is not None and not variables.name:
             variables = None
         try:
-            rules_of(one.template_name, variables.name if variables else "")
+            rules_of(item.template_name, variables.name if variables else "")
         except BadTemplate as error:
             raise BadRequest(f"TemplatedPolicies: {error}") from None
-        if one.template_id not in ("", TEMPLATES[one.template_name].id):
+        if item.template_id not in ("", TEMPLATES[item.template_name].id):
             raise BadRequest(
-                f"TemplatedPolicies: TemplateID {one.template_id[:80]!r} does not match {one.template_name}"
+                f"TemplatedPolicies: TemplateID {item.template_id[:80]!r} does not match {item.template_name}"
             )
-        rows[TemplatedPolicy(one.template_name, variables, one.datacenters or ())] = None
+        rows[TemplatedPolicy(item.template_name, variables, item.datacenters or ())] = None
     return tuple(rows)
 
 
@@ -142,7 +142,7 @@ def linked(what: str, links: Sequence[Link] | None, names: dict[str, str]) -> tu
     return tuple(ids)
 
 
-def made_policy(id: str, body: PolicyBody) -> Policy:
+def policy_from_body(id: str, body: PolicyBody) -> Policy:
     """Build a policy from a request body. Raises BadRequest, naming the invalid rule."""
     try:
         parse_rules(body.rules, new=True)
@@ -151,7 +151,7 @@ def made_policy(id: str, body: PolicyBody) -> Policy:
     return Policy(id, body.name, body.description, body.rules, body.datacenters or ())
 
 
-def made_role(id: str, body: RoleBody, policies: dict[str, str]) -> Role:
+def role_from_body(id: str, body: RoleBody, policies: dict[str, str]) -> Role:
     """Build a role from a request body. ``policies`` maps IDs to names."""
     return Role(
         id,
@@ -172,9 +172,11 @@ def _hash(*parts: Any) -> str:
 def _identities(row: Token | Role) -> dict[str, Any]:
     """Return the response fields for a row's identities and templated policies."""
     return {
-        "service_identities": tuple(made_from(ServiceIdentityRow, one) for one in row.service_identities),
+        "service_identities": tuple(
+            from_fields_of(ServiceIdentityRow, identity) for identity in row.service_identities
+        ),
         "node_identities": row.node_identities,
-        "templated_policies": tuple(made_from(TemplatedPolicyRow, one) for one in row.templated_policies),
+        "templated_policies": tuple(from_fields_of(TemplatedPolicyRow, policy) for policy in row.templated_policies),
     }
 
 
@@ -184,26 +186,26 @@ def _plain(fields: dict[str, Any]) -> dict[str, Any]:
 
 def _links(ids: tuple[str, ...], names: Mapping[str, str]) -> tuple[LinkRow, ...]:
     """Return links, omitting those to deleted rows."""
-    return tuple(LinkRow(id=one, name=names[one]) for one in ids if one in names)
+    return tuple(LinkRow(id=item, name=names[item]) for item in ids if item in names)
 
 
 def policy_row(row: Policy, *, listed: bool = False) -> PolicyRow:
     """Return the response for a policy. Lists omit the rules."""
     digest = _hash(row.name, row.description, row.rules, row.datacenters)
-    return made_from(PolicyRow, row, rules=UNSET if listed else row.rules, hash=digest)
+    return from_fields_of(PolicyRow, row, rules=UNSET if listed else row.rules, hash=digest)
 
 
 def role_row(row: Role, policies: Mapping[str, str]) -> RoleRow:
     """Return the response for a role. ``policies`` maps IDs to names."""
     granted = _identities(row)
     digest = _hash(row.name, row.description, row.policies, _plain(granted))
-    return made_from(RoleRow, row, policies=_links(row.policies, policies), hash=digest, **granted)
+    return from_fields_of(RoleRow, row, policies=_links(row.policies, policies), hash=digest, **granted)
 
 
 def token_row(row: Token, policies: Mapping[str, str], roles: Mapping[str, str], secret: str = "") -> TokenRow:
     """Return the response for a token. ``policies`` and ``roles`` map IDs to names."""
     granted = _identities(row)
-    return made_from(
+    return from_fields_of(
         TokenRow,
         row,
         secret_id=secret or ("anonymous" if row.accessor_id == ANONYMOUS_ID else HIDDEN),

@@ -12,12 +12,12 @@ from typing import Never
 import msgspec
 from aiohttp import web
 
-from node.acl_tokens import NOT_FOUND, calling_with, hash_of
+from node.acl_tokens import NOT_FOUND, hash_of, using_token
 from node.http.acl.middleware import request_token
-from node.http.context import ACL_READ, ACL_WRITE, OPEN, OPEN_WHOLE, Context, Routes
+from node.http.context import ACL_READ, ACL_WRITE, OPEN, OPEN_UNFILTERED, Context, Routes
 from node.http.endpoints.acl.families import (
-    given_id,
-    opened,
+    decrypt_secrets,
+    id_from_path,
     policy_names,
     replace,
     role_names,
@@ -42,7 +42,7 @@ from node.http.responses.acl import Replication, TokenRow
 from node.http.writing import body_as
 from raftstate.clock import utc_now
 from raftstate.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, Bootstrap, Grants, Policy, Role, Token, expired
-from raftstate.model.durations import given_duration_s
+from raftstate.model.durations import input_duration_s
 from raftstate.model.input_warnings import warn
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
@@ -54,7 +54,7 @@ TTL_MIN_S, TTL_MAX_S = 60.0, 24 * 3600.0
 RESERVED = "00000000-0000-0000-0000-0000000000"
 """The ID prefix of built-in objects."""
 
-POSTED = frozenset({"login", "logout", "oidc/auth-url", "oidc/callback"})
+POST_ONLY = frozenset({"login", "logout", "oidc/auth-url", "oidc/callback"})
 
 
 class BootstrapBody(Wire, frozen=True):
@@ -63,7 +63,7 @@ class BootstrapBody(Wire, frozen=True):
     bootstrap_secret: str = ""
 
 
-@routes.add("PUT", "/v1/acl/bootstrap", access=OPEN_WHOLE, body=BootstrapBody, response=TokenRow)
+@routes.add("PUT", "/v1/acl/bootstrap", access=OPEN_UNFILTERED, body=BootstrapBody, response=TokenRow)
 async def bootstrap(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create the initial management token. Allowed only once, and only over loopback."""
     if not _from_this_host(request):
@@ -79,9 +79,11 @@ async def bootstrap(ctx: Context, request: web.Request) -> web.StreamResponse:
         policies=(MANAGEMENT_ID,),
     )
     if not await write(ctx, request, c.BootstrapACL(row), secret):
-        held = (await ctx.backend.query("acl.bootstrap")).decode(Bootstrap)
-        raise HttpError(403, f"Permission denied: ACL bootstrap no longer allowed (reset index: {held.modify_index})")
-    with calling_with(secret):
+        existing = (await ctx.backend.query("acl.bootstrap")).decode(Bootstrap)
+        raise HttpError(
+            403, f"Permission denied: ACL bootstrap no longer allowed (reset index: {existing.modify_index})"
+        )
+    with using_token(secret):
         return await show_token(ctx, request, row.accessor_id, secret)
 
 
@@ -95,51 +97,53 @@ def _from_this_host(request: web.Request) -> bool:
         return False
 
 
-def _uuid(given: str, what: str) -> str:
+def _uuid(provided: str, what: str) -> str:
     """Validate a UUID and return it in its original case, which clients match on. Raises BadRequest."""
     try:
-        plain = str(uuid.UUID(given))
+        plain = str(uuid.UUID(provided))
     except ValueError:
         raise BadRequest(f"{what} must be a UUID; omit it to have one generated") from None
     if plain.startswith(RESERVED):
         raise BadRequest(f"Invalid Token: {what} - UUIDs with the prefix {RESERVED!r} are reserved")
-    return given if given.lower() == plain else plain
+    return provided if provided.lower() == plain else plain
 
 
 async def show_token(ctx: Context, request: web.Request, accessor_id: str, secret: str = "") -> web.Response:
     """Respond with a token that was just written. Unless ``secret`` is passed, showing it requires ``acl:write``."""
-    return json_response(await _shown(ctx, request, await _token(ctx, accessor_id), secret))
+    return json_response(await _token_response(ctx, request, await _token(ctx, accessor_id), secret))
 
 
 async def _read_token(ctx: Context, request: web.Request, accessor_id: str, secret: str = "") -> web.Response:
     """Respond with a token, honoring the request's query options."""
     reading = await read(ctx, request, "acl.token", {"accessor_id": accessor_id}, rows=False)
     row = _live(reading.optional(Token), reading.headers)
-    return query_response(reading, await _shown(ctx, request, row, secret))
+    return query_response(reading, await _token_response(ctx, request, row, secret))
 
 
-async def _shown(ctx: Context, request: web.Request, row: Token, secret: str) -> TokenRow:
+async def _token_response(ctx: Context, request: web.Request, row: Token, secret: str) -> TokenRow:
     secret = secret or (await _secrets(ctx, request, [row])).get(row.accessor_id, "")
-    shown = token_row(row, await policy_names(ctx), await role_names(ctx), secret)
-    return await _expanded(ctx, row, shown) if "expanded" in request.query else shown
+    rendered = token_row(row, await policy_names(ctx), await role_names(ctx), secret)
+    return await _expanded(ctx, row, rendered) if "expanded" in request.query else rendered
 
 
 async def _secrets(ctx: Context, request: web.Request, rows: Sequence[Token]) -> dict[str, str]:
     """Return the secrets of tokens by accessor id; none if the request's token may not write tokens."""
-    return await opened(ctx, request, {row.accessor_id: row.sealed_secret for row in rows if row.sealed_secret})
+    return await decrypt_secrets(
+        ctx, request, {row.accessor_id: row.sealed_secret for row in rows if row.sealed_secret}
+    )
 
 
-async def _expanded(ctx: Context, row: Token, shown: TokenRow) -> TokenRow:
+async def _expanded(ctx: Context, row: Token, rendered: TokenRow) -> TokenRow:
     """Return a token's response with its policies and roles expanded."""
-    policies = {one.id: one for one in (await ctx.backend.query("acl.policies")).decode(list[Policy])}
-    roles = {one.id: one for one in (await ctx.backend.query("acl.roles")).decode(list[Role])}
-    held = [roles[id] for id in row.roles if id in roles]
-    ids = dict.fromkeys([*row.policies, *(id for one in held for id in one.policies)])
+    policies = {item.id: item for item in (await ctx.backend.query("acl.policies")).decode(list[Policy])}
+    roles = {item.id: item for item in (await ctx.backend.query("acl.roles")).decode(list[Role])}
+    existing = [roles[id] for id in row.roles if id in roles]
+    ids = dict.fromkeys([*row.policies, *(id for item in existing for id in item.policies)])
     assert ctx.access is not None
     return msgspec.structs.replace(
-        shown,
+        rendered,
         expanded_policies=[policy_row(policies[id]) for id in ids if id in policies],
-        expanded_roles=[role_row(one, {id: policy.name for id, policy in policies.items()}) for one in held],
+        expanded_roles=[role_row(item, {id: policy.name for id, policy in policies.items()}) for item in existing],
         default_policy="allow" if ctx.access.tokens.default else "deny",
         down_policy="extend-cache",
     )
@@ -147,10 +151,10 @@ async def _expanded(ctx: Context, row: Token, shown: TokenRow) -> TokenRow:
 
 def _services(row: Token) -> Iterator[str]:
     """Yield the names of a token's service identities."""
-    yield from (one.service_name for one in row.service_identities)
-    for one in row.templated_policies:
-        if one.template_name == "builtin/service" and one.template_variables is not None:
-            yield one.template_variables.name
+    yield from (identity.service_name for identity in row.service_identities)
+    for policy in row.templated_policies:
+        if policy.template_name == "builtin/service" and policy.template_variables is not None:
+            yield policy.template_variables.name
 
 
 async def _token(ctx: Context, accessor_id: str) -> Token:
@@ -186,8 +190,8 @@ async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
         ]
         rows += found
         secrets |= await _secrets(ctx, request, found)
-    shown = await json_list(rows, lambda row: token_row(row, policies, roles, secrets.get(row.accessor_id, "")))
-    return query_response(reading, shown)
+    rendered = await json_list(rows, lambda row: token_row(row, policies, roles, secrets.get(row.accessor_id, "")))
+    return query_response(reading, rendered)
 
 
 @routes.add("PUT", "/v1/acl/token", body=TokenBody, response=TokenRow)
@@ -196,8 +200,8 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     body = await body_as(ctx, request, TokenBody, optional=True)
     if body.accessor_id:
         accessor = _uuid(body.accessor_id, "AccessorID")
-        held = await ctx.backend.query("acl.token", {"accessor_id": accessor})
-        if held.raw is not None and held.decode(Token).accessor_id != accessor:  # differs only in case
+        existing = await ctx.backend.query("acl.token", {"accessor_id": accessor})
+        if existing.raw is not None and existing.decode(Token).accessor_id != accessor:  # differs only in case
             raise BadRequest(f"Invalid Token: AccessorID {accessor} is already in use")
     else:
         accessor = new_id(request, "acl token")
@@ -227,20 +231,20 @@ async def _row(ctx: Context, body: TokenBody, accessor: str, secret_hash: str, *
     )
 
 
-def _require_kept(body: TokenBody, old: Token) -> None:
+def _require_unchanged(body: TokenBody, old: Token) -> None:
     """Reject changes to a token's immutable fields. Raises BadRequest."""
     if body.local is not None and body.local != old.local:
         raise BadRequest(f"Cannot toggle local mode of {old.accessor_id}")
     if body.auth_method not in ("", old.auth_method):
         raise BadRequest(f"Cannot change AuthMethod of {old.accessor_id}")
-    given = body.expiration_time or ""
-    if body.expiration_ttl or not (given.startswith("0001-") or not given or _same_time(given, old)):
+    provided = body.expiration_time or ""
+    if body.expiration_ttl or not (provided.startswith("0001-") or not provided or _same_time(provided, old)):
         raise BadRequest(f"Cannot change expiration time of {old.accessor_id}")
 
 
-def _same_time(given: str, old: Token) -> bool:
+def _same_time(provided: str, old: Token) -> bool:
     try:
-        wanted = datetime.datetime.fromisoformat(given)
+        wanted = datetime.datetime.fromisoformat(provided)
         return bool(old.expiration_time) and wanted == datetime.datetime.fromisoformat(old.expiration_time)
     except ValueError:
         return False
@@ -252,7 +256,7 @@ def _expiration(body: TokenBody) -> str:
         raise BadRequest("Token Expiration TTL and Expiration Time cannot both be set")
     if body.expiration_ttl:
         try:
-            ttl_s = given_duration_s(body.expiration_ttl)
+            ttl_s = input_duration_s(body.expiration_ttl)
         except ValueError as error:
             raise BadRequest(f"ExpirationTTL: {error}") from None
     elif body.expiration_time and not body.expiration_time.startswith("0001-"):
@@ -267,7 +271,7 @@ def _expiration(body: TokenBody) -> str:
     return (utc_now() + datetime.timedelta(seconds=ttl_s)).isoformat().replace("+00:00", "Z")
 
 
-@routes.add("GET", "/v1/acl/token/self", access=OPEN_WHOLE, response=TokenRow)
+@routes.add("GET", "/v1/acl/token/self", access=OPEN_UNFILTERED, response=TokenRow)
 async def own(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The request's own token."""
     assert ctx.access is not None
@@ -288,7 +292,7 @@ async def own(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("PUT", "/v1/acl/token/{id}/clone", body=TokenBody, response=TokenRow)
 async def clone(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create a token with another token's permissions; a description may be given."""
-    old = await _token(ctx, given_id(request, "token"))
+    old = await _token(ctx, id_from_path(request, "token"))
     if old.accessor_id == ANONYMOUS_ID:
         raise BadRequest("Cannot clone the anonymous token")
     if old.auth_method:
@@ -314,21 +318,21 @@ async def clone(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("GET", "/v1/acl/token/{id}", response=TokenRow)
 async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A token by its accessor id; ``?expanded`` shows its policies and roles in full."""
-    return await _read_token(ctx, request, given_id(request, "token"))
+    return await _read_token(ctx, request, id_from_path(request, "token"))
 
 
 @routes.add("PUT", "/v1/acl/token/{id}", body=TokenBody, response=TokenRow)
 async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Replace a token's permissions. Its secret and expiration time do not change."""
     body = await body_as(ctx, request, TokenBody)
-    old = await _token(ctx, given_id(request, "token"))
+    old = await _token(ctx, id_from_path(request, "token"))
     accessor = old.accessor_id
     if body.accessor_id and body.accessor_id.lower() != accessor.lower():
         raise BadRequest("Token Accessor ID in URL and payload do not match")
     secret = "" if body.secret_id in (HIDDEN, "anonymous") else body.secret_id
     if secret and hash_of(secret) != old.secret_hash:
         raise BadRequest("Changing a token's SecretID is not permitted")
-    _require_kept(body, old)
+    _require_unchanged(body, old)
     row = await _row(ctx, body, accessor, old.secret_hash, local=old.local)
     kept = {"expiration_time": old.expiration_time, "create_time": old.create_time, "auth_method": old.auth_method}
     row = msgspec.structs.replace(row, **kept)
@@ -343,13 +347,13 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("DELETE", "/v1/acl/token/{id}", response=bool)
 async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete a token, on all nodes at once."""
-    id = given_id(request, "token")
+    id = id_from_path(request, "token")
     found = await ctx.backend.query("acl.token", {"accessor_id": id})
     if found.raw is not None:
-        held = found.decode(Token)
-        id = held.accessor_id
+        existing = found.decode(Token)
+        id = existing.accessor_id
         assert ctx.access is not None
-        if held.secret_hash and held.secret_hash == ctx.access.hash_for(request_token(request)):
+        if existing.secret_hash and existing.secret_hash == ctx.access.hash_for(request_token(request)):
             warn("this request deletes its own token: further requests with it will be denied")
     if not await write(ctx, request, c.DeleteToken(id)):
         raise NotFound("Cannot find token to delete")
@@ -366,7 +370,7 @@ async def replication(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def left_out(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Reject an unsupported ACL endpoint or method."""
     path = request.match_info["path"]
-    if path in POSTED or path.startswith("templated-policy/preview/"):
+    if path in POST_ONLY or path.startswith("templated-policy/preview/"):
         raise HttpError(405, f"method {request.method} not allowed", {"Allow": "POST"})
     raise NotSupported(
         f"/v1/acl/{path[:80]}",

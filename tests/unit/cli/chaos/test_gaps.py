@@ -44,7 +44,7 @@ def test_gap_is_laid_to_the_faults_in_force_during_it() -> None:
     before, during = Fault("kill", ("a",), 0.0, 2.0), Fault("kill-all", ("a", "b", "c"), 4.5, 8.0)
     gap = write_gaps(history(5.0, 12.0, faults=(before, during)))[1]
     assert (gap.begin_s, gap.faults) == (5.0, (during,))
-    assert gap.unharmed_s == 4.0
+    assert gap.fault_free_s == 4.0
     assert "kill-all a, b, c 4.5-8.0 s" in describe(gap)
 
 
@@ -52,5 +52,5 @@ def test_what_the_cluster_took_by_itself_is_the_longest_part_without_a_fault() -
     faults = (Fault("kill-all", ("a",), 1.0, 4.0), Fault("pause", ("a",), 5.0, 6.0), Fault("kill", ("b",), 5.5, 7.0))
     gap = write_gaps(history(1.0, 10.0, 19.5, faults=faults))[1]
     assert (gap.begin_s, gap.end_s) == (1.0, 10.0)
-    assert gap.unharmed_s == 3.0  # 7 to 10, more than 4 to 5
-    assert write_gaps(history(1.0, 10.0))[0].unharmed_s == 10.0
+    assert gap.fault_free_s == 3.0  # 7 to 10, more than 4 to 5
+    assert write_gaps(history(1.0, 10.0))[0].fault_free_s == 10.0

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.agent_reload import Changes, ask_to_reload, reloading, state_of
+from cli.commands.agent_reload import Changes, reloading, signal_reload, state_of
 from tests.support.promises import PATIENCE_S
 
 
@@ -33,7 +33,7 @@ def test_a_change_is_read_once_when_it_is_whole(tmp_path: Path) -> None:
 def test_a_process_that_would_end_by_it_gets_no_signal() -> None:
     before = signal.signal(signal.SIGHUP, signal.SIG_DFL)
     try:
-        assert not ask_to_reload()
+        assert not signal_reload()
     finally:
         signal.signal(signal.SIGHUP, before)
 

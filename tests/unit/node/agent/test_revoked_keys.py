@@ -92,7 +92,7 @@ async def test_a_failed_fetch_does_not_extend_the_life_of_keys() -> None:
     async with answering(issuer.respond) as url:
         document = fetch.Document(url, TLS, lambda: now_s)
         held = await document.get()
-        now_s, issuer.status = fetch.KEPT_S, 503
+        now_s, issuer.status = fetch.CACHE_TTL_S, 503
         assert await document.get() is held
         now_s, issuer.status, issuer.document = now_s + fetch.RETRY_S, 200, {"keys": []}
         assert await document.get() == {"keys": []}

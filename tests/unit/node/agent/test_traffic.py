@@ -15,7 +15,7 @@ from msgspec import to_builtins
 from cli.client import Api
 from cli.sidecar.config_stream import UpdateStream
 from cli.sidecar.former_instances import FormerInstances
-from node.agent.departures import DEREGISTERED_MAX, LEFT_SERVICES_MAX, Departures
+from node.agent.departures import DEPARTED_SERVICES_MAX, DEREGISTERED_MAX, Departures
 from node.agent.traffic import default_protocol, endpoints_of, own_config, upstream_config, upstream_protocol
 from raftstate.chain import compile_plan
 from raftstate.model.catalog import CRITICAL, WARNING, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
@@ -271,9 +271,9 @@ def test_the_former_targets_that_a_sidecar_may_name_are_limited() -> None:
     departures = Departures()
     led_to = Endpoint("n", "10.0.0.1", 1, "web", "web-1")
     departures.follow(by_key([led_to]), {"web": by_key([led_to])})
-    services = [Endpoint("n", "10.0.0.1", 2, f"s{n}", f"s{n}") for n in range(LEFT_SERVICES_MAX + 5)]
+    services = [Endpoint("n", "10.0.0.1", 2, f"s{n}", f"s{n}") for n in range(DEPARTED_SERVICES_MAX + 5)]
     departures.remember([led_to, *services])
-    assert len(departures.services) == LEFT_SERVICES_MAX
+    assert len(departures.services) == DEPARTED_SERVICES_MAX
     assert "web" not in departures.services, "it is led to"
     departures.remember(Endpoint("n", "10.0.0.1", n, "s1", "s1") for n in range(2 * FORMER_ENDPOINTS_MAX))
     departures.follow(by_key([led_to]), {"s1": by_key([])})

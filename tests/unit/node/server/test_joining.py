@@ -28,10 +28,10 @@ async def test_a_vote_in_an_old_membership_does_not_count(monkeypatch: pytest.Mo
         [here],
     ]
 
-    async def ask_members(*_: object) -> tuple[list[dict[str, Any]], list[str]]:
+    async def query_members(*_: object) -> tuple[list[dict[str, Any]], list[str]]:
         return answers.pop(0), []
 
-    monkeypatch.setattr(joining, "ask_members", ask_members)
+    monkeypatch.setattr(joining, "query_members", query_members)
     monkeypatch.setattr(joining, "PAUSE_S", 0.0)
     replica: Any = SimpleNamespace(membership=Filling())
     connections: Any = None

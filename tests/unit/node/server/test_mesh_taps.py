@@ -54,7 +54,7 @@ async def test_calls_of_all_servers_are_read_once_and_the_agents_learn_at_once()
 
 
 async def test_a_tap_ends_when_nobody_asks_and_there_are_not_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mesh_taps, "LASTS_S", 0.01)
+    monkeypatch.setattr(mesh_taps, "TAP_TTL_S", 0.01)
     monkeypatch.setattr(mesh_taps, "TAPS_MAX", 1)
     changes: list[int] = []
     taps = mesh_taps.Taps(lambda: changes.append(len(taps.wanted())))

@@ -213,7 +213,7 @@ async def test_a_collector_that_does_not_answer_holds_up_an_end_for_a_bounded_ti
 
 
 async def test_an_endless_answer_is_not_read_to_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(span_export, "ANSWER_BYTES_MAX", 1000)
+    monkeypatch.setattr(span_export, "RESPONSE_BYTES_MAX", 1000)
     collector = Collector()
     collector.answers = [(200, {}, b" " * 10_000_000)]
     async with exporting(collector) as exporter:

@@ -234,7 +234,7 @@ async def test_only_a_disk_that_is_mostly_quick_is_waited_for(
     began = now[0]
     while not await waits():
         now[0] += 0.001
-    assert now[0] - began >= journal_sync.CALM_S
+    assert now[0] - began >= journal_sync.SLOW_DISK_BACKOFF_S
     takes_s[0] = 0.005  # never a stall, but each of them would stop the loop
     for _ in range(100):
         waited.append(await waits())

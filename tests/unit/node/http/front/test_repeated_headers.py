@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.http.front.repeated_headers import HELD_BYTES_MAX, RequestStream
+from node.http.front.repeated_headers import BUFFERED_BYTES_MAX, RequestStream
 from tests.support.http_api import serving
 from tests.support.raw_http import RawClient
 from tests.unit.node.http.front.support_front import HOST, get, put
@@ -96,7 +96,7 @@ def test_requests_are_told_apart_however_they_are_cut(
         chunked().replace(b"2;", b"z;"),
         chunked().replace(b"chunked", b"gzip"),
         put(KV, b"").replace(b"Length: 0", b"Length: -1"),
-        b"x" * HELD_BYTES_MAX + b"x",
+        b"x" * BUFFERED_BYTES_MAX + b"x",
     ],
 )
 def test_what_cannot_be_followed_is_passed_on_as_it_is(odd: bytes) -> None:

@@ -10,11 +10,11 @@ import pytest
 from proxy.http.h2.core import Http2Core
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
 from proxy.http.h2.streams import Window
-from proxy.http.h2.window_growth import FAR_S, STREAM_WINDOW_BYTES_MAX, WindowGrowth
+from proxy.http.h2.window_growth import GROWTH_RTT_S_MIN, STREAM_WINDOW_BYTES_MAX, WindowGrowth
 from proxy.mux.flow import MemoryBudget
 from tests.unit.proxy.http.h2.support_inbound import Setting, setting
 
-ROUND_TRIP_S = 10 * FAR_S
+ROUND_TRIP_S = 10 * GROWTH_RTT_S_MIN
 
 
 async def upload(s: Setting, stream_id: int, round_trips: int, *, app_reads: bool) -> int:

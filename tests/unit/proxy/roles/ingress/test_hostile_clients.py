@@ -154,7 +154,7 @@ async def test_an_answer_that_is_not_taken_ends(edge: Gateway, version: str, mon
 async def test_while_memory_is_short_who_keeps_most_waiting_loses_it(
     edge: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("proxy.listeners.slow_clients.PATIENCE_S", 0.0)
+    monkeypatch.setattr("proxy.listeners.slow_clients.CLIENT_WAIT_S", 0.0)
     pairs = [await asyncio.open_connection("127.0.0.1", edge.port) for _ in range(8)]
     for _, writer in pairs:
         writer.write(BIG_ASKED["HTTP/2"])
