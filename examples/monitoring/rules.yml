@@ -106,9 +106,12 @@ groups:
           summary: "The certificate of the sidecar at {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           action: "Its agent renews it at two thirds of its lifetime: check that the agent can reach a leader"
 
-      # Lower the threshold for certificates that are valid for only a few days.
+      # Less than 7 days are left, and less than a third of the lifetime. The delay gives an ACME renewal time to finish.
       - alert: LictorGatewayCertificateExpires
-        expr: lictor_public_certificate_expiry_seconds - time() < 7 * 86400
+        expr: >-
+          lictor_public_certificate_expiry_seconds - time() < 7 * 86400
+          unless lictor_public_certificate_expiry_seconds - time() >= lictor_public_certificate_lifetime_seconds / 3
+        for: 15m
         labels: {severity: critical}
         annotations:
           summary: "The certificate of {{ $labels.host }} at the gateway {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"

@@ -32,19 +32,38 @@ tests:
               action: "Check that server's log and its connection to the leader"
 
   - name: a gateway's certificate ends in six days, another in thirty
-    interval: 15s
+    interval: 5m
     input_series:
       - series: lictor_public_certificate_expiry_seconds{instance="edge", listener="web", host="old.example"}
-        values: "518400x4"
+        values: "519300x4"
       - series: lictor_public_certificate_expiry_seconds{instance="edge", listener="web", host="new.example"}
         values: "2592000x4"
     alert_rule_test:
-      - eval_time: 0s
+      - eval_time: 15m
         alertname: LictorGatewayCertificateExpires
         exp_alerts:
           - exp_labels: {severity: critical, instance: edge, listener: web, host: old.example}
             exp_annotations:
               summary: "The certificate of old.example at the gateway edge expires in 6d 0h 0m 0s"
+              action: "Renew it: replace its files, or update its inline-certificate entry. For ACME certificates, see lictor status"
+
+  - name: a certificate that is valid for one day alerts only in its last eight hours
+    interval: 5m
+    input_series:
+      - series: lictor_public_certificate_expiry_seconds{instance="edge", listener="web", host="day.example"}
+        values: "86400x210"
+      - series: lictor_public_certificate_lifetime_seconds{instance="edge", listener="web", host="day.example"}
+        values: "86400x210"
+    alert_rule_test:
+      - eval_time: 16h10m
+        alertname: LictorGatewayCertificateExpires
+        exp_alerts: []
+      - eval_time: 17h
+        alertname: LictorGatewayCertificateExpires
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: edge, listener: web, host: day.example}
+            exp_annotations:
+              summary: "The certificate of day.example at the gateway edge expires in 7h 0m 0s"
               action: "Renew it: replace its files, or update its inline-certificate entry. For ACME certificates, see lictor status"
 
   - name: a certificate by ACME that can't be renewed

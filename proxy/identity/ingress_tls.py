@@ -121,7 +121,7 @@ def host_name(host: str) -> str:
 class _Loaded:
     """A loaded certificate."""
 
-    __slots__ = ("_pem", "context", "key_type", "names", "not_after_s", "of_mesh", "soon_s")
+    __slots__ = ("_pem", "context", "key_type", "life_s", "names", "not_after_s", "of_mesh", "soon_s")
 
     def __init__(
         self, chain: bytes, key: bytes, tls: ListenerTls, alpn: Sequence[str], ticket_keys: bytes, *, of_mesh: bool
@@ -131,8 +131,8 @@ class _Loaded:
         certificate = x509.load_pem_x509_certificates(chain)[0]
         self.names = names_of(certificate)
         self.not_after_s = certificate.not_valid_after_utc.timestamp()
-        life_s = self.not_after_s - certificate.not_valid_before_utc.timestamp()
-        self.soon_s = self.not_after_s - (0 if of_mesh else min(SOON_S, life_s / 3))
+        self.life_s = self.not_after_s - certificate.not_valid_before_utc.timestamp()
+        self.soon_s = self.not_after_s - (0 if of_mesh else min(SOON_S, self.life_s / 3))
         """When to start warning about its expiry."""
         self.context = _context(tls, alpn)
         share_tickets(self.context, ticket_keys)
@@ -267,6 +267,11 @@ class IngressCertificates:
             for rendered in self._shown
             if not rendered.of_mesh
         ]
+
+    @property
+    def lifetimes(self) -> list[tuple[str, float]]:
+        """Like `expiries`, with the length of each validity period in seconds."""
+        return [(min(shown.names, default=""), shown.life_s) for shown in self._shown if not shown.of_mesh]
 
     def files(self) -> list[CertificateFile]:
         """Return the state of the certificates that are read from files."""

@@ -30,6 +30,7 @@ class IngressGatewayRole(Role):
         self._removed: list[IngressListener] = []
         """Removed listeners that may still have clients."""
         context.metrics.gauges["lictor_public_certificate_expiry_seconds"] = self._certificate_expiries
+        context.metrics.gauges["lictor_public_certificate_lifetime_seconds"] = self._certificate_lifetimes
 
     def apply(self, changed: set[str]) -> None:
         if sections.UPSTREAMS in changed:
@@ -98,6 +99,12 @@ class IngressGatewayRole(Role):
             if listener.certificates is not None:
                 for host, expires_s in listener.certificates.expiries:
                     yield (("listener", name), ("host", host)), expires_s
+
+    def _certificate_lifetimes(self) -> Iterator[tuple[Labels, float]]:
+        for name, listener in self.listeners.items():
+            if listener.certificates is not None:
+                for host, life_s in listener.certificates.lifetimes:
+                    yield (("listener", name), ("host", host)), life_s
 
     async def close(self) -> None:
         for port in self._ports.values():

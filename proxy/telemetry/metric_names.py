@@ -34,6 +34,7 @@ HELP: Final = {
     "lictor_http_requests_total": "Finished HTTP requests, by method, status code and origin of the response.",
     DROPPED.name: DROPPED.help,
     "lictor_public_certificate_expiry_seconds": "Unix time at which a gateway's certificate expires.",
+    "lictor_public_certificate_lifetime_seconds": "Length of the validity period of a gateway's certificate.",
     "lictor_public_handshake_failures_total": "Failed TLS handshakes with ingress clients, by cause.",
     "lictor_public_handshakes_total": "Successful TLS handshakes with ingress clients, by listener.",
     "lictor_ready": "Whether the proxy is ready to accept and make calls: 1 or 0.",

@@ -137,6 +137,7 @@ def _type(name: str) -> str:
 _GROWING = ("_total", "_bucket", "_sum", "_count")
 _LEAST = frozenset({
     "lictor_audit_mode", "lictor_certificate_expiry_seconds", "lictor_certificate_issued_seconds", "lictor_ready",
+    "lictor_public_certificate_expiry_seconds", "lictor_public_certificate_lifetime_seconds",
 })  # fmt: skip
 """Metrics that are merged by minimum instead of by sum."""
 
