@@ -21,12 +21,23 @@ from tests.support.hosts import Host
 from tests.support.ports import free_ports
 
 
-def configured(folder: Path, address: str, ports: Sequence[int], **more: Any) -> str:
-    """Write Pebble's configuration and certificate; return the certificate, PEM. ``ports``: of the directory and its
-    management."""
+def _require_pebble() -> None:
     if not shutil.which("pebble"):
         assert "CI" not in os.environ, "pebble is missing"
         pytest.skip("no pebble: apt install pebble")
+
+
+def _wait_for_port(process: subprocess.Popen[bytes], port: int) -> None:
+    while process.poll() is None:
+        with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
+            break
+        time.sleep(0.02)
+
+
+def configured(folder: Path, address: str, ports: Sequence[int], **more: Any) -> str:
+    """Write Pebble's configuration and certificate; return the certificate, PEM. ``ports``: of the directory and its
+    management."""
+    _require_pebble()
     own = certificate_for(address)
     (folder / "pebble.pem").write_text(own.certificate)
     (folder / "pebble-key.pem").write_text(own.private_key)
@@ -55,21 +66,44 @@ class LocalPebble:
 
 
 @contextmanager
-def local_pebble(folder: Path, **more: Any) -> Iterator[LocalPebble]:
-    """Run one."""
+def local_pebble(folder: Path, *, dns_server: str = "", **more: Any) -> Iterator[LocalPebble]:
+    """Run one. With ``dns_server``, it does validate challenges, and looks up records there."""
     ports = free_ports(2)
     authority = configured(folder, "127.0.0.1", ports, **more)
-    waits = {**os.environ, "PEBBLE_VA_ALWAYS_VALID": "1", "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"}
+    waits = {**os.environ, "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"}
+    waits["PEBBLE_VA_ALWAYS_VALID"] = "0" if dns_server else "1"
+    command = ["pebble", "-config", "pebble.json", *(["-dnsserver", dns_server] if dns_server else [])]
     with (folder / "pebble.log").open("wb") as log:
-        process = subprocess.Popen(
-            ["pebble", "-config", "pebble.json"], cwd=folder, env=waits, stdout=log, stderr=log
-        )
+        process = subprocess.Popen(command, cwd=folder, env=waits, stdout=log, stderr=log)
     try:
-        while process.poll() is None:
-            with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", ports[0])):
-                break
-            time.sleep(0.02)
+        _wait_for_port(process, ports[0])
         yield LocalPebble(f"https://127.0.0.1:{ports[0]}/dir", authority, folder / "pebble.log")
+    finally:
+        process.kill()
+        process.wait()
+
+
+@dataclass
+class LocalDns:
+    """Pebble's test DNS server, on loopback."""
+
+    address: str
+    management: str
+    """The URL of the API that sets records."""
+
+
+@contextmanager
+def local_dns() -> Iterator[LocalDns]:
+    """Run one."""
+    _require_pebble()
+    ports = free_ports(2)
+    address, management = (f"127.0.0.1:{port}" for port in ports)
+    unused = ("-http01", "", "-https01", "", "-tlsalpn01", "")
+    process = subprocess.Popen(["pebble-challtestsrv", "-dns01", address, "-management", management, *unused])
+    try:
+        for port in ports:
+            _wait_for_port(process, port)
+        yield LocalDns(address, f"http://{management}")
     finally:
         process.kill()
         process.wait()

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from cryptography import x509
+from msgspec.structs import replace
 
 from proxy.identity.challenge_tls import ANSWER_OID, PROTOCOL
 from raftstate.model.acme import AcmeChallenge
@@ -40,6 +41,13 @@ async def test_a_path_is_answered_before_any_route(mesh: Mesh) -> None:
         assert (await edge.curl(f"{PATH}token-2"))[0] == 308, "it may be the app's own"
         await edge.serve(TO_HTTPS, {})
         assert (await edge.curl(f"{PATH}token-1"))[0] == 308
+
+
+async def test_a_challenge_is_served_over_http2(mesh: Mesh) -> None:
+    """A CDN in front of the gateway may forward it that way."""
+    async with gateway(mesh, secure=True) as edge:
+        await edge.serve(TO_HTTPS, {}, replace(https(certificate_for("shop.example")), challenges=(ASKED,)))
+        assert await edge.curl(f"{PATH}token-1", "--http2") == (200, "2", "token-1.thumbprint")
 
 
 async def shown(edge: Gateway, host: str, *protocols: str) -> tuple[x509.Certificate, str | None]:
