@@ -52,6 +52,7 @@ FAMILIES = {
     "import": ("cli.from_consul.command", "Import data from a running Consul cluster"),
     "connect": ("cli.sidecar.command", "Run a sidecar proxy, or print the environment variables for its upstreams"),
     "gateway": ("cli.sidecar.gateway", "Run an ingress or egress gateway"),
+    "acme": ("cli.commands.acme", "Order a gateway's ACME certificate now"),
     "catalog": ("cli.commands.catalog", "List nodes, services, instances and datacenters"),
     "health": ("cli.commands.health", "Show the health of a service's instances, or all health checks"),
     "members": ("cli.commands.status", "List the cluster's members"),
@@ -96,7 +97,7 @@ FAMILIES = {
 }
 GROUPS = {
     "OBSERVE": ("demo", "ui", "status", "sidecars", "members", "health", "top", "tap", "why", "logs", "check"),
-    "SERVICE MESH": ("services", "catalog", "connect", "gateway", "intentions", "identity", "config"),
+    "SERVICE MESH": ("services", "catalog", "connect", "gateway", "acme", "intentions", "identity", "config"),
     "FILES": ("apply", "export", "import", "validate"),
     "KEYS, LOCKS, EVENTS": ("kv", "session", "lock", "watch", "event"),
     "ACCESS": ("acl", "login", "logout", "join-token", "keygen", "ca", "tls"),

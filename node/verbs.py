@@ -428,6 +428,20 @@ class OpenKeys(Verb[dict[str, str]], frozen=True):
     """Only the keys of the entries with these names; empty: all. Servers of release 0.3.0 always return all."""
 
 
+class AcmeRenewal(TypedDict):
+    """``/v1/operator/acme/renew``."""
+
+    Started: bool
+    """False if an order was in flight already."""
+
+
+class RenewAcmeCertificate(Verb[AcmeRenewal], frozen=True):
+    """Order the certificate of an ``acme-certificate`` entry now."""
+
+    verb = "acme.renew"
+    name: str = ""
+
+
 # -- shared limits -------------------------------------------------------------------------------------------------
 
 

@@ -21,9 +21,10 @@ from msgspec.structs import replace
 
 from node.acme import schedule, self_check
 from node.acme.accounts import account_for, account_id
-from node.errors import NodeError
+from node.errors import NodeError, Refused
 from node.tasks import Tasks
 from node.tls.served_certificates import key_problem
+from node.verbs import AcmeRenewal, RenewAcmeCertificate
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, DNS_01, AcmeEntry, challenge_for
 from raftstate.chain.kinds.acme_dns import DnsSettings
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
@@ -82,6 +83,8 @@ class CertificateOrders:
         self._tasks = Tasks("acme")
         self._in_flight: dict[str, tuple[int, asyncio.Task[None]]] = {}
         """Each entry's running task, with the ModifyIndex that it was started for."""
+        self._ordering: set[str] = set()
+        """The entries whose running task is an order."""
         self._slots, self._accounts = asyncio.Semaphore(CONCURRENCY_MAX), asyncio.Lock()
         self._asked_at: dict[str, float] = {}
         """When each certificate's suggested renewal time was last polled."""
@@ -103,6 +106,22 @@ class CertificateOrders:
                     await self._reconcile(entries, time.time())
         finally:
             await self._tasks.close()
+
+    async def renew(self, asked: RenewAcmeCertificate) -> AcmeRenewal:
+        """Make a certificate due now, for this leader or the next. Raises NodeError, RaftError."""
+        name = asked.name
+        entry = self._store().config_entries.rows.get((ACME_CERTIFICATE.name, name))
+        if entry is None:
+            text = f"there is no acme-certificate {name!r}. See: lictor config list -kind acme-certificate"
+            raise Refused(text, http_status=404)
+        if not self._listeners(name):
+            raise Refused(f"no listener uses the acme-certificate {name!r}: add it to a listener's TLS.Certificates")
+        if name in self._ordering:
+            return {"Started": False}
+        form = msgspec.convert(entry.entry, AcmeEntry)
+        row = schedule.made_due(form, entry.modify_index, self._row(name), time.time())
+        await self._write(SetAcmeCertificate(row))
+        return {"Started": True}
 
     def _cancel_outdated(self, entries: Mapping[tuple[str, str], ConfigEntry]) -> None:
         """Cancel the work for entries that have changed, and forget tasks that have ended."""
@@ -180,17 +199,24 @@ class CertificateOrders:
 
     async def _order(self, name: str, form: AcmeEntry, index: int) -> None:
         """Order a certificate and store the result."""
+        self._ordering.add(name)
         try:
-            row = await self._ordered_in_turn(name, form)
+            command = SetAcmeCertificate(replace(await self._outcome(name, form), tried_index=index))
+            while not await self._try(command) and self._is_leader():
+                pass  # retry the write: another order would count against the CA's duplicate certificate limit
+        finally:
+            self._ordering.discard(name)
+
+    async def _outcome(self, name: str, form: AcmeEntry) -> AcmeCertificate:
+        """Order a certificate. Return the row with it, or with the failure and the time of the next attempt."""
+        try:
+            return await self._ordered_in_turn(name, form)
         except (NodeError, RaftError) as error:
             log.warning("acme: no certificate for %s: %s", name, error)
             failures = self._row(name).failures + 1
             row, problem = await self._without_failed_hosts(name, form, error)
             retry_at = time_of(time.time() + schedule.pause_s(error, failures, random.random()))
-            row = replace(row, challenges=(), problem=problem, failures=failures, retry_at=retry_at)
-        command = SetAcmeCertificate(replace(row, tried_index=index))
-        while not await self._try(command) and self._is_leader():
-            pass  # retry the write: another order would count against the CA's duplicate certificate limit
+            return replace(row, challenges=(), problem=problem, failures=failures, retry_at=retry_at)
 
     async def _without_failed_hosts(
         self, name: str, form: AcmeEntry, error: Exception

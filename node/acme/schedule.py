@@ -7,10 +7,12 @@ from datetime import datetime
 from email.utils import parsedate_to_datetime
 
 from cryptography import x509
+from msgspec.structs import replace
 
 from node.errors import NodeError
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
 from raftstate.model.acme import AcmeCertificate
+from raftstate.model.times import time_of
 from raftstate.model.wire import to_json
 
 RENEWED_AT, RENEWED_EARLIER = 2 / 3, 0.05
@@ -93,6 +95,16 @@ def due_s(form: AcmeEntry, index: int, row: AcmeCertificate) -> float:
     if not row.certificate or row.ordered != ordered_as(form):
         return 0.0
     return seconds_of(row.renew_at)
+
+
+def made_due(form: AcmeEntry, index: int, row: AcmeCertificate, now: float) -> AcmeCertificate:
+    """Return the row so that an order is due at once.
+
+    If only the backoff delayed the order, the renewal time stays. Otherwise each retry for a failing host would also
+    renew the certificate of the other hosts, and count against the CA's duplicate certificate limit.
+    """
+    row = replace(row, retry_at="", problem="")
+    return row if due_s(form, index, row) <= now else replace(row, renew_at=time_of(now))
 
 
 def life_of(chain: str, chance: float) -> tuple[float, float]:

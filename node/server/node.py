@@ -78,6 +78,7 @@ from node.verbs import (
     OpenKeys,
     OpenSecrets,
     ReachLevel,
+    RenewAcmeCertificate,
     RotateNodeCa,
     SealKey,
     ShareLimits,
@@ -183,6 +184,8 @@ class ServerNode:
         self.duties = LeaderDuties(
             self.backend, self.replica, authority, config.liveness, first_token=first_token_of(config, secrets.seal)
         )
+        orders = self._make_orders(secrets, keys)
+        verbs.add(RenewAcmeCertificate, orders.renew, on_leader=True)
         self.certificates = self._make_certificates(cluster_key, verbs)
         self.renewal = CertificateRenewal(files, id, self._renew, self._use_new, spread_s=config.liveness.node_ttl_s)
         self.reports = AgentReports(
@@ -219,7 +222,7 @@ class ServerNode:
             keep_address_current(member, self.replica, verbs),
             give_cluster_id(self.replica, self.peers),
             self.level.keep_current(self.transport.drop_refused),
-            self._make_orders(secrets, keys).run(),
+            orders.run(),
             KeyRepair(lambda: self.nodes.store, self.backend.apply, keys).run(self._has_caught_up),
         ):
             self._tasks.spawn(work)

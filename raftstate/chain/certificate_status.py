@@ -13,7 +13,7 @@ from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry
 from raftstate.model.acme import AcmeCertificate
 
-REMEDY = "check that its hosts resolve to the gateways; change the entry to retry now: docs/tasks/automatic-https.md"
+REMEDY = "check that its hosts resolve to the gateways, then run lictor acme renew: docs/tasks/automatic-https.md"
 
 
 class CertificateStatus(msgspec.Struct, frozen=True):
@@ -65,7 +65,9 @@ def _status(row: AcmeCertificate, now: float, *, named: bool) -> CertificateStat
         until = f"; the current certificate expires on {_minute(row.expires_at)}" if is_served else ""
         return CertificateStatus(row.name, is_served, row.problem, f"{row.problem}; {again}{until}")
     if is_served:
-        text = f"it expires on {_minute(row.expires_at)} and will be renewed around {_minute(row.renew_at)}"
+        is_due = named and datetime.fromisoformat(row.renew_at).timestamp() <= now
+        renewal = "is being renewed" if is_due else f"will be renewed around {_minute(row.renew_at)}"
+        text = f"it expires on {_minute(row.expires_at)} and {renewal}"
         return CertificateStatus(row.name, is_served, text=text)
     return CertificateStatus(
         row.name,

@@ -124,7 +124,9 @@ def test_a_certificate_is_issued_though_the_leader_is_killed_and_renewed_under_l
             load = outside.start(
                 sys.executable, "-c", LOAD, cwd=outside.directory, stdout=output, stderr=output, env=environment()
             )
-        serial(after=first)
+        second = serial(after=first)
+        assert "Ordering the certificate shop" in cluster.lictor("client-1", "acme", "renew", "shop").stdout
+        serial(after=second)
         done = count(printed)
         wait_until(lambda: count(printed) > done + 50)
         load.kill()

@@ -91,6 +91,7 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("POST /v1/operator/raft/transfer-leader", "", None, OP_W),
     ("PUT /v1/operator/raft/transfer-leader", "", None, OP_W),
     ("PUT /v1/operator/join-token", "", {"Role": "client"}, OP_W),
+    ("PUT /v1/operator/acme/renew/{name}", "/v1/operator/acme/renew/shop", None, OP_W),
     ("GET /v1/operator/node-ca", "", None, OP_R),
     ("PUT /v1/operator/node-ca/rotate", "", None, OP_W),
     ("GET /v1/operator/autopilot/health", "", None, OP_R),

@@ -249,6 +249,7 @@ WRITES_ELSEWHERE = {
     ("PUT", "/v1/operator/raft/transfer-leader"),
     ("PUT", "/v1/operator/join-token"),  # of servers with a node CA: tests/security/test_joining.py
     ("PUT", "/v1/operator/node-ca/rotate"),
+    ("PUT", "/v1/operator/acme/renew/{name}"),  # needs a CA: tests/hosts/test_acme.py
     ("POST", "/v1/discovery-chain/{service}"),
 }
 

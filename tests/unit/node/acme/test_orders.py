@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
@@ -17,8 +18,10 @@ from msgspec.structs import replace
 from node.acme import directory, orders, self_check
 from node.acme.orders import CertificateOrders
 from node.acme.schedule import hosts_failed, seconds_of
+from node.errors import Refused
 from node.server.gateway_keys import key_problem
 from node.server.token_secrets import TokenSecrets
+from node.verbs import RenewAcmeCertificate
 from raftstate.errors import RaftError
 from raftstate.model.acme import AcmeCertificate, issued_name
 from raftstate.state.acme_certificates import AcmeAccounts, AcmeCertificates
@@ -65,7 +68,7 @@ class Leader:
         return self.log.machine.store.of(AcmeCertificates).rows.get("shop") or AcmeCertificate("")
 
     @asynccontextmanager
-    async def leading(self, secrets: TokenSecrets = SECRETS) -> AsyncIterator[None]:
+    async def leading(self, secrets: TokenSecrets = SECRETS, dns_hook: str = "") -> AsyncIterator[CertificateOrders]:
         """Lead for a while."""
 
         async def write(command: Any) -> None:
@@ -76,10 +79,10 @@ class Leader:
             self.log.do(command)
 
         store = self.log.machine.store
-        made = CertificateOrders(lambda: store, lambda: True, write, secrets, lambda name, key: key, "")
+        made = CertificateOrders(lambda: store, lambda: True, write, secrets, lambda name, key: key, "", dns_hook)
         task = asyncio.create_task(made.run())
         try:
-            yield
+            yield made
         finally:
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
@@ -281,3 +284,72 @@ async def test_a_wildcard_is_validated_by_signed_updates(leader: Leader) -> None
         await eventually(lambda: bool(leader.row.certificate or leader.row.problem))
     assert (leader.row.problem, leader.row.hosts) == ("", ("*.wild.example",))
     assert updates == [(True, "_acme-challenge.wild.example.", deleting) for deleting in (False, True)]
+
+
+async def test_a_missing_dns_hook_is_reported(leader: Leader, tmp_path: Path) -> None:
+    leader.want("*.hook.example", Challenge="dns-01")
+    async with leader.leading(dns_hook=str(tmp_path / "missing")):
+        await eventually(lambda: bool(leader.row.problem))
+    assert leader.row.problem == "*.hook.example: cannot run acme_dns_hook: No such file or directory"
+
+
+async def test_renew_replaces_a_certificate_that_is_not_due_even_if_the_leader_changes(leader: Leader) -> None:
+    leader.want("shop.example")
+    async with leader.leading() as running:
+        await eventually(lambda: bool(leader.row.certificate))
+        first = leader.row
+        assert await running.renew(RenewAcmeCertificate("shop")) == {"Started": True}
+    assert leader.row.certificate == first.certificate
+    async with leader.leading():
+        await eventually(lambda: leader.row.certificate != first.certificate)
+    assert seconds_of(leader.row.renew_at) > time.time()
+
+
+async def test_renew_skips_the_backoff_without_reissuing_for_the_other_hosts(leader: Leader) -> None:
+    async def order(self: directory.Directory, request: bytes, replaces: str = "") -> directory.Order:
+        placed = await original(self, request, replaces)
+        if any(one.challenge.host == "down.example" for one in placed.challenges):
+            raise hosts_failed({"down.example": "no response"})
+        return placed
+
+    original = directory.Directory.order
+    leader.want("shop.example", "down.example")
+    async with leader.leading() as running:
+        with patch.object(directory.Directory, "order", order):
+            await eventually(lambda: leader.row.failures == 1)
+            partial = leader.row
+            await running.renew(RenewAcmeCertificate("shop"))
+            await eventually(lambda: leader.row.failures == 2)
+        assert (leader.row.certificate, leader.row.hosts) == (partial.certificate, ("shop.example",))
+        await running.renew(RenewAcmeCertificate("shop"))
+        await eventually(lambda: leader.row.hosts == ("shop.example", "down.example"))
+
+
+async def test_renew_leaves_an_order_in_flight_alone(leader: Leader) -> None:
+    leader.want("nowhere.example")
+    async with leader.leading() as running:
+        await eventually(lambda: bool(leader.row.challenges))
+        before = leader.row
+        assert await running.renew(RenewAcmeCertificate("shop")) == {"Started": False}
+        assert leader.row == before
+
+
+async def test_renew_rejects_an_entry_that_is_missing_or_unused(leader: Leader) -> None:
+    leader.log.do(DeleteConfigEntry("api-gateway", "edge"))
+    leader.want("shop.example")
+    async with leader.leading() as running:
+        with pytest.raises(Refused, match="there is no acme-certificate 'shpo'"):
+            await running.renew(RenewAcmeCertificate("shpo"))
+        with pytest.raises(Refused, match="no listener uses"):
+            await running.renew(RenewAcmeCertificate("shop"))
+
+
+async def test_a_renewal_names_the_certificate_that_it_replaces(leader: Leader) -> None:
+    leader.want("shop.example")
+    with patch.object(directory.Directory, "order", autospec=True, side_effect=directory.Directory.order) as order:
+        async with leader.leading() as running:
+            await eventually(lambda: bool(leader.row.certificate))
+            first = leader.row.certificate
+            await running.renew(RenewAcmeCertificate("shop"))
+            await eventually(lambda: leader.row.certificate != first)
+    assert [call.args[2] for call in order.call_args_list] == ["", first]

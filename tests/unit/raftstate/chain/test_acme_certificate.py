@@ -70,6 +70,12 @@ NOW = 1_767_225_600.0  # the beginning of 2026
             "expires on 2026-03-01 00:00 UTC and will be renewed around 2026-02-01 00:00 UTC",
         ),
         (
+            AcmeCertificate("shop", "PEM", expires_at=HELD.expires_at, renew_at="2025-12-31T00:00:00Z"),
+            True,
+            ("True", "Issued"),
+            "expires on 2026-03-01 00:00 UTC and is being renewed",
+        ),
+        (
             AcmeCertificate("shop", problem="no DNS", retry_at="2026-01-01T01:00:00Z"),
             True,
             ("False", "OrderFailed"),
