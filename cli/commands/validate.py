@@ -9,8 +9,9 @@ from typing import Any
 from cli.commands.agent_consul import checked, remarks
 from cli.commands.apply_formats import documents_in
 from cli.commands.apply_plan import joined
-from cli.commands.apply_rows import SECTIONS, rows_of
+from cli.commands.apply_rows import SECTIONS, Row, rows_of
 from cli.commands.files import files_of, first_line, object_in, read_text
+from cli.commands.route_warnings import warn_of_routing_differences
 from cli.commands.services import service_name
 from cli.errors import EXIT_FAILED, CliError, UsageError
 from cli.flags import Args, Commands, Flag
@@ -58,16 +59,16 @@ def _has_bootstrap_entries(content: dict[str, Any]) -> bool:
     return any("bootstrap" in part for part in (parts if isinstance(parts, list) else [parts]) if part)
 
 
-def problems_of(path: str, text: str) -> Iterator[str]:
-    """Yield the problems in a file that is not agent configuration."""
+def problems_of(path: str, text: str, rows: list[Row]) -> Iterator[str]:
+    """Yield the problems in a file that is not agent configuration, and add its valid rows to ``rows``."""
     try:
         match subject_of(path, text):
             case "rules":
                 yield from filter(None, [_rules_problem(text)])
             case "mesh":
-                joined((path, rows_of(document, path)) for document in documents_in(text, path))
+                rows += joined((path, rows_of(document, path)) for document in documents_in(text, path)).rows
             case "entry":
-                _check_entry(object_in(text, path, "a configuration entry"))
+                rows.append(_checked_entry(object_in(text, path, "a configuration entry")))
             case _:
                 yield from _service_problems(object_in(text, path, "service definitions"))
     except CliError as error:
@@ -98,7 +99,7 @@ def agents_problems(texts: Mapping[str, str]) -> Iterator[str]:
         _print_lines(remarks(agent.notes, agent.warnings))
         for number, entry in enumerate(agent.entries):
             try:
-                _check_entry(dict(entry))
+                _checked_entry(dict(entry))
             except CliError as error:
                 yield f"config_entries.bootstrap[{number}]: {error}"
 
@@ -145,7 +146,7 @@ def _cluster_problems(path: str) -> Iterator[str]:
         yield str(error).removeprefix(path).lstrip(": ")
 
 
-def _check_entry(entry: dict[str, Any]) -> None:
+def _checked_entry(entry: dict[str, Any]) -> Row:
     from node.input.given_entries import stored_entry
     from raftstate.chain.entry_limits import limit_problem
     from raftstate.chain.kinds import KINDS, unknown_kind
@@ -158,6 +159,7 @@ def _check_entry(entry: dict[str, Any]) -> None:
         raise CliError(unknown_kind(kind))
     if problem := limit_problem(kind, name, fields):
         raise CliError(problem)
+    return Row(kind, name, fields)
 
 
 def _service_problems(content: dict[str, Any]) -> Iterator[str]:
@@ -207,7 +209,9 @@ def validate(args: Args) -> int:
     if args.given("config-format") or any(_is_agents(path, text) for path, text in texts.items()):
         found += agents_problems(texts)
     else:
-        found += [f"{path}: {problem}" for path, text in texts.items() for problem in problems_of(path, text)]
+        rows: list[Row] = []
+        found += [f"{path}: {problem}" for path, text in texts.items() for problem in problems_of(path, text, rows)]
+        warn_of_routing_differences(rows)
     for problem in found:
         note(problem)
     if not found and not args.on("quiet"):

@@ -11,6 +11,7 @@ from typing import Any
 from cli.client import API_FLAGS, DEFAULT_WAIT_S, Api
 from cli.commands.apply_plan import Change, plan
 from cli.commands.apply_rows import INTENTION, KEY, DesiredState, Row
+from cli.commands.route_warnings import warn_of_routing_differences
 from cli.connection import TlsSettings, token_of
 from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag, duration
@@ -75,19 +76,20 @@ def run(args: Args) -> int:
         assert isinstance(old, Api)
         return _watch(args, old, new)
     skipped = read_unsupported(old)
-    existing, here = read_content(old), read_content(new)
-    changes, absent = compare(existing, here, prune=args.on("prune"))
+    source, here = read_content(old), read_content(new)
+    warn_of_routing_differences(source.rows)
+    changes, absent = compare(source, here, prune=args.on("prune"))
     rejected: list[Skipped] = []
     if not args.on("dry-run"):
         note(f"Writing {len(changes)} rows")
         rejected = write_changes(new, changes)
     not_written = {(item.kind, item.name) for item in rejected}
     built = [change for change in changes if (change.row.kind, change.row.name) not in not_written]
-    skipped += [*existing.skipped, *absent, *rejected]
+    skipped += [*source.skipped, *absent, *rejected]
     if args.on("json"):
         print_json(_json(built, skipped, applied=not args.on("dry-run")))
     else:
-        _report(existing, built, skipped, dry=args.on("dry-run"))
+        _report(source, built, skipped, dry=args.on("dry-run"))
     return 1 if any(item.failed for item in skipped) else 0
 
 
@@ -163,14 +165,14 @@ class Follower:
 
     def step(self) -> tuple[list[Change], list[Skipped]]:
         """Make one pass. Returns the changes, and the newly skipped objects."""
-        existing, here = read_content(self._old), read_content(self._new)
-        changes, skipped = compare(existing, here, prune=self._prune)
-        names = {(row.kind, row.name) for row in existing.rows}
-        read = existing.kinds - {item.kind for item in existing.skipped if item.failed}
+        source, here = read_content(self._old), read_content(self._new)
+        changes, skipped = compare(source, here, prune=self._prune)
+        names = {(row.kind, row.name) for row in source.rows}
+        read = source.kinds - {item.kind for item in source.skipped if item.failed}
         gone = {key for key in self._known - names if key[0] in read}
         deleted = {(change.row.kind, change.row.name) for change in changes if change.after is None}
         changes += [Change(row, None) for row in here.rows if (row.kind, row.name) in gone - deleted]
-        skipped += [*existing.skipped, *write_changes(self._new, changes)]
+        skipped += [*source.skipped, *write_changes(self._new, changes)]
         self._known = names | (self._known - gone)
         new = [item for item in dict.fromkeys(skipped) if item not in self._reported]
         self._reported.update(new)
@@ -204,9 +206,9 @@ def _print_pass(changes: Iterable[Change], skipped: Iterable[Skipped]) -> None:
         say(Styled(f"{_now()} skipped: {item.kind} {item.name}: {item.reason}", "yellow"))
 
 
-def _report(existing: Content, changes: Sequence[Change], skipped: Sequence[Skipped], *, dry: bool) -> None:
+def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skipped], *, dry: bool) -> None:
     """Print the counts by kind, then the skipped objects with their reasons."""
-    read = Counter(row.kind for row in existing.rows)
+    read = Counter(row.kind for row in source.rows)
     signs = Counter((change.row.kind, change.sign) for change in changes)
     left = Counter(item.kind for item in skipped)
     kinds = dict.fromkeys([*read, *(change.row.kind for change in changes), *left])

@@ -14,6 +14,7 @@ from urllib.parse import quote, unquote_to_bytes
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter, Pause
+from proxy.matching.method_override import OVERRIDE_HEADERS
 from proxy.message.head import ResponseHead
 from proxy.message.headers import HeaderNames, Headers, folded, headers_of
 from proxy.message.local_reply import AUTH_DENIED, AUTH_UNAVAILABLE, BAD_REQUEST, LocalReply
@@ -30,7 +31,6 @@ _NOT_SENT: Final = HeaderNames(
     prefixes=(b"content-", b"if-", b"sec-websocket-", b"x-auth-request-"),
 )  # fmt: skip
 _NOT_RELAYED: Final = HeaderNames((b"content-length", b"transfer-encoding", b"connection", b"upgrade", b"date"))
-_OVERRIDES: Final = (b"x-http-method-override", b"x-http-method", b"x-method-override")
 _PARENT_SEGMENT: Final = re.compile(rb"[/\\]\.\.(?:[/\\;]|$)")
 _AMBIGUOUS_PATH: Final = LocalReply(400, BAD_REQUEST, "this route does not accept a path with a '..' segment")
 _AMBIGUOUS_METHOD: Final = LocalReply(400, BAD_REQUEST, "this route does not accept method-override headers")
@@ -51,7 +51,7 @@ class ForwardAuthFilter(Filter):
         # The service may have rules for paths and methods, and must not read them differently from the app.
         if _PARENT_SEGMENT.search(unquote_to_bytes(unquote_to_bytes(exchange.target.partition(b"?")[0]))):
             return _AMBIGUOUS_PATH
-        if any(exchange.headers.values_folded(name) for name in _OVERRIDES):
+        if any(exchange.headers.values_folded(name) for name in OVERRIDE_HEADERS):
             return _AMBIGUOUS_METHOD
         exchange.keep_trailers = False
         return Pause(self._authenticate(exchange, settings))

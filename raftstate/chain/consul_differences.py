@@ -1,0 +1,74 @@
+"""Finds the requests that a set of ``http-route`` entries routes differently from Consul. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from itertools import islice, product
+from typing import Any
+
+import msgspec
+
+from raftstate.chain.kinds.http_route import ANY_PATH, HttpRouteEntry, RouteMatch
+
+DIFFERENCES_MAX = 20
+Routes = dict[str, HttpRouteEntry]
+
+
+def routing_differences(entries: Mapping[str, Mapping[str, Any]]) -> list[str]:
+    """Return warnings about valid routes, which are given by name. Each route warns about its own rules."""
+    by_gateway: dict[str, Routes] = {}
+    for name, entry in sorted(entries.items()):
+        route = msgspec.convert(entry, HttpRouteEntry)
+        for parent in route.parents:
+            by_gateway.setdefault(parent.name, {})[name] = route
+    warnings = (text for routes in by_gateway.values() for text in (*_fallthroughs(routes), *_precedence(routes)))
+    return list(dict.fromkeys(islice(warnings, DIFFERENCES_MAX)))
+
+
+def _matches(route: HttpRouteEntry) -> list[RouteMatch]:
+    return [match for rule in route.rules for match in rule.matches or (RouteMatch(),)]
+
+
+def _matches_everything(match: RouteMatch) -> bool:
+    return match.paths == ANY_PATH and not (match.method or match.headers or match.query)
+
+
+def _share_a_listener(first: HttpRouteEntry, second: HttpRouteEntry) -> bool:
+    return any(
+        a.name == b.name and (a.section_name == b.section_name or not (a.section_name and b.section_name))
+        for a, b in product(first.parents, second.parents)
+    )
+
+
+def _fallthroughs(routes: Routes) -> Iterator[str]:
+    """Consul has one table of rules for each hostname. Here, the routes without hostnames apply to all of them."""
+    general = {name: route for name, route in routes.items() if not route.hostnames}
+    complete = [route for route in routes.values() if any(map(_matches_everything, _matches(route)))]
+    covered = {host for route in complete for host in route.hostnames}
+    for route in routes.values():
+        host = next((host for host in route.hostnames if host not in covered), "")
+        other = next((name for name in general if _share_a_listener(route, general[name])), "")
+        if host and other:
+            yield (
+                f"requests for {host} that match none of its rules reach http-route {other}, which has no "
+                "Hostnames; Consul would respond with 404"
+            )
+
+
+def _precedence(routes: Routes) -> Iterator[str]:
+    """Consul prefers the longer of two path matches. Here, a regular expression always wins over a prefix."""
+
+    def values(route: HttpRouteEntry, kind: str) -> list[str]:
+        return [match.paths.value for match in _matches(route) if match.paths.match == kind]
+
+    for name, route in routes.items():
+        regex = min(values(route, "regex"), key=len, default="")
+        for other_name, other in routes.items() if regex else ():
+            prefix = max(values(other, "prefix"), key=len, default="")
+            same_hosts = not (route.hostnames or other.hostnames) or set(route.hostnames) & set(other.hostnames)
+            if other is not route and len(regex) < len(prefix) and same_hosts and _share_a_listener(route, other):
+                yield (
+                    f"requests that match both the regex {regex[:80]!r} of http-route {name} and the prefix "
+                    f"{prefix[:80]!r} of http-route {other_name} take the regex; Consul would choose the longer one"
+                )
+                break
