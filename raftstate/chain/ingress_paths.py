@@ -67,6 +67,24 @@ def ingress_paths(
                 yield msgspec.structs.replace(path, route=of or path.route)
 
 
+def side_services(gateway: str, entries: Entries) -> set[str]:
+    """Return the services that the filters of a gateway's routes call: mirrors and forward authentication."""
+    found: set[str] = set()
+    attached = AttachedRoutes(gateway, listing_of(entries))
+    for listener in msgspec.convert(entries.get((API_GATEWAY.name, gateway), {}), GatewayEntry).listeners:
+        for _, route in attached.at(listener):
+            if isinstance(route, HttpRouteEntry) and hosts_of(listener.hostname, route.hostnames):
+                found.update(name for rule in route.rules for name in _called_by_filters(rule))
+    return found
+
+
+def _called_by_filters(rule: Rule) -> Iterator[str]:
+    for filters in filter(None, (rule.filters, *(one.filters for one in rule.services))):
+        yield from (mirror.backend_ref.name for mirror in filters.request_mirror)
+        if filters.forward_auth is not None:
+            yield filters.forward_auth.service
+
+
 def _listener_paths(
     gateway: str, listener: Listener, entries: Entries, attached: AttachedRoutes, to: Container[str] | None
 ) -> Iterator[IngressPath]:

@@ -40,6 +40,7 @@ from proxy.message.head import RequestView
 from proxy.message.headers import NO_HEADERS
 from raftstate.acl import READ
 from raftstate.chain.destination import stored_destination
+from raftstate.chain.ingress_paths import side_services
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS
 from raftstate.model.catalog import (
     GATEWAYS,
@@ -322,11 +323,14 @@ class _FactCollector:
     # Routing and intentions
 
     async def _gateway(self, destination: str) -> tuple[bool, bool]:
-        """Return whether the caller is a gateway, and whether it has a route to the destination."""
+        """Return whether the caller is a gateway, and whether one of its routes or filters calls the destination."""
         source, ask = self._source[0], self._ctx.whole.query
         if not [kind for kind in GATEWAYS if (await ask("config.get", {"kind": kind, "name": source})).value]:
             return False, False
-        paths = await ingress_routes_to(self._ctx, destination, await entries_of(self._ctx.whole))
+        entries = await entries_of(self._ctx.whole)
+        if destination in side_services(source, entries) or await self._mirrors(destination):
+            return True, True
+        paths = await ingress_routes_to(self._ctx, destination, entries)
         return True, any(path.gateway == source for path in paths)
 
     async def _mirrors(self, destination: str) -> bool:

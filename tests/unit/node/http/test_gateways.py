@@ -99,6 +99,38 @@ async def test_it_is_known_who_outside_reaches_a_service_and_why_not(
         assert "http-route http-route-web" in (await why("store"))[1], "a resolver leads there"
 
 
+@pytest.mark.parametrize(
+    ("filters", "entries"),
+    [
+        ({"RequestMirror": [{"BackendRef": {"Name": "next"}}]}, ()),
+        ({"ForwardAuth": {"Service": "next"}}, ()),
+        ({}, ({"Kind": "request-tests", "Name": "edge", "Until": "1h", "Mirrors": [{"Service": "next"}]},)),
+    ],
+)
+async def test_why_advises_no_route_to_a_service_that_a_gateway_only_mirrors_to_or_consults(
+    tmp_path: Path, filters: dict[str, Any], entries: tuple[dict[str, Any], ...]
+) -> None:
+    async with serving(tmp_path) as node:
+
+        async def explanation() -> str:
+            return json.dumps(await node.get("/v1/mesh/why?source=edge&destination=next"))
+
+        await node.put("/v1/config", {"Kind": "service-defaults", "Name": "next", "Protocol": "http"})
+        await node.put("/v1/config", GATEWAY)
+        await node.put("/v1/agent/service/register", {"Name": "edge", "Kind": "api-gateway", "Port": 8443})
+        proxy = {"DestinationServiceName": "edge", "DestinationServiceID": "edge"}
+        await node.put(
+            "/v1/agent/service/register", {"Name": "p", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+        )
+        await node.put("/v1/agent/service/register", {"Name": "next", "Port": 80})
+        rules = [{"Filters": filters, "Services": [{"Name": "shop"}]}]
+        await node.put("/v1/config", route("unattached", Rules=rules))
+        assert "has no route to next" in await explanation()
+        for entry in (route("web", Rules=rules), *entries):
+            await node.put("/v1/config", entry)
+        assert "has no route to next" not in await explanation()
+
+
 async def test_a_token_is_told_of_gateways_and_services_that_it_may_read(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         edge = {"Name": "edge", "Kind": "api-gateway", "Port": 8443}
