@@ -100,6 +100,8 @@ class Mesh:
     entries: Entries = field(default_factory=dict)
     by_request: frozenset[tuple[str, str]] = frozenset()
     """Pairs whose calls were denied and whose intention has per-request permissions."""
+    denied_by_name: frozenset[tuple[str, str]] = frozenset()
+    """Pairs whose calls were denied by an intention for exactly that pair."""
     exposed_keys: Sequence[ExposedKey] | None = None
     """None if the caller may not read certificates and JWT providers."""
 
@@ -241,7 +243,8 @@ def _allow_remedy(mesh: Mesh, source: str, destination: str) -> str:
             "to allow these calls, add a permission to the intention that applies: lictor intentions match "
             f"{destination}"
         )
-    return f"to allow these calls: lictor intentions create {source} {destination}"
+    replace = " -replace" if (source, destination) in mesh.denied_by_name else ""
+    return f"to allow these calls: lictor intentions create{replace} {source} {destination}"
 
 
 def _is_denied(pair: Mapping[str, Any]) -> bool:

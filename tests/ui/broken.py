@@ -410,7 +410,7 @@ WAYS = [
     Way("maintenance", in_maintenance, "db-1 on client-2 is in maintenance mode: new disk", "lictor maint -disable"),
     Way("no-intention", intention_deleted, "web to api are denied: no intention", "intentions create web api"),
     Way("denied", writes(TO_API, {"Action": "deny"}, TO_API, again=ALLOW), "web to api are denied: the intention",
-        "intentions create web api"),
+        "intentions create -replace web api"),
     Way("denied-by-request", denied_by_request, "no permission that allows GET /", "lictor intentions match api"),
     Way("revoked", writes("/v1/connect/revocations", REVOCATION, "/v1/connect/revocations?kind=service&value=web"),
         "identity is revoked", "lictor why web"),

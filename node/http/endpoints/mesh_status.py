@@ -122,7 +122,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
     silent = frozenset() if lost_quorum else await _silent_servers(ctx)
     external = [] if lost_quorum else await _external(ctx)
     entries = {} if lost_quorum else await entries_of(ctx.whole)
-    allowed, by_request = await _decided(ctx, traffic["Pairs"])
+    allowed, by_request, denied_by_name = await _decided(ctx, traffic["Pairs"])
     mesh = Mesh(
         traffic,
         _is_local(ctx),
@@ -137,6 +137,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
         time.time(),
         entries,
         by_request=by_request,
+        denied_by_name=denied_by_name,
         exposed_keys=await _exposed_keys(ctx) if not lost_quorum and ctx.may_read("mesh", "") else None,
     )
     counts = {
@@ -201,13 +202,14 @@ async def _instances(ctx: Context, checks: Iterable[Check]) -> list[InstanceHeal
     return rows + [row async for row in CatalogInstances(ctx, sorted(apps - names))]
 
 
-async def _decided(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tuple[Pairs, Pairs]:
+async def _decided(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tuple[Pairs, Pairs, Pairs]:
     """Classify the pairs whose calls were denied or audited.
 
-    Return those that the intentions now allow, and those that have per-request permissions.
+    Return those that the intentions now allow, those that have per-request permissions, and those that an intention
+    for exactly that pair denies.
     """
     denied = [(pair["Source"], pair["Destination"]) for pair in pairs if pair["LastRefusal"] or pair["LastAudited"]]
-    allowed, by_request = set(), set()
+    allowed, by_request, by_name = set(), set(), set()
     for destination in {to for _, to in denied}:
         params = {"by": "destination", "name": destination, "instance": "*"}
         rows = (await ctx.whole.query("intentions.match", params, mode="stale")).decode(list[Intention])
@@ -219,4 +221,6 @@ async def _decided(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tuple[Pairs
                     by_request.add((source, destination))
                 elif decision.allowed:
                     allowed.add((source, destination))
-    return frozenset(allowed), frozenset(by_request)
+                elif (row := decision.intention) and (row.source_name, row.destination_name) == (source, to):
+                    by_name.add((source, destination))
+    return frozenset(allowed), frozenset(by_request), frozenset(by_name)
