@@ -49,7 +49,7 @@ class RedirectFilter(Filter):
             return error.reply()
         url = location(route.redirect, exchange.scheme, exchange.headers.first(b"host") or b"", target)
         headers = headers_of([(b"location", url.encode("latin-1"))])
-        return LocalReply(route.redirect.status_code or 308, REDIRECT, url, headers)
+        return LocalReply(route.redirect.status_code or 308, REDIRECT, url, headers, b"")
 
 
 def build(context: FilterContext) -> Filter | None:

@@ -57,7 +57,7 @@ class RequestNormalizationFilter(Filter):
             if self._escaped_slashes != UNESCAPE_AND_REDIRECT or exchange.received.grpc:
                 return _ESCAPED_SLASH
             location = b"/" + path.lstrip(b"/\\") + mark + query  # with two slashes it would name another host
-            return LocalReply(307, REDIRECT, location.decode("latin-1"), headers_of([(b"location", location)]))
+            return LocalReply(307, REDIRECT, location.decode("latin-1"), headers_of([(b"location", location)]), b"")
         if path != sent:
             exchange.target = path + mark + query
         return None

@@ -17,7 +17,7 @@ def rewritten(target: bytes, rewrites: tuple[PrefixRewrite, ...]) -> bytes:
         rest = path[len(rewrite.prefix) :] if rewrite.prefix else b""
         if replacement.endswith(b"/"):
             rest = rest.removeprefix(b"/")
-        elif rest and not rest.startswith(b"/") and rewrite.prefix.endswith(b"/"):
+        elif rest and not rest.startswith(b"/") and rewrite.whole_segments:
             rest = b"/" + rest
         if leaves_prefix(replacement.decode("latin-1"), rest.decode("latin-1")):
             raise BadRequest(400, "the path leaves the prefix that its route rewrites it to")

@@ -32,9 +32,11 @@ class HeaderEdit:
 class PrefixRewrite:
     """Replaces the matched prefix of a path; without ``prefix``, the whole path."""
 
-    def __init__(self, prefix: str, replacement: str) -> None:
+    def __init__(self, prefix: str, replacement: str, whole_segments: bool = False) -> None:
         self.prefix = prefix.encode()
         self.replacement = replacement.encode()
+        self.whole_segments = whole_segments or prefix.endswith("/")
+        """Whether the rest of the path starts a new segment, instead of extending the replacement's last one."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

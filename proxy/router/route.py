@@ -134,6 +134,8 @@ class PlanRoute(RouteSettings):
     def _add_filters(self, filters: RouteFilters, prefix: str) -> None:
         if filters.path_rewrite is not None:
             self.rewrites = (_rewrite(filters.path_rewrite, prefix),)
+        elif filters.prefix_rewrite:
+            self.rewrites = (PrefixRewrite(prefix, filters.prefix_rewrite),)
         self.host_rewrite = filters.host_rewrite.encode() or self.host_rewrite
         self.mirrors += filters.mirrors
 
@@ -182,4 +184,5 @@ def _rewrite(path: PathModifier, prefix: str) -> PrefixRewrite:
     if path.replace_prefix_match is None:
         return PrefixRewrite("", path.replace_full_path or "/")
     replacement = path.replace_prefix_match.rstrip("/")
-    return PrefixRewrite(prefix, replacement + "/" if prefix.endswith("/") or not replacement else replacement)
+    slash = "/" if prefix.endswith("/") or not replacement else ""
+    return PrefixRewrite(prefix, replacement + slash, whole_segments=True)

@@ -136,7 +136,7 @@ def _changes_url(rule: GatewayRule) -> bool:
     return (
         (redirect is not None and redirect.path is not None)
         or any(backend.redirect is not None for backend in rule.backends)
-        or any(item.host_rewrite or item.path_rewrite is not None for item in rule.all_filters)
+        or any(item.host_rewrite or item.prefix_rewrite or item.path_rewrite is not None for item in rule.all_filters)
     )
 
 

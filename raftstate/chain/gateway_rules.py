@@ -18,7 +18,7 @@ from raftstate.chain.kinds.service_router import Destination
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import Backend, GatewayRoute, GatewayRule, HeaderChange, Match, QueryCondition, Route
-from raftstate.model.route_filters import PathModifier, RouteFilters, RouteMirror
+from raftstate.model.route_filters import RouteFilters, RouteMirror
 
 _ALL_REQUESTS = (Match(path_prefix="/"),)
 _NO_FILTERS = Route(Match(), "")
@@ -30,7 +30,7 @@ def compiled_rule(rule: Rule) -> GatewayRule:
         tuple(map(_match, rule.matches)) or _ALL_REQUESTS,
         _with_optional_filters(_action(rule), rule),
         _backends(rule),
-        filters=_route_filters(rule.filters, rule.response_filters, None),
+        filters=_route_filters(rule.filters, rule.response_filters),
         skips_default_jwt=rule.filters is not None and rule.filters.skip_default_jwt,
     )
 
@@ -73,6 +73,8 @@ def _action(rule: Rule) -> Route:
     to = Destination(request_headers=_joined(filters), response_headers=_joined(rule.response_filters))
     own = rule.services[0].filters if len(rule.services) == 1 else None
     rewrite = (own.url_rewrite if own is not None else None) or filters.url_rewrite
+    if rewrite is not None and rewrite.hostname and not rewrite.path:
+        rewrite = filters.url_rewrite
     if rewrite is not None and isinstance(rewrite.path, str):
         to = replace(to, prefix_rewrite=rewrite.path)
     if (limits := filters.timeout_filter) is not None:
@@ -118,21 +120,22 @@ def _backends(rule: Rule) -> tuple[Backend, ...]:
     )
 
 
-def _own_path(filters: Filters | None, rule: Rule) -> PathModifier | None:
+def _own_path(filters: Filters | None, rule: Rule) -> str:
     """Return a service's rewrite in Consul's form. That of a rule's only service is part of the rule's action."""
     path = filters.url_rewrite.path if filters is not None and filters.url_rewrite is not None else ""
-    return PathModifier(replace_prefix_match=path) if path and isinstance(path, str) and rule.services[1:] else None
+    return path if isinstance(path, str) and rule.services[1:] else ""
 
 
 def _route_filters(
-    request: Filters | None, response: ResponseFilters | None, path: PathModifier | None
+    request: Filters | None, response: ResponseFilters | None, prefix_rewrite: str = ""
 ) -> RouteFilters | None:
     """Return the filters that :class:`Route` has no fields for; None if there are none."""
     own = request or Filters()
     rewrite, timeouts, retry = own.url_rewrite, own.timeout_filter, own.retry_filter
     found = RouteFilters(
         host_rewrite=rewrite.hostname if rewrite is not None else "",
-        path_rewrite=rewrite.path if rewrite is not None and not isinstance(rewrite.path, str) else path,
+        path_rewrite=rewrite.path if rewrite is not None and not isinstance(rewrite.path, str) else None,
+        prefix_rewrite=prefix_rewrite,
         cors=own.cors,
         mirrors=tuple(RouteMirror(item.backend_ref.name, item.share_percent) for item in own.request_mirror),
         attempt_timeout_s=parse_duration_s(timeouts.backend_request_timeout) if timeouts is not None else 0.0,

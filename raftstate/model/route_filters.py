@@ -44,6 +44,8 @@ class RouteFilters(Wire, frozen=True, omit_defaults=True):
 
     host_rewrite: str = ""
     path_rewrite: PathModifier | None = None
+    prefix_rewrite: str = ""
+    """A backend's rewrite in Consul's form."""
     cors: Cors | None = None
     mirrors: tuple[RouteMirror, ...] = ()
     attempt_timeout_s: float = 0.0

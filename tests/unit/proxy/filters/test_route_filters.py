@@ -64,6 +64,33 @@ async def test_host_and_path_rewrites(case) -> None:
         assert (headers.get("host") or headers[":authority"], headers["x-forwarded-host"]) == ("inner.example", "api")
 
 
+async def test_a_replaced_prefix_ends_at_a_segment_boundary(case) -> None:
+    async with stage(case) as s:
+        await s.rules(
+            rule("/a", URLRewrite={"Path": {"ReplacePrefixMatch": "/public/"}}),
+            rule("/b", URLRewrite={"Path": {"ReplacePrefixMatch": "/public"}}),
+            rule("/c", RequestRedirect={"Path": {"ReplacePrefixMatch": "/public"}}),
+        )
+        statuses = [(await s.request(path)).status for path in ("/a-keys/x", "/b-keys/x", "/b../x", "/b%2e%2e/x")]
+        assert statuses == [200, 200, 400, 400]
+        assert [one.path for one in s.server.seen] == ["/public/-keys/x"] * 2
+        assert (await s.request("/c-keys")).headers["location"] == "http://api/public/-keys"
+
+
+async def test_consuls_form_of_a_rewrite_does_not_depend_on_the_number_of_services(case) -> None:
+    async with stage(case) as s:
+        rules = [
+            rule("/a", own={"URLRewrite": {"Path": "/new"}}),
+            rule("/b", own={"URLRewrite": {"Path": "/new/"}}),
+            rule("/c", own={"URLRewrite": {"Hostname": "inner.example"}}, URLRewrite={"Path": "/new"}),
+        ]
+        for count in (1, 2):
+            await s.rules(*({**one, "Services": one["Services"] * count} for one in rules))
+            for path in ("/ax", "/b", "/c/x"):
+                await s.request(path)
+        assert [one.path for one in s.server.seen] == ["/newx", "/new/", "/new/x"] * 2
+
+
 async def test_redirects_by_path_and_status(case) -> None:
     async with stage(case) as s:
         await s.rules(
@@ -77,6 +104,7 @@ async def test_redirects_by_path_and_status(case) -> None:
             (303, "http://api/same"),
             (302, "http://api/"),
         ]
+        assert not any(one.body for one in responses)
 
 
 async def test_mirrors_copy_their_share(case) -> None:
