@@ -244,7 +244,7 @@ class Api:
     ) -> Response:
         writes = request.method != "GET"
         deadline = time.monotonic() + self.wait_s
-        pause_s, sent, noted = 0.05, False, False
+        pause_s, sent, warned = 0.05, False, False
         while True:
             left_s = max(deadline - time.monotonic(), 0.5)
             problem: CliError
@@ -266,8 +266,8 @@ class Api:
                     problem = OutcomeUnknown(f"{problem}; the write may or may not have been applied")
                 if not isinstance(problem, NoLeader | OutcomeUnknown | _Busy):
                     raise problem
-                if not noted and DOWN in str(problem):
-                    noted = True
+                if not warned and DOWN in str(problem):
+                    warned = True
                     note(f"{problem}. Retrying until -wait expires")
                 sent = sent or isinstance(problem, OutcomeUnknown)
             if time.monotonic() + pause_s >= deadline or (once and sent):

@@ -7,7 +7,7 @@ DETAIL = "  "
 """The prefix of the lines after it, which list the identity and ports."""
 
 
-def introduction(output: str) -> list[str]:
+def ready_lines(output: str) -> list[str]:
     """Return the ready line and its detail lines from a process's output; empty if it is not ready yet."""
     lines = output.splitlines()
     first = next((number for number, line in enumerate(lines) if READY in line), None)

@@ -174,6 +174,6 @@ def reject_foreign_data(directory: Path, name: str) -> None:
             "a cluster.toml: start the node with that file (-config), or choose another data_dir"
         )
     _reject_consul_directory(directory, name)
-    if strange := [item for item in _names(directory) if item not in _HARMLESS]:
-        found = ", ".join(strange[:8])
+    if unexpected := [item for item in _names(directory) if item not in _HARMLESS]:
+        found = ", ".join(unexpected[:8])
         log.warning("node %s: starting with empty state in %s, which also contains: %s", name, directory, found)

@@ -17,4 +17,4 @@ def unsupported_envoy(version: tuple[int, ...]) -> str:
     if not any(version) or version >= ENVOY_LOWEST:
         return ""
     found, lowest = (".".join(map(str, item)) for item in (version, ENVOY_LOWEST))
-    return f"Envoy {found} is not supported and may let through what intentions deny: run {lowest} or later"
+    return f"Envoy {found} is not supported and may allow calls that intentions deny: run {lowest} or later"

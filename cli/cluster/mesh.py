@@ -21,7 +21,7 @@ from cli.cluster.record import write_record
 from cli.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.cluster.workloads import SERVICE, Workload, workloads_of
 from cli.errors import CliError, Rejected
-from cli.ready_line import introduction
+from cli.ready_line import ready_lines
 from node.host.files import write_private
 from node.host.free_ports import is_free
 from raftstate.model.address import LOOPBACK, host_port
@@ -220,7 +220,7 @@ class Mesh:
                 raise CliError(f"{name} exited during startup. The end of its log:\n{self._cluster.log_end(name)}")
             with log.open("rb") as file:
                 file.seek(log_offset)
-                missing = "" if introduction(file.read(1 << 16).decode(errors="replace")) else "is not ready"
+                missing = "" if ready_lines(file.read(1 << 16).decode(errors="replace")) else "is not ready"
             if not missing and workload.command and workload.port:
                 if not _accepts(workload.port):
                     missing = f"does not listen on {host_port(LOOPBACK, workload.port)}"

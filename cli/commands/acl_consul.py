@@ -10,7 +10,7 @@ from cli.output import one_line
 
 
 @dataclass(frozen=True)
-class _Form:
+class _Format:
     """The output format of one kind of object."""
 
     fields: dict[str, str]
@@ -22,7 +22,7 @@ class _Form:
     """The field used as a heading in lists. Without one, a blank line separates the objects."""
 
 
-_TOKEN = _Form(
+_TOKEN = _Format(
     {
         "AccessorID": "AccessorID",
         "SecretID": "SecretID",
@@ -35,20 +35,20 @@ _TOKEN = _Form(
     frozenset({"Auth Method", "Expiration Time"}),
     18,
 )
-_POLICY = _Form({name: name for name in ("ID", "Name", "Description", "Datacenters")}, heading="Name")
-_ROLE = _Form({name: name for name in ("ID", "Name", "Description")}, heading="Name")
-_METHOD = _Form(
+_POLICY = _Format({name: name for name in ("ID", "Name", "Description", "Datacenters")}, heading="Name")
+_ROLE = _Format({name: name for name in ("ID", "Name", "Description")}, heading="Name")
+_METHOD = _Format(
     {name: name for name in ("Name", "Type", "DisplayName", "Description", "MaxTokenTTL", "TokenLocality")},
     frozenset({"DisplayName", "MaxTokenTTL", "TokenLocality"}),
     15,
     "Name",
 )
-_RULE = _Form(
+_RULE = _Format(
     {name: name for name in ("ID", "AuthMethod", "Description", "BindType", "BindName", "Selector")}, heading="ID"
 )
 
 
-def _form_of(row: dict[str, Any]) -> _Form | None:
+def _format_of(row: dict[str, Any]) -> _Format | None:
     if "TemplateName" in row or "Template" in row:
         return None
     for mark, form in (("AccessorID", _TOKEN), ("BindType", _RULE), ("Type", _METHOD)):
@@ -59,7 +59,7 @@ def _form_of(row: dict[str, Any]) -> _Form | None:
 
 def text_of_row(row: dict[str, Any]) -> str | None:
     """Format one object; None if the Consul CLI has no specific format for it."""
-    form = _form_of(row)
+    form = _format_of(row)
     if form is None:
         return None
     lines = [*_fields(row, form, form.width), *_links(row)]
@@ -76,7 +76,7 @@ def text_of_rows(rows: list[dict[str, Any]], *, policies: bool) -> str | None:
     """Format a list. Listed policies have no rules, so ``policies`` distinguishes them from roles."""
     lines: list[str] = []
     for row in rows:
-        form = _POLICY if policies else _form_of(row)
+        form = _POLICY if policies else _format_of(row)
         if form is None:
             return None
         if form is _TOKEN:
@@ -87,7 +87,7 @@ def text_of_rows(rows: list[dict[str, Any]], *, policies: bool) -> str | None:
     return "\n".join(lines)
 
 
-def _fields(row: dict[str, Any], form: _Form, width: int, without: tuple[str, ...] = ()) -> list[str]:
+def _fields(row: dict[str, Any], form: _Format, width: int, without: tuple[str, ...] = ()) -> list[str]:
     found = []
     for label, name in form.fields.items():
         value = row.get(name)

@@ -119,7 +119,7 @@ class Watchers:
     def _follow(self, watch: Watch, over: threading.Event) -> None:
         query = {"stale": ""} if watch.stale else {}
         api = Api(self._address, token=watch.token, query=query, datacenter=watch.datacenter)
-        stated = ""
+        last_error = ""
         while not over.is_set():
             try:
                 for index, state in changes(api, watch.query, one=watch.one, is_over=over.is_set):
@@ -127,9 +127,9 @@ class Watchers:
                         return
                     _run(watch, index, state)
             except CliError as error:  # at startup the agent is not listening yet
-                if str(error) != stated and not isinstance(error, AgentDown):
+                if str(error) != last_error and not isinstance(error, AgentDown):
                     log.warning("watch of %s: %s", watch.query[0], error)
-                stated = str(error)
+                last_error = str(error)
                 over.wait(RETRY_S)
 
 

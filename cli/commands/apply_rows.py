@@ -21,7 +21,7 @@ from raftstate.chain.form import converted, shape_of
 from raftstate.chain.given import given_entry
 from raftstate.chain.key_material import without_secrets
 from raftstate.chain.kinds import unknown_kind
-from raftstate.chain.parts import unserved_in
+from raftstate.chain.parts import input_problems_of
 from raftstate.model.acl import MANAGEMENT_ID, READ_ONLY_ID, NodeIdentity, ServiceIdentity, TemplatedPolicy
 from raftstate.model.input_warnings import warn
 from raftstate.model.intention import DENY, Permission
@@ -270,7 +270,7 @@ def _intention(part: _Intention) -> Row:
         raise _InvalidRow(f"intention {name} needs either an Action or Permissions")
     if part.action not in ("", "allow", "deny"):
         raise _InvalidRow(f"intention {name}: Action must be allow or deny, not {part.action!r}")
-    for at, text in unserved_in(part.jwt, "JWT"):
+    for at, text in input_problems_of(part.jwt, "JWT"):
         raise _InvalidRow(f"intention {name}: {at}: {text}")
     for number, permission in enumerate(part.permissions):
         from proxy.authz import check_permission  # imports a regex library that few intentions need

@@ -2,7 +2,7 @@
 
 web (http)
   path /admin…, method GET       -> /… at subset v2 of web; 3 retries; timeout 2s
-  all else                       -> splitter of web
+  default                        -> splitter of web
 splitter of web
   90 %                           -> subset v1 of web
   10 %                           -> subset v2 of web
@@ -24,13 +24,13 @@ def lines_of(chain: Mapping[str, Any]) -> list[str]:
     if chain.get("Error"):
         return [*lines, f"  calls cannot be routed: {chain['Error']}"]
     start = chain["Nodes"][chain["StartNode"]]
-    lines += text.routes(start) if start["Type"] == "router" else [_row("all", text.place(chain["StartNode"]))]
+    lines += text.routes(start) if start["Type"] == "router" else [_row("all", text.label(chain["StartNode"]))]
     for name, node in sorted(chain["Nodes"].items()):
         if node["Type"] == "splitter":
-            lines += [text.place(name), *text.splits(node)]
+            lines += [text.label(name), *text.splits(node)]
     for name, node in sorted(chain["Nodes"].items()):
         if node["Type"] == "resolver":
-            lines.append(f"{text.place(name):<{_WIDTH}}{'; '.join(text.resolver(node))}".rstrip())
+            lines.append(f"{text.label(name):<{_WIDTH}}{'; '.join(text.resolver(node))}".rstrip())
     return lines
 
 
@@ -45,7 +45,7 @@ class _ChainText:
         self._nodes: Mapping[str, Any] = chain["Nodes"]
         self._targets: Mapping[str, Any] = chain["Targets"]
 
-    def place(self, name: str) -> str:
+    def label(self, name: str) -> str:
         """Return a node's display name, such as ``splitter of web`` or ``subset v1 of web``."""
         node = self._nodes[name]
         if node["Type"] == "resolver":
@@ -61,13 +61,13 @@ class _ChainText:
         *routes, last = router["Routes"]
         for route in routes:
             definition = route["Definition"]
-            action = "; ".join((self.place(route["NextNode"]), *_settings(definition.get("Destination") or {})))
+            action = "; ".join((self.label(route["NextNode"]), *_settings(definition.get("Destination") or {})))
             yield _row(", ".join(_matches((definition.get("Match") or {}).get("HTTP") or {})) or "all", action)
-        yield _row("all else" if routes else "all", self.place(last["NextNode"]))
+        yield _row("default" if routes else "all", self.label(last["NextNode"]))
 
     def splits(self, splitter: Mapping[str, Any]) -> Iterator[str]:
         for split in splitter["Splits"]:
-            action = "; ".join((self.place(split["NextNode"]), *_header_changes(split["Definition"])))
+            action = "; ".join((self.label(split["NextNode"]), *_header_changes(split["Definition"])))
             yield _row(f"{split['Weight']:g} %", action)
 
     def resolver(self, node: Mapping[str, Any]) -> Iterator[str]:
@@ -82,7 +82,7 @@ class _ChainText:
             yield f"request timeout {resolver['RequestTimeout']}"
         balancer = node.get("LoadBalancer") or {}
         if balancer.get("Policy"):
-            by = [_hashed(part) for part in balancer.get("HashPolicies") or ()]
+            by = [_hash_key(part) for part in balancer.get("HashPolicies") or ()]
             yield balancer["Policy"] + (f" by {', '.join(by)}" if by else "")
         others = [self.target(id) for id in (resolver.get("Failover") or {}).get("Targets") or ()]
         if others:
@@ -123,13 +123,13 @@ def _settings(destination: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _header_changes(part: Mapping[str, Any]) -> Iterator[str]:
-    for field, whose in (("RequestHeaders", "request"), ("ResponseHeaders", "response")):
+    for field, direction in (("RequestHeaders", "request"), ("ResponseHeaders", "response")):
         change = part.get(field) or {}
         names = [f"+{name}" for name in change.get("Add") or {}] + [f"={name}" for name in change.get("Set") or {}]
         names += [f"-{name}" for name in change.get("Remove") or ()]
         if names:
-            yield f"{whose} headers {' '.join(names)}"
+            yield f"{direction} headers {' '.join(names)}"
 
 
-def _hashed(part: Mapping[str, Any]) -> str:
+def _hash_key(part: Mapping[str, Any]) -> str:
     return "source address" if part.get("SourceIP") else f"{part.get('Field')} {part.get('FieldValue')}"

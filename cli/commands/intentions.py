@@ -23,7 +23,7 @@ _SIDES = (
     Flag("from", "source: a service, an instance's id, service:instance or *", "SOURCE", aliases=("source",)),
     Flag("to", "destination, in the same forms as the source", "DESTINATION", aliases=("destination",)),
 )
-_DESCRIBING = (
+_DEFINITION_FLAGS = (
     *_SIDES,
     Flag("verb", "allow only HTTP: http for any method, or a list such as GET,POST", "VERBS"),
     Flag("allow", "allow (the default)", switch=True),
@@ -86,7 +86,7 @@ def _rows_of(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
     """Return (source, destination, body) for each intention to create, from flags or files."""
     if not args.on("file"):
         return [(*_sides(args, "create"), body_of(args))]
-    args.refuse(_DESCRIBING, "set this in the file, or omit -file")
+    args.refuse(_DEFINITION_FLAGS, "set this in the file, or omit -file")
     found = []
     for path in args.words:
         row = lower_keys(read_object(path, "an intention"), path)
@@ -99,7 +99,7 @@ def _rows_of(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
 
 @commands.add(
     "intentions create",
-    *_DESCRIBING,
+    *_DEFINITION_FLAGS,
     Flag("file", "treat the arguments as files, each with one intention in JSON or HCL", switch=True),
     Flag("replace", "overwrite an existing intention for the same source and destination", switch=True),
     *API_FLAGS,
@@ -128,8 +128,8 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
                     "intentions delete removes it"
                 ) from None
             raise
-    rendered = body.get("Action") or body.get("action") or "allow"
-    say(f"Created: {source} => {destination} ({rendered})")
+    action = body.get("Action") or body.get("action") or "allow"
+    say(f"Created: {source} => {destination} ({action})")
     _note_unknown_services(api, source, destination)
 
 

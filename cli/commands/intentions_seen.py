@@ -29,8 +29,8 @@ def _request_fresh_reports(api: Api) -> None:
     """Have the sidecars report what they have counted since their last report."""
     index = api.get("/v1/mesh/traffic").headers.get("X-Consul-Index", "0")
     for _ in range(2):  # from the sidecars to their agents, and from these to the servers
-        existing = {"index": index, "wait": f"{FRESH_S:.0f}s"}
-        index = api.get("/v1/mesh/traffic", existing, held_s=FRESH_S).headers.get("X-Consul-Index", "0")
+        blocking = {"index": index, "wait": f"{FRESH_S:.0f}s"}
+        index = api.get("/v1/mesh/traffic", blocking, held_s=FRESH_S).headers.get("X-Consul-Index", "0")
 
 
 @commands.add(

@@ -159,19 +159,19 @@ def lock(args: Args) -> int:
     child: list[subprocess.Popen[bytes]] = []
     with _signals(child):
         api, name = Api.of(args), args.text("name", f"lictor lock for {prefix}")
-        existing: SessionLock = (
+        session_lock: SessionLock = (
             Lock(api, prefix, ttl_s, name, _FORWARDED)
             if limit == 1
             else Semaphore(api, prefix, ttl_s, name, _FORWARDED, limit)
         )
         try:
-            say_step(f"Waiting for the lock {existing.key}")
-            existing.open()
-            existing.acquire(give_up_at)
+            say_step(f"Waiting for the lock {session_lock.key}")
+            session_lock.open()
+            session_lock.acquire(give_up_at)
             say_step("The lock is held")
-            code = _run(existing, command, child, stdin=args.on("pass-stdin") or not args.given("pass-stdin"))
+            code = _run(session_lock, command, child, stdin=args.on("pass-stdin") or not args.given("pass-stdin"))
         finally:
-            existing.release()
+            session_lock.release()
             say_step("The lock is released")
     if args.given("child-exit-code") or called_as_consul():
         if code:

@@ -82,8 +82,8 @@ class SessionLock(ABC):
         while True:
             try:
                 self.renew()
-                existing, index = self._try(index, min(self.ttl_s / 4, max(give_up_at - time.monotonic(), 0.0)))
-                if existing:
+                held, index = self._try(index, min(self.ttl_s / 4, max(give_up_at - time.monotonic(), 0.0)))
+                if held:
                     return
             except RETRYABLE as error:
                 if time.monotonic() > self.good_until:
@@ -110,8 +110,8 @@ class SessionLock(ABC):
         while not over.is_set():
             try:
                 self.renew()
-                existing, index = self._holds(index, self.ttl_s / 4)
-                if not existing:
+                held, index = self._holds(index, self.ttl_s / 4)
+                if not held:
                     return "its key was released or deleted"
             except RETRYABLE as error:
                 if time.monotonic() + RETRY_S > self.good_until:

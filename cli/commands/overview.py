@@ -10,7 +10,7 @@ from cli.errors import CliError
 from cli.output import one_line
 
 PROBLEMS_MAX = 8
-NOTED = 3
+INFO = 3
 """The severity level of warnings."""
 COLOURS = ("red", "red", "yellow", "yellow")
 """Indexed by a problem's severity level."""
@@ -27,7 +27,7 @@ def mesh_status(api: Api, *, objects: bool = False) -> dict[str, Any]:
 def is_healthy(found: dict[str, Any]) -> bool:
     """Whether nothing is failing or unknown. Agents of older releases list only problems."""
     return bool(
-        found["Healthy"] if "Healthy" in found else all(trouble["Level"] >= NOTED for trouble in found["Troubles"])
+        found["Healthy"] if "Healthy" in found else all(trouble["Level"] >= INFO for trouble in found["Troubles"])
     )
 
 
@@ -42,7 +42,9 @@ def status_lines(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield f"The mesh is not verified: {found['Unverified']}.", "yellow"
     elif not found["Troubles"]:
         yield (
-            ("All is well.", "green") if is_healthy(found) else ("Not all is verified: lictor status -all", "yellow")
+            ("All is well.", "green")
+            if is_healthy(found)
+            else ("Some objects are not verified: lictor status -all", "yellow")
         )
     for text in found.get("Notes", ()):
         yield f"Note: {one_line(text)}", ""

@@ -16,7 +16,7 @@ from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import Styled, note, one_line, print_json, print_table, say
 
-_DESCRIBING = (
+_DEFINITION_FLAGS = (
     Flag("name", "the service's name", "NAME"),
     Flag("id", "the instance's id, unique on this agent (default: the name)", "ID"),
     Flag("port", "the port the app listens on; 0 if it accepts no connections", "PORT", parse=port),
@@ -96,13 +96,15 @@ def _address(text: str) -> dict[str, Any]:
         raise UsageError(f"flag -tagged-address must be NAME=HOST:PORT, not {text!r}") from None
 
 
-@commands.add("services register", *_DESCRIBING, *API_FLAGS, words="[FILE…]", example="-name web -port 8080 -tag v2")
+@commands.add(
+    "services register", *_DEFINITION_FLAGS, *API_FLAGS, words="[FILE…]", example="-name web -port 8080 -tag v2"
+)
 def register(args: Args) -> None:
     """Register services with the agent, from flags or from definition files (JSON or HCL)."""
     if bool(args.words) == args.given("name"):
         raise UsageError("lictor services register: give either -name NAME or definition files")
     if args.words:
-        args.refuse(_DESCRIBING, f"set this in {args.words[0]}, or use -name without a file")
+        args.refuse(_DEFINITION_FLAGS, f"set this in {args.words[0]}, or use -name without a file")
     from node.agent.definition_files import from_file, repeated
     from node.agent.definitions import ServiceDefinition
 
@@ -179,9 +181,9 @@ def show(args: Args) -> None:
     entry: dict[str, Any] = defaults.json() if defaults.status == 200 else {}
     traffic: dict[str, Any] = api.get("/v1/mesh/traffic").json()
     found = [
-        trouble
-        for trouble in api.get("/v1/mesh/status").json()["Troubles"]
-        if name in (trouble["Service"], trouble["Source"])
+        problem
+        for problem in api.get("/v1/mesh/status").json()["Troubles"]
+        if name in (problem["Service"], problem["Source"])
     ]
     callers = [pair for pair in traffic["Pairs"] if pair["Destination"] == name]
     called = [pair for pair in traffic["Pairs"] if pair["Source"] == name]

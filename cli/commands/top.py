@@ -147,8 +147,8 @@ def _views(api: Api, held_s: float) -> Iterator[View]:
     """Yield the current view, then a new one after each change or after ``held_s``."""
     index = "0"
     while True:
-        existing = {"index": index, "wait": f"{held_s:.0f}s"} if index != "0" else {}
-        response = api.get("/v1/mesh/traffic", existing, held_s=held_s if existing else 0.0)
+        blocking = {"index": index, "wait": f"{held_s:.0f}s"} if index != "0" else {}
+        response = api.get("/v1/mesh/traffic", blocking, held_s=held_s if blocking else 0.0)
         index = response.headers.get("X-Consul-Index", "0")
         yield view_of(response.json(), _leader(api))
 

@@ -51,8 +51,8 @@ def query_of(args: Args) -> Query:
     if missing := [flag for flag in needed if not args.text(flag)]:
         raise UsageError(f"lictor watch: -type {kind} needs -{missing[0]}")
     known = {flag for _, first, second in _TYPES.values() for flag in (*first, *second)}
-    if strange := [flag for flag in sorted(known - {*needed, *others}) if args.given(flag)]:
-        raise UsageError(f"lictor watch: -{strange[0]} cannot be used with -type {kind}")
+    if unexpected := [flag for flag in sorted(known - {*needed, *others}) if args.given(flag)]:
+        raise UsageError(f"lictor watch: -{unexpected[0]} cannot be used with -type {kind}")
     if kind == "checks" and args.text("service"):
         path = "/v1/health/checks/{service}"
     params = [("tag", tag) for tag in args.many("tag")]
@@ -72,11 +72,11 @@ def changes(
     last: Any = _UNKNOWN
     while not is_over():
         seen = [("hash", content_hash)] if content_hash else [("index", str(index))] if index else []
-        existing = [*seen, ("wait", f"{WAIT_S:.0f}s")] if seen else []
+        blocking = [*seen, ("wait", f"{WAIT_S:.0f}s")] if seen else []
         try:
-            response = api.get(path, [*params, *existing], allow_404=True, held_s=WAIT_S if existing else 0.0)
+            response = api.get(path, [*params, *blocking], allow_404=True, held_s=WAIT_S if blocking else 0.0)
         except (NoAgent, NoLeader) as error:
-            if not existing:
+            if not blocking:
                 raise
             if is_over():
                 return

@@ -49,16 +49,16 @@ def run(args: Args) -> int:
     began = time.monotonic()
     kept = failed = False
     try:
-        story = Demo(stage)
-        story.play()
+        walkthrough = Demo(stage)
+        walkthrough.play()
         say()
         say(Styled("All steps passed", "green"), f"after {time.monotonic() - began:.0f} s. Measured:")
-        for what, value in story.measured:
+        for what, value in walkthrough.measured:
             say(f"   {what:<58} {value}")
         if args.on("keep"):
-            story.call_on()
+            walkthrough.call_on()
             running = [background for background in stage.backgrounds if background.process.poll() is None]
-            print_instructions(stage.hosts, story.address, stage.directory, running)
+            print_instructions(stage.hosts, walkthrough.address, stage.directory, running)
             kept = True
         return 0
     except CliError as error:
@@ -257,7 +257,7 @@ class Demo:
             "intentions", "delete", "-from", "echo-client-1", "-to", "echo-server-1",
         )  # fmt: skip
         ended = float(holding.wait_line("ended", 1.0).split()[1])
-        stage.require(ended > before, "the live connection ended before the intention was deleted")
+        stage.require(ended > before, "the open connection was closed before the intention was deleted")
         holding.finish()
         stage.confirm(f"The open connection was closed, and calls were denied after {took}: {text}")
         self._verify_denied("the intention was deleted")
@@ -314,14 +314,14 @@ class Demo:
         stage = self.stage
         load = stage.client("load", self.address)
         wait_until(lambda: len(load.lines) >= 10, SETTLE_S)
-        struck = time.monotonic()
+        killed_at = time.monotonic()
         fault()
         after = len(load.lines)
         wait_until(lambda: len(load.lines) >= after + BALANCE_CALLS, SETTLE_S)
         found = calls(load.finish())
         failed = [call for call in found if call.failed]
         # A call in flight on the killed instance cannot be retried, because its request may have been processed.
-        cut = [call for call in failed if call.began_s <= struck + 0.1]
+        cut = [call for call in failed if call.began_s <= killed_at + 0.1]
         stage.require(
             len(failed) == len(cut) <= cut_at_most and len(found) >= 10 + BALANCE_CALLS,
             f"{len(failed)} of {len(found)} calls failed with {what}: {[call.answer for call in failed[:3]]}",

@@ -23,7 +23,7 @@ from cli.cluster.layout import HOST, Plan
 from cli.cluster.processes import LICTOR
 from cli.errors import CliError
 from cli.output import Styled, note, say
-from cli.ready_line import introduction
+from cli.ready_line import ready_lines
 
 COMMAND_TIMEOUT_S = 60.0
 POLL_S = 0.02
@@ -68,7 +68,7 @@ class Background:
                 self.process.wait(5)
             except subprocess.TimeoutExpired:
                 pass
-        self.signal(signal.SIGKILL)  # also what it left behind
+        self.signal(signal.SIGKILL)  # also any children that it left behind
         self.process.wait()
         if self.process.stdin is not None:
             self.process.stdin.close()
@@ -107,12 +107,12 @@ class DemoRunner:
         say(Styled(f"{number}. {text}", "bold"))
 
     def explain(self, text: str) -> None:
-        """Print a sentence on what happens."""
+        """Print an explanation of the current step."""
         for line in textwrap.wrap(text, _WIDTH - 3) or [""]:
             say(f"   {line}")
 
     def confirm(self, text: str) -> None:
-        """Print what was checked and found true."""
+        """Print a check that passed."""
         say("", Styled("✓", "green"), text)
 
     def show(self, typed: str) -> None:
@@ -126,7 +126,7 @@ class DemoRunner:
         if not condition:
             raise StepFailed(text)
 
-    # -- doing --------------------------------------------------------------------------------------------------
+    # -- running ------------------------------------------------------------------------------------------------
 
     def _run(
         self, command: Sequence[str], variables: Mapping[str, str] | None = None
@@ -154,8 +154,8 @@ class DemoRunner:
         if output and not quiet:
             say(textwrap.indent(output, "   "))
         if done.returncode and not may_fail:
-            rendered = "" if not quiet else f"\n{output}"
-            raise StepFailed(f"lictor {shlex.join(typed)} failed with exit code {done.returncode}{rendered}")
+            detail = "" if not quiet else f"\n{output}"
+            raise StepFailed(f"lictor {shlex.join(typed)} failed with exit code {done.returncode}{detail}")
         return done
 
     def sidecar(self, instance: str, host: int, arguments: Sequence[str], variables: Mapping[str, str]) -> Background:
@@ -163,9 +163,11 @@ class DemoRunner:
         command = ["connect", *arguments]
         marker = command.index("--") if "--" in command else len(command)
         command[marker:marker] = self._address(host)
-        rendered = [os.path.basename(word) if word.endswith(".py") else word for word in command]
+        displayed = [os.path.basename(word) if word.endswith(".py") else word for word in command]
         prefix = "".join(f"{key}={value} " for key, value in variables.items())
-        self.show(prefix + "lictor " + shlex.join("python3" if word == sys.executable else word for word in rendered))
+        self.show(
+            prefix + "lictor " + shlex.join("python3" if word == sys.executable else word for word in displayed)
+        )
         home = self.directory / instance
         log = home / "sidecar.log"
         with log.open("wb") as output:
@@ -181,7 +183,7 @@ class DemoRunner:
         background = Background(instance, process, log)
         self.backgrounds.append(background)
         deadline = time.monotonic() + self.ready_timeout_s
-        while not (lines := introduction(background.text())):
+        while not (lines := ready_lines(background.text())):
             if process.poll() is not None or time.monotonic() > deadline:
                 raise StepFailed(f"the sidecar of {instance} did not become ready:\n{background.text()}")
             time.sleep(POLL_S)
@@ -194,7 +196,7 @@ class DemoRunner:
         return self._run([sys.executable, "-I", app("echo_client")], {"BACKEND_ADDR": address})
 
     def client(self, mode: str, address: str) -> Client:
-        """Start the echo client in one of its longer modes."""
+        """Start the echo client in one of its long-running modes."""
         process = subprocess.Popen(
             [sys.executable, "-I", app("echo_client"), mode],
             stdin=subprocess.PIPE,
@@ -236,8 +238,8 @@ class Client:
 
     def _read(self) -> None:
         assert self.process.stdout is not None
-        with self.process.stdout as stated:
-            for line in stated:
+        with self.process.stdout as output:
+            for line in output:
                 self.lines.append(line.decode(errors="replace").rstrip())
 
     def finish(self) -> list[str]:
@@ -248,17 +250,19 @@ class Client:
         self._reader.join(5)
         return self.lines
 
-    def wait_line(self, beginning: str, timeout_s: float) -> str:
-        """Return the first line with this beginning. Raises :class:`StepFailed` when none comes in time."""
-        line = wait_until(lambda: next((item for item in self.lines if item.startswith(beginning)), ""), timeout_s)
+    def wait_line(self, prefix: str, timeout_s: float) -> str:
+        """Return the first line with this prefix. Raises :class:`StepFailed` when none comes in time."""
+        line = wait_until(lambda: next((item for item in self.lines if item.startswith(prefix)), ""), timeout_s)
         if not line:
-            raise StepFailed(f"the client did not print {beginning!r} in {timeout_s:.0f} s, but {self.lines[-3:]}")
+            raise StepFailed(
+                f"the client did not print {prefix!r} in {timeout_s:.0f} s; last lines: {self.lines[-3:]}"
+            )
         return line
 
 
 @dataclass(frozen=True)
 class Call:
-    """One line of the load: when it began (monotonic seconds), how long it took, and the response or ``!error``."""
+    """One call of the load generator: its start (monotonic seconds), its duration, and the response or ``!error``."""
 
     began_s: float
     took_ms: float
@@ -271,7 +275,7 @@ class Call:
 
 
 def calls(lines: Sequence[str]) -> list[Call]:
-    """Parse the load's lines."""
+    """Parse the load generator's output."""
     found = []
     for line in lines:
         began, took, response = line.split(" ", 2)
@@ -285,15 +289,15 @@ def wait_until(condition: Callable[[], T], timeout_s: float) -> T:
     Polling uses at most half of the time, leaving CPU for the process being waited for.
     """
     deadline = time.monotonic() + timeout_s
-    requested = time.monotonic()
+    polled_at = time.monotonic()
     while not (value := condition()) and time.monotonic() < deadline:
-        time.sleep(max(POLL_S, time.monotonic() - requested))
-        requested = time.monotonic()
+        time.sleep(max(POLL_S, time.monotonic() - polled_at))
+        polled_at = time.monotonic()
     return value
 
 
 def is_listening(port: int) -> bool:
-    """Whether an app listens on its own port."""
+    """Whether a local port accepts connections."""
     try:
         socket.create_connection((HOST, port), 1).close()
     except OSError:

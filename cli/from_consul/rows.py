@@ -182,7 +182,7 @@ def query_row(row: Mapping[str, Any]) -> Row:
 
 def node_row(node: Mapping[str, Any], services: Iterable[Mapping[str, Any]], checks: Iterable[Any]) -> Row:
     """Return a node without an agent, with its services and checks by their ids."""
-    rendered = (*_STORED, "Node", "ServiceName", "ServiceTags", "ServiceID", "ExposedPort", "Type", *_SCOPE)
+    read_only = (*_STORED, "Node", "ServiceName", "ServiceTags", "ServiceID", "ExposedPort", "Type", *_SCOPE)
     _require_default_scope(node, "Partition", "PeerName")
     fields = {
         "ID": node.get("ID"),
@@ -191,7 +191,7 @@ def node_row(node: Mapping[str, Any], services: Iterable[Mapping[str, Any]], che
         "Meta": node.get("Meta"),
         "Services": {service["ID"]: _without(service, _SCOPE) for service in services},
         "Checks": {
-            check["CheckID"]: _without(check, rendered) | {"ServiceID": check.get("ServiceID", "")}
+            check["CheckID"]: _without(check, read_only) | {"ServiceID": check.get("ServiceID", "")}
             for check in checks
         },
     }

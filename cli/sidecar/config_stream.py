@@ -165,24 +165,24 @@ class UpdateStream:
                         self._applied()
                         self._upstreams_known |= update.upstreams is not None
                         self._answer()
-                news = "lost the agent: it closed the stream"
+                message = "lost the agent: it closed the stream"
             except Rejected as error:
-                news = f"the agent no longer accepts this sidecar: {error}"
+                message = f"the agent no longer accepts this sidecar: {error}"
                 if self._rejects_token(error) and not self.token_error:
                     self.token_error = f"the agent rejects its ACL token: {error}"
                     yield SidecarUpdate(version=self._version, registered=False)
                     self._applied()
                 self.replaced = self.replaced or (self._draining and error.reason == STREAM_HELD)
             except (Broken, CliError) as error:
-                news = lost or f"lost the agent: {error}"
+                message = lost or f"lost the agent: {error}"
             except (msgspec.DecodeError, ValueError) as error:
-                news = f"cannot parse an update from the agent: {error}"
+                message = f"cannot parse an update from the agent: {error}"
             if not self.ours.is_set():
                 await self.ours.wait()
                 continue
-            if news != lost and not self._draining and not self.token_error:
-                lost = news
-                self._say(f"{news}; keeping the last configuration and retrying")
+            if message != lost and not self._draining and not self.token_error:
+                lost = message
+                self._say(f"{message}; keeping the last configuration and retrying")
             await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
             pause_s = min(pause_s * 1.6, LONGEST_PAUSE_S)
 

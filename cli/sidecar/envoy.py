@@ -158,7 +158,7 @@ def definition(api: Api, args: Args) -> tuple[dict[str, Any], str, bool, Startup
     if args.given("protocol"):
         config["protocol"] = args.text("protocol")
     host = args.text("public-addr") or held.get("Address") or app.get("Address") or ""
-    listens = public_address(config, host, 0, response.headers.get("X-Lictor-Node-Address", ""))
+    mesh_address = public_address(config, host, 0, response.headers.get("X-Lictor-Node-Address", ""))
     proxy |= {
         "DestinationServiceName": app["Service"],
         "DestinationServiceID": instance,
@@ -173,12 +173,12 @@ def definition(api: Api, args: Args) -> tuple[dict[str, Any], str, bool, Startup
         "ID": held.get("ID") or f"{instance}-sidecar-proxy",
         "Name": held.get("Service") or f"{app['Service']}-sidecar-proxy",
         "Kind": "connect-proxy",
-        "Port": args.number("public-port") or held.get("Port") or free_port(listens.host, PUBLIC_PORT, reserved),
+        "Port": args.number("public-port") or held.get("Port") or free_port(mesh_address.host, PUBLIC_PORT, reserved),
         "Proxy": proxy,
     }
-    if listens.registered_host:
-        row["Address"] = listens.registered_host
-    return row, listens.host, bool(held), startup
+    if mesh_address.registered_host:
+        row["Address"] = mesh_address.registered_host
+    return row, mesh_address.host, bool(held), startup
 
 
 def _startup(api: Api, service: str, instance: str) -> Startup:
@@ -269,7 +269,7 @@ def envoy(args: Args) -> int:
         from cli.sidecar.gateway import gateway_as_consul
 
         return gateway_as_consul(args, kind)
-    row, listens, stays, startup = definition(api, args)
+    row, mesh_address, stays_registered, startup = definition(api, args)
     authority = grpc_authority(args)
     agent = grpc_address(api, args.text("grpc-addr"), tls=bool(authority))
     config = central_config(api, row, startup.proxy_defaults)
@@ -293,8 +293,8 @@ def envoy(args: Args) -> int:
         EnvoyPlan(
             binary=find_binary(args.text("envoy-binary")),
             row=row,
-            listens=listens,
-            stays=stays,
+            mesh_address=mesh_address,
+            stays_registered=stays_registered,
             bootstrap=made,
             drain_s=args.seconds("drain", 5.0),
             arguments=tuple(args.rest),

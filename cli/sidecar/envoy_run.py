@@ -43,9 +43,9 @@ class EnvoyPlan:
     binary: str
     row: dict[str, Any]
     """The sidecar's registration."""
-    listens: str
+    mesh_address: str
     """The address of the mTLS listener."""
-    stays: bool
+    stays_registered: bool
     """Whether the sidecar was already registered, and so stays registered on exit."""
     bootstrap: dict[str, Any]
     drain_s: float
@@ -69,7 +69,7 @@ def _end_with_parent() -> None:
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
-async def _pass_on(source: asyncio.StreamReader | None, target: TextIO) -> None:
+async def _relay_output(source: asyncio.StreamReader | None, target: TextIO) -> None:
     """Relay Envoy's output. If Envoy wrote it directly, it would block on a pipe that nobody reads."""
     decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
     while source is not None and (data := await source.read(65536)):
@@ -110,7 +110,9 @@ class EnvoyRun:
                 )  # fmt: skip
             except OSError as error:
                 raise CliError(f"cannot run {self.plan.binary}: {error.strerror}") from None
-            output = asyncio.gather(_pass_on(process.stdout, sys.stdout), _pass_on(process.stderr, sys.stderr))
+            output = asyncio.gather(
+                _relay_output(process.stdout, sys.stdout), _relay_output(process.stderr, sys.stderr)
+            )
             ended = asyncio.ensure_future(process.wait())
             stopped = asyncio.ensure_future(self._stopping.wait())
             try:
@@ -127,7 +129,7 @@ class EnvoyRun:
                         process.terminate()
                 code = await ended
                 await output
-                await asyncio.to_thread(self._end_maintenance if self.plan.stays else self._deregister)
+                await asyncio.to_thread(self._end_maintenance if self.plan.stays_registered else self._deregister)
         if self._stopping.is_set():
             return 0
         if not self._ready:
@@ -140,14 +142,14 @@ class EnvoyRun:
 
     async def _print_ready(self, admin: aiohttp.ClientSession) -> None:
         """Wait until Envoy is ready, and print its ports."""
-        while not await self._public_listener_is_up(admin):  # noqa: ASYNC110 - another process' state
+        while not await self._mesh_listener_is_up(admin):  # noqa: ASYNC110 - another process' state
             await asyncio.sleep(POLL_S)
         self._ready = True
         row = self.plan.row
         proxy = row["Proxy"]
         service, instance = proxy["DestinationServiceName"], proxy["DestinationServiceID"]
         say(f"Envoy of {service} ({instance}) {READY}, pid {os.getpid()}")
-        say(f"  public    {host_port(self.plan.listens, row['Port'])}")
+        say(f"  public    {host_port(self.plan.mesh_address, row['Port'])}")
         for one in proxy["Upstreams"] or ():
             name = one.get("UpstreamName") or one["DestinationName"]
             host = one.get("LocalBindAddress") or LOOPBACK
@@ -158,17 +160,19 @@ class EnvoyRun:
 
     async def _version(self, admin: aiohttp.ClientSession) -> tuple[int, ...]:
         """Return Envoy's version; empty if it does not report one."""
-        found = re.search(r'"version": "\w+/(\d+)\.(\d+)\.(\d+)', await self._ask(admin, "get", "server_info"))
+        found = re.search(
+            r'"version": "\w+/(\d+)\.(\d+)\.(\d+)', await self._admin_request(admin, "get", "server_info")
+        )
         return tuple(map(int, found.groups())) if found else ()
 
-    async def _public_listener_is_up(self, admin: aiohttp.ClientSession) -> bool:
-        listeners = await self._ask(admin, "get", "listeners")
-        return "public::" in listeners and (await self._ask(admin, "get", "ready")).strip() == "LIVE"
+    async def _mesh_listener_is_up(self, admin: aiohttp.ClientSession) -> bool:
+        listeners = await self._admin_request(admin, "get", "listeners")
+        return "public::" in listeners and (await self._admin_request(admin, "get", "ready")).strip() == "LIVE"
 
     def _admin_address(self) -> str:
         return self._admin_file.read_text().strip() if self._admin_file.exists() else ""
 
-    async def _ask(self, admin: aiohttp.ClientSession, method: str, path: str) -> str:
+    async def _admin_request(self, admin: aiohttp.ClientSession, method: str, path: str) -> str:
         address = self._admin_address()
         if not address:
             return ""
@@ -182,15 +186,15 @@ class EnvoyRun:
         """Report that the sidecar is draining, and wait for the calls in flight to finish."""
         with suppress(CliError):
             await asyncio.to_thread(self._begin_maintenance)
-        await self._ask(admin, "post", "drain_listeners?graceful&skip_exit")
+        await self._admin_request(admin, "post", "drain_listeners?graceful&skip_exit")
         with suppress(TimeoutError):
             async with asyncio.timeout(self.plan.drain_s):
-                while not ended.done() and self._signals < 2 and await self._live_calls(admin):  # noqa: ASYNC110
+                while not ended.done() and self._signals < 2 and await self._active_connections(admin):  # noqa: ASYNC110
                     await asyncio.sleep(POLL_S)
 
-    async def _live_calls(self, admin: aiohttp.ClientSession) -> int:
+    async def _active_connections(self, admin: aiohttp.ClientSession) -> int:
         # listener.<address>.downstream_cx_active; not the admin listener's own.
-        text = await self._ask(admin, "get", "stats?filter=^listener%5C..*downstream_cx_active$")
+        text = await self._admin_request(admin, "get", "stats?filter=^listener%5C..*downstream_cx_active$")
         rows = [line.rpartition(": ") for line in text.splitlines()]
         return sum(int(count) for name, _, count in rows if "admin" not in name and count.isdigit())
 

@@ -109,12 +109,12 @@ class TrafficReports:
     def answer(self, now: float, version: int) -> SidecarAck:
         """Return the next acknowledgement. ``now`` is as for `due`; ``version`` is the last applied version."""
         sidecar = self._sidecar
-        told = SidecarAck(traffic=self.due(now), calls=self.calls(), unknown_keys=sidecar.unknown_keys())
+        ack = SidecarAck(traffic=self.due(now), calls=self.calls(), unknown_keys=sidecar.unknown_keys())
         if not self.details:
-            return told
+            return ack
         report = sidecar.report()
         return msgspec.structs.replace(
-            told,
+            ack,
             version=version,
             error=report.error,
             demands=sidecar.take_demands(),

@@ -15,7 +15,7 @@ import msgspec
 
 from node import verbs as v
 from node.access.commands import RunQuery, needs_of
-from node.access.needs import ANY, Need, first_lacking, lacks
+from node.access.needs import ANY, Need, first_unmet, lacks
 from node.access.readable import keys_seen
 from node.acl_tokens import Tokens, key_of
 from node.errors import Refused
@@ -134,7 +134,7 @@ class AgentCalls:
         if not unmet:
             return
         bearer = await self._tokens.resolve(token or "")
-        if missing := first_lacking(bearer, unmet):
+        if missing := first_unmet(bearer, unmet):
             raise Refused(lacks(bearer, missing), http_status=403)
 
 

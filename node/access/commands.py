@@ -118,8 +118,8 @@ async def _checks_needs(
         if instance is not None and instance.id == check.service_id:
             names = (instance.service,)
         replaced = (await _known_check(check.node, check.check_id, ask) if held else None) or {"ServiceName": None}
-        provided, replaced_name = service_write(check.service_id), replaced["ServiceName"]
-        needs |= {service_write(name).known_as(provided): None for name in names}
+        need_by_id, replaced_name = service_write(check.service_id), replaced["ServiceName"]
+        needs |= {service_write(name).known_as(need_by_id): None for name in names}
         if replaced_name and replaced_name not in names:
             needs[service_write(replaced_name).known_as(service_write(check.check_id))] = None
         if not (names or replaced_name) or not check.service_id or replaced_name == "":
@@ -224,8 +224,8 @@ def _audits(entry: Mapping[str, Any]) -> bool:
 
 async def _session(command: c.SessionDestroy | c.SessionRenew, ask: RunQuery) -> list[Need]:
     rows = await ask("session.info", {"id": command.id})
-    provided = Need("session", WRITE, command.id)
-    return [Need("session", WRITE, row["Node"], hidden_as=provided) for row in rows or ()]
+    need_by_id = Need("session", WRITE, command.id)
+    return [Need("session", WRITE, row["Node"], hidden_as=need_by_id) for row in rows or ()]
 
 
 async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, ask: RunQuery) -> list[Need]:
@@ -239,8 +239,8 @@ async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, ask: Ru
     existing = await ask("prepared_query.get", {"id": id})
     if existing:
         names.append(existing["Name"] if existing["Name"] or existing["Template"]["Type"] else None)
-    provided = Need("query", WRITE, id)
-    return [Need("query", WRITE, name, hidden_as=provided) for name in dict.fromkeys(names) if name is not None]
+    need_by_id = Need("query", WRITE, id)
+    return [Need("query", WRITE, name, hidden_as=need_by_id) for name in dict.fromkeys(names) if name is not None]
 
 
 async def _txn(command: c.Txn, ask: RunQuery) -> list[Need]:
@@ -264,9 +264,9 @@ async def txn_needs(op: c.TxnOp, ask: RunQuery) -> list[Need]:
             access = READ if op.verb == "get" else WRITE
             if op.node.node:
                 return [Need("node", access, op.node.node)]
-            provided = Need("node", access, op.node.id)
+            need_by_id = Need("node", access, op.node.id)
             name = await ask("catalog.node_name", {"id": op.node.id})
-            return [Need("node", access, name, hidden_as=provided) if name else provided]
+            return [Need("node", access, name, hidden_as=need_by_id) if name else need_by_id]
         case c.TxnService():
             existing = await _stored_node(ask, op.service.node)
             if op.verb == "get":

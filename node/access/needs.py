@@ -50,7 +50,7 @@ class Need(msgspec.Struct, frozen=True):
 
 
 def intention_need(name: str, access: int) -> Need:
-    """Return the permission for a service's intentions. For ``*``: reading takes any service's, writing takes all."""
+    """Return the permission for a service's intentions. For ``*``, a read needs any service, a write all."""
     if name == "*":
         return Need(INTENTION, access, "", ANY if access == READ else ALL)
     return Need(INTENTION, access, name)
@@ -75,7 +75,7 @@ def lacks(bearer: Bearer, need: Need) -> str:
     return text
 
 
-def first_lacking(bearer: Bearer, needs: Iterable[Need]) -> Need | None:
+def first_unmet(bearer: Bearer, needs: Iterable[Need]) -> Need | None:
     """Return the first need that the token does not meet, or None."""
     authorizer = bearer.authorizer
     return None if authorizer.everything else next((need for need in needs if not need.met(authorizer)), None)

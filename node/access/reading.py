@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from node import verbs as v
-from node.access.needs import Need, first_lacking, lacks
+from node.access.needs import Need, first_unmet, lacks
 from node.access.readable import rule_of
 from node.acl_tokens import Bearer
 from node.backend import Contact, QueryResult, ReadMode, Reads
@@ -59,7 +59,7 @@ class Reader:
 
     def require(self, need: Need) -> None:
         """Raise Refused (403) if the token does not meet a need."""
-        if unmet := first_lacking(self.bearer, (need,)):
+        if unmet := first_unmet(self.bearer, (need,)):
             raise Refused(lacks(self.bearer, unmet), http_status=403)
 
     def sees_all(self, name: str, params: Mapping[str, Any]) -> bool:

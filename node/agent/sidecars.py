@@ -208,7 +208,7 @@ class SidecarFeed:
 
     def tested(self, now: float) -> str:
         """Describe the service's active faults and mirrors. ``now`` is in seconds since the epoch."""
-        return "; ".join(filter(None, (test.words(now) for test in self.tests)))
+        return "; ".join(filter(None, (test.description(now) for test in self.tests)))
 
     @property
     def version(self) -> int:

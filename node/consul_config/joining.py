@@ -18,13 +18,13 @@ def joining_of(read: Reading, host: Interfaces, *, dev: bool, complete: bool) ->
 
     An agent that has the shared secret but no server address waits for an ``agent/join`` request.
     """
-    server = read.truth("server")
+    server = read.boolean("server")
     addresses = tuple(
         dict.fromkeys((*addresses_in(read, "retry_join", host), *addresses_in(read, "start_join", host)))
     )
     if any("provider=" in address for address in addresses):
         read.fault("retry_join", "cloud auto-join is not supported: list the servers' addresses, or a DNS name")
-    initial_servers = 1 if server and (read.truth("bootstrap") or dev) else read.whole("bootstrap_expect")
+    initial_servers = 1 if server and (read.boolean("bootstrap") or dev) else read.integer("bootstrap_expect")
     if initial_servers and not server:
         read.fault("bootstrap_expect", "needs server = true")
     secret = read.text("encrypt")
@@ -40,11 +40,11 @@ def joining_of(read: Reading, host: Interfaces, *, dev: bool, complete: bool) ->
         )
     return Joining(
         addresses=addresses,
-        port=max(read.whole("ports.serf_lan", 8301), 0),
+        port=max(read.integer("ports.serf_lan", 8301), 0),
         secret=secret,
         founders=initial_servers,
         interval_s=read.seconds("retry_interval", "30s"),
-        attempts_max=read.whole("retry_max"),
+        attempts_max=read.integer("retry_max"),
     )
 
 

@@ -30,10 +30,10 @@ class Reading:
     def text(self, key: str, default: str = "") -> str:
         return str(self.values.get(key) or "").strip() or default
 
-    def truth(self, key: str, default: bool = False) -> bool:
+    def boolean(self, key: str, default: bool = False) -> bool:
         return bool(self.values.get(key, default))
 
-    def whole(self, key: str, default: int = 0) -> int:
+    def integer(self, key: str, default: int = 0) -> int:
         return int(self.values.get(key, default))
 
     def seconds(self, key: str, default: str) -> float:

@@ -79,7 +79,7 @@ class _Translation:
 
     def __init__(self, reading: Reading, host: Host, *, dev: bool, complete: bool) -> None:
         self._read, self._host, self._dev, self._complete = reading, host, dev, complete
-        self._server = reading.truth("server")
+        self._server = reading.boolean("server")
         self._warnings = reading.warnings
         self._origins: dict[str, str] = {}
         self._tables: dict[str, dict[str, Any]] = {"cluster": {}, "dns": {}, "limits": {}, "liveness": {}, "node": {}}
@@ -122,7 +122,7 @@ class _Translation:
             tokens={kind: read.text(f"acl.tokens.{kind}") for kind in _TOKENS if read.given(f"acl.tokens.{kind}")},
             services=services,
             checks=checks,
-            local_scripts=read.truth("enable_local_script_checks"),
+            local_scripts=read.boolean("enable_local_script_checks"),
             entries=tuple(self._entries()),
             autopilot={
                 field: read.values[f"autopilot.{key}"]
@@ -133,7 +133,7 @@ class _Translation:
             node_id=self._node_id(),
             pid_file=self._path("pid_file"),
             watches=tuple(read.rows("watches")),
-            auto_reload=read.truth("auto_reload_config"),
+            auto_reload=read.boolean("auto_reload_config"),
             notes=read.notes,
             warnings=tuple(self._warnings),
         )
@@ -224,14 +224,14 @@ class _Translation:
     def _open(self, what: str) -> None:
         """Expose the API to the network, as Consul does with this configuration."""
         self._set("node.api_open_to_network", "client_addr", True)
-        if not self._read.truth("acl.enabled"):
+        if not self._read.boolean("acl.enabled"):
             self._warnings.append(
                 f"the API is exposed to the network without ACLs ({what}): anyone who can reach it controls the "
                 "mesh. Set acl.enabled, or set client_addr to 127.0.0.1"
             )
 
     def _port(self, name: str, default: int) -> int:
-        return max(self._read.whole(f"ports.{name}", default), 0)  # in Consul, -1 disables a port
+        return max(self._read.integer(f"ports.{name}", default), 0)  # in Consul, -1 disables a port
 
     def _clients(self) -> list[str]:
         """Return the addresses in `client_addr`; none if it is invalid, which is reported elsewhere."""
@@ -280,7 +280,7 @@ class _Translation:
             if found := self._tls(name):
                 self._set(f"node.https_{name}", found, self._path(found))
         verify = self._tls("verify_incoming")
-        if verify and self._read.truth(verify):
+        if verify and self._read.boolean(verify):
             if authority := self._tls("ca_file"):
                 self._set("node.https_client_ca_file", authority, self._path(authority))
             else:
@@ -313,7 +313,7 @@ class _Translation:
     # Access, limits, logs
 
     def _access(self) -> None:
-        read, enabled = self._read, self._read.truth("acl.enabled")
+        read, enabled = self._read, self._read.boolean("acl.enabled")
         policy = read.text("acl.default_policy", "allow")
         if policy == "extend-cache" or policy not in ("allow", "deny"):
             read.fault("acl.default_policy", f"must be allow or deny, not {policy!r}")
@@ -326,7 +326,7 @@ class _Translation:
     def _initial_token(self) -> str:
         key = "acl.tokens.initial_management"
         token = self._read.text(key)
-        if token and not self._read.truth("acl.enabled"):
+        if token and not self._read.boolean("acl.enabled"):
             return ""  # `ignored_settings` warns of it
         if token and not self._server:
             self._read.notes.setdefault("the servers create the first token", []).append(key)
@@ -342,8 +342,8 @@ class _Translation:
 
     def _sizes(self) -> None:
         for key in ("limits.kv_max_value_size", "limits.txn_max_req_len"):
-            if self._read.whole(key):
-                largest = max(self._read.whole(key) + COMMAND_ROOM_BYTES,
+            if self._read.integer(key):
+                largest = max(self._read.integer(key) + COMMAND_ROOM_BYTES,
                               self._tables["limits"].get("command_bytes_max", 0))  # fmt: skip
                 self._set("limits.command_bytes_max", key, largest)
 
@@ -357,11 +357,11 @@ class _Translation:
         read = self._read
         return LogFile(
             path=self._path("log_file"),
-            json=read.truth("log_json"),
-            rotate_bytes=read.whole("log_rotate_bytes"),
+            json=read.boolean("log_json"),
+            rotate_bytes=read.integer("log_rotate_bytes"),
             rotate_after_s=read.seconds("log_rotate_duration", "24h"),
-            files_max=read.whole("log_rotate_max_files"),
-            syslog_facility=read.text("syslog_facility", "LOCAL0") if read.truth("enable_syslog") else "",
+            files_max=read.integer("log_rotate_max_files"),
+            syslog_facility=read.text("syslog_facility", "LOCAL0") if read.boolean("enable_syslog") else "",
         )
 
     def _entries(self) -> Sequence[Mapping[str, Any]]:

@@ -7,7 +7,7 @@ from functools import cached_property
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.objects import Finding, failing
 from node.diagnosis.references import services_of
-from node.mesh.problems import NOTED, REFUSED
+from node.mesh.problems import INFO, REFUSED
 from proxy.authz import compile_policy
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER
@@ -77,7 +77,7 @@ class Access:
             level, reason = REFUSED, "no intention allows them, and the default is to deny"
         else:
             is_exact = (intention.source_name, intention.destination_name) == (source, target)
-            level, reason = NOTED if is_exact else REFUSED, f"the intention {described(intention)} denies them"
+            level, reason = INFO if is_exact else REFUSED, f"the intention {described(intention)} denies them"
             command = command.replace("create", "create -replace", 1) if is_exact else command
         text = f"{what} cannot be used: calls from {source} to {target} are denied: {reason}"
         return failing("denied", text, f"to allow these calls: {command}", level, service=target, source=source)

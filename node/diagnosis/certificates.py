@@ -10,7 +10,7 @@ from typing import Any
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.objects import Declared, Finding, failing, unknown
 from node.mesh.merge import time_text
-from node.mesh.problems import NOTED, STOPPED
+from node.mesh.problems import INFO, STOPPED
 from raftstate.chain.certificate_status import REMEDY
 from raftstate.chain.kinds.api_gateway import CERTIFICATE_KINDS
 from raftstate.chain.kinds.certificates import FILE_SYSTEM_CERTIFICATE, INLINE_CERTIFICATE
@@ -61,7 +61,7 @@ def _loaded(kind: str, name: str, file: CertificateFile, node: str, now: float, 
     remedy = (
         f"replace {file.path} and its key on {node}" if node else f"write the {kind} entry with a valid certificate"
     )
-    level = STOPPED if is_used else NOTED
+    level = STOPPED if is_used else INFO
     if file.error:
         return Declared(kind, name, failing("certificate", f"{what} is unusable: {file.error}", remedy, level))
     date = f"{datetime.fromtimestamp(file.expires, UTC):%Y-%m-%d %H:%M} UTC"

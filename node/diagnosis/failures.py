@@ -15,7 +15,7 @@ from node.diagnosis.evidence import ProxyState
 from node.diagnosis.objects import LISTENER, SERVICE, UPSTREAM, object_id
 from node.diagnosis.references import read_command, services_of
 from node.mesh.older import Entries
-from node.mesh.problems import ERRORS_MANY, ERRORS_MIN, STOPPED, WEAKENED, Problem
+from node.mesh.problems import DEGRADED, ERRORS_MANY, ERRORS_MIN, STOPPED, Problem
 from proxy.message import local_reply
 from raftstate.model.observations import ABANDONED, HANDSHAKE, INBOUND, INGRESS, FailureStreak
 from raftstate.model.traffic import SERVER_ERROR
@@ -71,7 +71,7 @@ def notes(streaks: Iterable[FailureStreak]) -> Iterator[str]:
     """Yield a note for each listener whose clients mostly get an error of their own making."""
     for streak in streaks:
         if streak.direction == INGRESS and not _is_problem(streak) and 2 * streak.count > streak.attempts:
-            yield f"{_where(streak)} are rejected, which may be ordinary noise: {_evidence(streak)}"
+            yield f"{_where(streak)} are rejected, which may be harmless: {_evidence(streak)}"
 
 
 def _is_problem(one: FailureStreak) -> bool:
@@ -126,7 +126,7 @@ def _evidence(one: FailureStreak) -> str:
 
 def _problem(one: FailureStreak, entries: Entries) -> Problem:
     cause, what, remedy = _explanation(one, entries)
-    level = STOPPED if one.count >= ERRORS_MANY * one.attempts else WEAKENED
+    level = STOPPED if one.count >= ERRORS_MANY * one.attempts else DEGRADED
     rate = round(one.count / max(one.last - one.since, 1.0), 3)
     callers = (one.source,) if one.destination else ()
     text = f"{_where(one)} {what}: {_evidence(one)}"

@@ -1,4 +1,4 @@
-"""The states of gateways, their listeners, and the routes that are attached to those."""
+"""The states of gateways, their listeners, and the attached routes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from node.diagnosis.objects import LISTENER, SERVICE, WORKING, Declared, Finding
 from node.diagnosis.references import needs_of, read_command, services_of, suggestion
 from node.mesh.older import Entries
 from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id
-from node.mesh.problems import NOTED, STOPPED, WEAKENED, named
+from node.mesh.problems import DEGRADED, INFO, STOPPED, named
 from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, hosts_of, listing_of
 from raftstate.chain.gateway_status import KINDS_WITH_STATUS, status
 from raftstate.chain.ingress import INGRESS, translated
@@ -130,7 +130,7 @@ class Gateways:
         """Return the severity of a listener without routes, which depends on whether it has clients."""
         reports = filter(None, (proxy.observations for proxy in self._evidence.proxies_of(listener.owner)))
         failures = (failure for report in reports for failure in report.failures if failure.origin != HANDSHAKE)
-        return STOPPED if any(failure.listener == listener.name for failure in failures) else NOTED
+        return STOPPED if any(failure.listener == listener.name for failure in failures) else INFO
 
     def _listener(self, gateway: Declared, listener: Listener) -> Declared:
         name = listener_label(listener)
@@ -189,7 +189,7 @@ class Gateways:
                     f"{named(self._certificates[id].name for id in ids)} is for {named(sorted(names) or ['no host'])}"
                 )
                 remedy = f"add a certificate for {missing[0]} to the listener, or correct the route's Hostnames"
-                level = STOPPED if len(missing) == len(hosts) else WEAKENED
+                level = STOPPED if len(missing) == len(hosts) else DEGRADED
                 route.uncovered = failing("certificate", text, remedy, level, service=gateway)
 
     # Routes
@@ -215,9 +215,9 @@ class Gateways:
                 if condition["Reason"] == "GatewayNotFound":
                     remedy = suggestion(parent, evidence.names_of([API_GATEWAY.name])) + remedy
                 text = f"{kind} {name} is not attached to the gateway {parent}: {condition['Message']}"
-                return failing("route", text, remedy, WEAKENED if attached.listeners else STOPPED)
+                return failing("route", text, remedy, DEGRADED if attached.listeners else STOPPED)
         if not attached.listeners:
-            return failing("route", f"{kind} {name} is attached to no listener", remedy, NOTED)
+            return failing("route", f"{kind} {name} is attached to no listener", remedy, INFO)
         return None
 
 
@@ -242,7 +242,7 @@ def _running(name: str, parties: Sequence[Party]) -> Finding:
     reason = next(blockers(first, name), None) or health_problem(first, name)
     assert reason is not None  # it is down
     is_total = len(down) == len(parties)
-    if first.agent or first.acl_token:  # these are listed with the problems that `find_problems` knows
+    if first.agent or first.acl_token:  # `find_problems` already reports these
         return unknown(reason.text, reason.remedy, None) if is_total else Finding(text=reason.text)
     cause = f"{first.named}: {first.sidecar}" if first.sidecar else reason.text
     if is_total:
@@ -250,4 +250,4 @@ def _running(name: str, parties: Sequence[Party]) -> Finding:
             reason.cause, f"the gateway {name} is down: {cause}", reason.remedy, service=name, node=first.node
         )
     text = f"{len(down)} of {len(parties)} instances of the gateway {name} are down: {cause}"
-    return Finding(WORKING, text, reason.cause, reason.remedy, WEAKENED, name, node=first.node)
+    return Finding(WORKING, text, reason.cause, reason.remedy, DEGRADED, name, node=first.node)

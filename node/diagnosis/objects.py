@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from node.mesh.problems import STOPPED, WEAKENED
+from node.mesh.problems import DEGRADED, STOPPED
 from raftstate.model.wire import Wire
 
 WORKING, FAILING, UNKNOWN = "working", "failing", "unknown"
@@ -64,7 +64,7 @@ def failing(cause: str, text: str, remedy: str, level: int | None = STOPPED, **a
     return Finding(FAILING, text, cause, remedy, level, **about)
 
 
-def unknown(text: str, remedy: str, level: int | None = WEAKENED, **about: str) -> Finding:
+def unknown(text: str, remedy: str, level: int | None = DEGRADED, **about: str) -> Finding:
     """Return the finding that an object's state cannot be verified."""
     return Finding(UNKNOWN, text, "unknown", remedy, level, **about)
 
@@ -120,8 +120,8 @@ def _has_stopped(parent: Declared) -> bool:
 
 def _own_state(one: Declared) -> ObjectState:
     found = one.finding
-    stated = (found.state, found.cause, found.text, found.remedy, found.because)
-    return ObjectState(one.id, one.kind, one.name, *stated, one.parents, one.needs, one.details)
+    finding_fields = (found.state, found.cause, found.text, found.remedy, found.because)
+    return ObjectState(one.id, one.kind, one.name, *finding_fields, one.parents, one.needs, one.details)
 
 
 def _caused_by(one: ObjectState, cause: ObjectState) -> ObjectState:

@@ -16,7 +16,7 @@ CANDIDATES_MAX = 2000
 
 def services_of(kind: str, entry: Mapping[str, Any]) -> list[str]:
     """Return the services that an entry sends calls to."""
-    if kind not in KINDS or not KINDS[kind].leads_to:
+    if kind not in KINDS or not KINDS[kind].destination_fields:
         return []
     return list(dict.fromkeys(KINDS[kind].references(_without_unweighted(entry))))
 

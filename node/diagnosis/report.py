@@ -16,7 +16,7 @@ from node.diagnosis.failures import Failure
 from node.diagnosis.gateways import Gateways
 from node.diagnosis.objects import FAILING, WORKING, Declared, ObjectState, failing, states_of
 from node.diagnosis.services import services, upstreams
-from node.mesh.problems import NOTED, STOPPED, Problem, find_problems, named, worst_first
+from node.mesh.problems import INFO, STOPPED, Problem, find_problems, named, worst_first
 
 NOTES_MAX = 20
 _SYMPTOMS = ("unclear", "failures")
@@ -37,7 +37,7 @@ class Report:
     def is_healthy(self) -> bool:
         """Whether every object works and there is no problem worse than a warning."""
         return all(item.state == WORKING for item in self.objects) and all(
-            problem.level == NOTED for problem in self.problems
+            problem.level == INFO for problem in self.problems
         )
 
 
@@ -93,7 +93,7 @@ def _merged(known: Sequence[Problem], declared: Iterable[Declared], access: Acce
         called = (problem.service, *access.targets(problem.service)) if problem.cause in _SYMPTOMS else ()
         if cause := next((by_service[name] for name in called if name in by_service), None):
             own[cause] = _with_callers(own[cause], problem)
-        elif (problem.cause, problem.level) != ("sidecar", NOTED) or not _is_covered(problem, unapplied, by_service):
+        elif (problem.cause, problem.level) != ("sidecar", INFO) or not _is_covered(problem, unapplied, by_service):
             kept.append(problem)
     return [*kept, *own.values()]
 
@@ -116,7 +116,7 @@ def _with_callers(cause: Problem, symptom: Problem) -> Problem:
 def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, ObjectState]) -> bool:
     """Add a sustained failure to the problems, unless one of them explains it. Return whether it was added."""
     new = msgspec.structs.replace(failure.problem, object=failure.subject)
-    same = [problem for problem in problems if problem.service == new.service and problem.level < NOTED]
+    same = [problem for problem in problems if problem.service == new.service and problem.level < INFO]
     if (
         new.cause == "timeout"
         and (vague := next((item for item in same if item.cause == "errors"), None)) is not None

@@ -11,7 +11,7 @@ from node.diagnosis.objects import SERVICE, UPSTREAM, WORKING, Declared, Finding
 from node.diagnosis.references import services_of, suggestion
 from node.mesh.older import Entries
 from node.mesh.parties import gateways_among
-from node.mesh.problems import STOPPED, WEAKENED, Problem, named, service_problems
+from node.mesh.problems import DEGRADED, STOPPED, Problem, named, service_problems
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.listener_name import is_listener
@@ -101,7 +101,7 @@ def _service(
         return Declared(SERVICE, name, needs=tuple(object_id(kind, name) for kind in leading))
     used = f"it is needed by {named(users)}"
     # Without a route or an upstream, such as for a failover target, no call is known to fail.
-    level = STOPPED if name in access.sole_targets else WEAKENED
+    level = STOPPED if name in access.sole_targets else DEGRADED
     if exists:
         text = f"{name} has no sidecar, and no terminating gateway serves it; {used}"
         remedy = (

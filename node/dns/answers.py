@@ -28,7 +28,7 @@ from node.dns.message import (
     wire_name,
 )
 from node.dns.recursion import Recursors
-from node.dns.response_cache import repeat_by
+from node.dns.response_cache import rebuild_with
 from raftstate.model.durations import parse_duration_s
 
 REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_S = 3600, 600, 86400, 0
@@ -209,7 +209,7 @@ class Zone:
         write()
         if instances.by_address:
             if reply.answered > 1:
-                repeat_by(reply.again(write))
+                rebuild_with(reply.again(write))
         elif not reply.answered and not reply.truncated:
             aliases = (data for kind, data in (target.address for target in instances.hosts()) if kind == QTYPE.CNAME)
             if alias := next(aliases, b""):
@@ -246,7 +246,7 @@ class Zone:
 
             write()
             if question.reply.answered > 1:
-                repeat_by(question.reply.again(write))
+                rebuild_with(question.reply.again(write))
             return
         for target in instances.endpoints():
             name, addresses = target.name + suffix, [target.address]

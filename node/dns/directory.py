@@ -11,7 +11,7 @@ from node.acl_tokens import AccessControl
 from node.agent.views import View, Views
 from node.backend import Backend, Reads
 from node.dns.instances import Instances, Target, target_of
-from node.dns.response_cache import never, note
+from node.dns.response_cache import depend_on, never_current
 from node.errors import NodeError, Refused
 from node.queries.gateways import entries_of, gateways_to
 from node.queries.locality import location_of_node
@@ -56,7 +56,7 @@ class ViewDirectory:
             return ALLOW_ALL
         access, hashed = self._access, self._access.hash_for("", "dns")
         bearer = await access.bearer("", "dns")
-        note(lambda: access.hash_for("", "dns") == hashed and access.tokens.known_now(hashed) is bearer)
+        depend_on(lambda: access.hash_for("", "dns") == hashed and access.tokens.known_now(hashed) is bearer)
         return bearer.authorizer
 
     def start(self) -> None:
@@ -83,7 +83,7 @@ class ViewDirectory:
         query = "health.connect" if connect else "health.service"
         async with self._views.holding(query, {"service": service}, timeout_s=KNOWN_WAIT_S) as view:
             seen = await self._authorizer()
-            note(view.unchanged())
+            depend_on(view.unchanged())
             visible = _visible_to(seen)
             key = "dns, passing" if self.only_passing else "dns"
             targets = view.mapped(key, self._target)
@@ -104,7 +104,7 @@ class ViewDirectory:
 
     async def gateways(self, service: str) -> Instances:
         """Return the usable instances of the ingress gateways that route to a service."""
-        note(never)
+        depend_on(never_current)
         entries = await entries_of(self._backend)
         visible = _visible_to(await self._authorizer())
         targets = []
@@ -119,7 +119,7 @@ class ViewDirectory:
 
         The TTL is a duration, or empty if the query sets none. A query that does not exist returns no instances.
         """
-        note(never)
+        depend_on(never_current)
         try:
             query = await resolved(self._backend, name, "stale")
         except Refused:
@@ -145,7 +145,7 @@ class ViewDirectory:
         for node in view.memo("by address", lambda: _by_address(view)).get(address, ()):
             if seen.allows("node", node.node, READ):
                 return f"{node.node}.node"
-        note(never)
+        depend_on(never_current)
         found = await self._backend.query("catalog.services_by_address", {"address": address}, mode="stale")
         for row in found.decode(list[ServiceInstance]):
             if seen.allows("service", row.service, READ):
@@ -183,5 +183,5 @@ def _by_address(view: View) -> dict[str, list[Node]]:
 async def _known(view: View) -> View:
     if not await view.ready(KNOWN_WAIT_S):
         raise NodeError(f"no data for {view.name} yet")
-    note(view.unchanged())
+    depend_on(view.unchanged())
     return view

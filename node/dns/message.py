@@ -192,11 +192,11 @@ class Reply:
 def _question(request: DNSRecord) -> bytes:
     if len(request.questions) != 1:
         return b""
-    requested, name = request.questions[0], bytearray()
-    for label in requested.qname.label:
+    question, name = request.questions[0], bytearray()
+    for label in question.qname.label:
         name.append(len(label))
         name += bytes(label)
-    return bytes(name) + b"\0" + struct.pack("!HH", requested.qtype, requested.qclass)
+    return bytes(name) + b"\0" + struct.pack("!HH", question.qtype, question.qclass)
 
 
 def _record(owner: bytes, kind: int, data: bytes, ttl_s: int) -> bytes:

@@ -17,73 +17,73 @@ ENTRY_OVERHEAD_BYTES = 1_000
 
 IsCurrent = Callable[[], bool]
 """Returns whether a dependency of a reply is unchanged. Called on every cache hit."""
-Make = Callable[[bytes], bytes]
+BuildReply = Callable[[bytes], bytes]
 """Returns the reply for a two-byte request ID."""
 
 
-class ReplyRecipe:
+class PendingEntry:
     """The dependencies of a reply that is being built, and how to rebuild it."""
 
     def __init__(self) -> None:
-        self.sources: list[IsCurrent] = []
-        self.make: Make | None = None
+        self.dependencies: list[IsCurrent] = []
+        self.build: BuildReply | None = None
         """None: the same reply is sent again."""
 
 
-_current_entry: ContextVar[ReplyRecipe | None] = ContextVar("making", default=None)
+_current_entry: ContextVar[PendingEntry | None] = ContextVar("pending_entry", default=None)
 
 
-def begin() -> ReplyRecipe:
+def begin_entry() -> PendingEntry:
     """Start recording the dependencies of the current reply."""
-    making = ReplyRecipe()
-    _current_entry.set(making)
-    return making
+    entry = PendingEntry()
+    _current_entry.set(entry)
+    return entry
 
 
-def note(holds: IsCurrent) -> None:
+def depend_on(is_current: IsCurrent) -> None:
     """Record a dependency of the current reply."""
-    if (making := _current_entry.get()) is not None:
-        making.sources.append(holds)
+    if (entry := _current_entry.get()) is not None:
+        entry.dependencies.append(is_current)
 
 
-def never() -> bool:
+def never_current() -> bool:
     """A dependency that never holds; record it to make a reply uncacheable."""
     return False
 
 
-def repeat_by(make: Make) -> None:
+def rebuild_with(build: BuildReply) -> None:
     """Rebuild the current reply with this function on each cache hit."""
-    if (making := _current_entry.get()) is not None:
-        making.make = make
+    if (entry := _current_entry.get()) is not None:
+        entry.build = build
 
 
 class ResponseCache:
     """Cached replies, keyed by the request message without its ID."""
 
     def __init__(self) -> None:
-        self._kept: dict[bytes, tuple[list[IsCurrent], Make, Counter]] = {}
+        self._entries: dict[bytes, tuple[list[IsCurrent], BuildReply, Counter]] = {}
         self._bytes = 0
 
     def find(self, message: bytes) -> bytes | None:
         """Return the cached reply to a message; None on a miss."""
-        kept = self._kept.get(message[2:])
-        if kept is None:
+        cached = self._entries.get(message[2:])
+        if cached is None:
             return None
-        sources, make, counter = kept
-        for holds in sources:
-            if not holds():
-                del self._kept[message[2:]]
+        dependencies, build, counter = cached
+        for is_current in dependencies:
+            if not is_current():
+                del self._entries[message[2:]]
                 return None
         counter.add()
-        return make(message[:2])
+        return build(message[:2])
 
-    def keep(self, message: bytes, reply: bytes, making: ReplyRecipe, counter: Counter) -> None:
+    def store(self, message: bytes, reply: bytes, entry: PendingEntry, counter: Counter) -> None:
         """Cache a reply, if it is cacheable."""
-        if not making.sources or never in making.sources:
+        if not entry.dependencies or never_current in entry.dependencies:
             return
         if self._bytes > BYTES_MAX:
-            self._kept.clear()
+            self._entries.clear()
             self._bytes = 0
         rest = reply[2:]
-        self._kept[message[2:]] = making.sources, making.make or (lambda id: id + rest), counter
+        self._entries[message[2:]] = entry.dependencies, entry.build or (lambda id: id + rest), counter
         self._bytes += len(message) + len(reply) + ENTRY_OVERHEAD_BYTES

@@ -18,7 +18,7 @@ from node.dns.answers import Zone
 from node.dns.directory import ViewDirectory
 from node.dns.message import Reply
 from node.dns.recursion import Recursors
-from node.dns.response_cache import ResponseCache, begin
+from node.dns.response_cache import ResponseCache, begin_entry
 from node.errors import NodeError
 from node.host.inherited_listeners import LISTENERS, is_plain_ip, listen_args
 from node.tasks import Tasks
@@ -72,7 +72,7 @@ class DnsServer:
     def configure(self, settings: DnsSettings) -> None:
         """Apply these settings to new queries."""
         self._settings, options = settings, self._agent.options
-        self._repeated = ResponseCache()
+        self._response_cache = ResponseCache()
         self._directory.only_passing = settings.only_passing
         self._zone = Zone(
             self._directory,
@@ -126,14 +126,14 @@ class DnsServer:
         if request.header.qr:
             return None
         kind = str(QTYPE.get(request.q.qtype))
-        making = begin()
+        entry = begin_entry()
         with _SECONDS.labels("ptr" if kind == "PTR" else "domain").measure():
             reply = await self._reply(request, udp=udp, client=client)
         rcode = reply[3] & 15
         counter = _QUERIES.labels(kind, str(RCODE.get(rcode)))
         counter.add()
         if udp and rcode in (RCODE.NOERROR, RCODE.NXDOMAIN):
-            self._repeated.keep(data, reply, making, counter)
+            self._response_cache.store(data, reply, entry, counter)
         return reply
 
     async def _reply(self, request: DNSRecord, *, udp: bool, client: str) -> bytes:
@@ -156,7 +156,7 @@ class DnsServer:
     def _received(self, data: bytes, sender: Any) -> None:
         if self._inflight >= UDP_INFLIGHT_MAX or self._udp is None or self._udp.is_closing():
             return
-        if (reply := self._repeated.find(data)) is not None and not self._is_stale():
+        if (reply := self._response_cache.find(data)) is not None and not self._is_stale():
             self._udp.sendto(reply, sender)
             return
         self._inflight += 1

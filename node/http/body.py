@@ -13,14 +13,14 @@ from raftstate.model.wire import Wire
 class Body:
     """A buffered request body, with the read methods that handlers use and the query that they record."""
 
-    __slots__ = ("_data", "holds", "noted", "waits")
+    __slots__ = ("_data", "recorded_query", "still_authorized", "waits")
 
     def __init__(self, data: bytes, *, waits: bool = True) -> None:
         self._data = data
         self.waits = waits
         """False if a blocking query has timed out, so the handler must respond with the current data."""
-        self.noted: tuple[str, Mapping[str, Any], Any] | None = None
-        self.holds: Callable[[], bool] | None = None
+        self.recorded_query: tuple[str, Mapping[str, Any], Any] | None = None
+        self.still_authorized: Callable[[], bool] | None = None
         """Whether the request's token still has the permissions it had when this response was built."""
 
     def is_eof(self) -> bool:
@@ -59,4 +59,4 @@ def note(request: web.Request, name: str, params: Mapping[str, Any], raw: Any) -
     """Record the query behind a stale read's response, and the query's result."""
     content: Any = request.content
     if isinstance(content, Body):
-        content.noted = (name, params, raw)
+        content.recorded_query = (name, params, raw)

@@ -89,7 +89,7 @@ class Context:
     ``backend``, ``local`` and ``mesh`` are filtered by the request's token. Build responses from these.
     """
 
-    whole: Backend
+    unfiltered: Backend
     """The unfiltered backend, for validating and performing permitted writes."""
     agent: LocalAgent
     options: HttpOptions
@@ -106,7 +106,7 @@ class Context:
     mesh: MeshView = field(init=False)
 
     def __post_init__(self) -> None:
-        self.backend, self.local, self.mesh = self.whole, self.agent.local, MeshView(self.whole)
+        self.backend, self.local, self.mesh = self.unfiltered, self.agent.local, MeshView(self.unfiltered)
 
     def may_read(self, resource: str, name: str) -> bool:
         """Whether the request's token may read a resource."""
@@ -131,12 +131,12 @@ class Access:
 
     kind: str
     needs: Callable[[Context, web.Request], Iterable[Need]] | None = None
-    whole: bool = False
+    unfiltered: bool = False
     """Whether the required permissions, if any, cover everything that the handler reads."""
 
 
 OPEN = Access("open")
-OPEN_UNFILTERED = Access("open", whole=True)
+OPEN_UNFILTERED = Access("open", unfiltered=True)
 """Open endpoints that do their own filtering, or return only information about the servers."""
 COMMAND = Access("command")
 """The permissions required by the command being written (`node.access.commands`)."""
@@ -146,9 +146,9 @@ FILTER = Access("filter")
 """No permission is required, but results are filtered to what the token may read."""
 
 
-def by_path(needs: Callable[[Context, web.Request], Iterable[Need]], *, whole: bool = False) -> Access:
+def by_path(needs: Callable[[Context, web.Request], Iterable[Need]], *, unfiltered: bool = False) -> Access:
     """Return the rule for an endpoint whose required permissions depend on the path and query."""
-    return Access("path", needs, whole)
+    return Access("path", needs, unfiltered)
 
 
 def to_read(resource: str, parameter: str = "") -> Access:
@@ -164,11 +164,11 @@ def to_write(resource: str, parameter: str = "") -> Access:
 
 
 def _fixed(resource: str, access: int) -> Access:
-    return by_path(lambda ctx, request: (Need(resource, access),), whole=True)
+    return by_path(lambda ctx, request: (Need(resource, access),), unfiltered=True)
 
 
 def _own_agent(access: int) -> Access:
-    return by_path(lambda ctx, request: (Need("agent", access, ctx.agent.options.node),), whole=True)
+    return by_path(lambda ctx, request: (Need("agent", access, ctx.agent.options.node),), unfiltered=True)
 
 
 AGENT_READ, AGENT_WRITE = _own_agent(READ), _own_agent(WRITE)
@@ -243,9 +243,9 @@ class Routes:
 
         def register(handler: Handler) -> Handler:
             called = name or getattr(handler, "__name__", "")
-            stated = summary or (handler.__doc__ or "").strip().partition("\n")[0].rstrip(".")
+            title = summary or (handler.__doc__ or "").strip().partition("\n")[0].rstrip(".")
             usual = self._read if methods.startswith("GET") else self._write
-            described = called, stated, access or usual, body, response, statuses, text, streams
+            described = called, title, access or usual, body, response, statuses, text, streams
             self.table.append(Route(tuple(methods.split()), path, self._wrap(handler), self.family, *described))
             return handler
 

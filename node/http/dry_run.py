@@ -24,13 +24,13 @@ from raftstate.state.step import Step
 async def require_acceptable(ctx: Context, command: c.Batch, policies: Mapping[str, str]) -> None:
     """Raise what writing the batch would, except for a stale index. ``policies``: the stored names by ID."""
     if (needed := needed_by(command)).level:
-        await ask(ctx.whole, ReachLevel(needed.level, needed.by))
+        await ask(ctx.unfiltered, ReachLevel(needed.level, needed.by))
     command = await with_sealed_keys(ctx.backend, command)
     store = scratch_store(
         ctx.agent.options.datacenter,
-        (await ctx.whole.query("config.list", {})).value,
-        (await ctx.whole.query("intentions.list", {})).decode(list[Intention]),
-        (await ctx.whole.query("config.list", {"kind": INTENTIONS})).value,
+        (await ctx.unfiltered.query("config.list", {})).value,
+        (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention]),
+        (await ctx.unfiltered.query("config.list", {"kind": INTENTIONS})).value,
         policies,
     )
     changes = [change.command for change in command.changes]

@@ -18,6 +18,6 @@ async def require_within_limits(ctx: Context, *changes: Any) -> None:
     """Reject entries that are above a limit and larger than the stored ones. Raises BadRequest."""
     for change in changes:
         if isinstance(change, SetConfigEntry) and limit_problem(change.kind, change.name, change.entry):
-            stored = (await ctx.whole.query("config.get", {"kind": change.kind, "name": change.name})).value
+            stored = (await ctx.unfiltered.query("config.get", {"kind": change.kind, "name": change.name})).value
             if problem := limit_problem(change.kind, change.name, change.entry, stored):
                 raise BadRequest(problem)

@@ -40,10 +40,10 @@ async def evidence_of(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence:
     probed = await asyncio.gather(*(_probe(ctx, proxy) for proxy in proxies if probe and proxy.kind and proxy.ready))
     return Evidence(
         mesh,
-        frozenset((await ctx.whole.query("catalog.services", {}, mode="stale")).raw),
+        frozenset((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).raw),
         await _health(ctx, "health.service", gateways),
         await _health(ctx, "health.connect", sorted({*gateways, *unreported})),
-        (await ctx.whole.query("intentions.list", {}, mode="stale")).decode(list[Intention]),
+        (await ctx.unfiltered.query("intentions.list", {}, mode="stale")).decode(list[Intention]),
         ctx.agent.options.default_allow,
         {key: result for results in probed for key, result in results.items()},
     )
@@ -53,7 +53,9 @@ async def _health(ctx: Context, query: str, names: Sequence[str]) -> dict[str, l
     found: dict[str, list[InstanceHealth]] = {}
     for start in range(0, len(names), READS_AT_ONCE):
         part = names[start : start + READS_AT_ONCE]
-        results = await asyncio.gather(*(ctx.whole.query(query, {"service": name}, mode="stale") for name in part))
+        results = await asyncio.gather(
+            *(ctx.unfiltered.query(query, {"service": name}, mode="stale") for name in part)
+        )
         found |= {name: item.decode(list[InstanceHealth]) for name, item in zip(part, results, strict=True)}
     return found
 
@@ -70,7 +72,7 @@ async def _probe(ctx: Context, gateway: ProxyState) -> dict[ListenerKey, ProbeRe
             if gateway.node == ctx.agent.options.node:
                 tried = await ctx.agent.mesh_reports.run_probes(request)
             else:
-                reply = await ctx.whole.operator(TRY, {"request": to_msgpack(request)})
+                reply = await ctx.unfiltered.operator(TRY, {"request": to_msgpack(request)})
                 tried = msgspec.convert(reply, TrialReply).tried
     except (NodeError, TimeoutError):
         return {}

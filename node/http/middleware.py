@@ -92,7 +92,9 @@ async def _guarded(request: web.Request, handler: Next) -> web.StreamResponse:
     try:
         # With access control on, a forged request has no token; the other middleware checks requests without one.
         refusal = (
-            "" if ctx.access is not None else foreign(request.method, request.headers, ctx.options.allowed_hosts)
+            ""
+            if ctx.access is not None
+            else cross_site_error(request.method, request.headers, ctx.options.allowed_hosts)
         )
         if refusal:
             return plain_text(403, refusal)
@@ -167,7 +169,7 @@ def node_error(error: NodeError) -> web.Response:
     return plain_text(error.http_status, text, {REASON_HEADER: error.reason} if error.reason in CODES else None)
 
 
-def foreign(method: str, headers: Mapping[str, str], allowed: frozenset[str]) -> str:
+def cross_site_error(method: str, headers: Mapping[str, str], allowed: frozenset[str]) -> str:
     """Return why a request is rejected as possibly forged by a web page, or an empty string.
 
     A cross-origin page can make a browser send requests to loopback; the Origin header reveals that. A name that the

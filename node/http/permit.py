@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from node.access.needs import ANY, Need, first_lacking, lacks
+from node.access.needs import ANY, Need, first_unmet, lacks
 from node.acl_tokens import Bearer
 from node.errors import Refused
 from raftstate.acl import READ
@@ -33,7 +33,7 @@ def require_any_read(request: web.Request, *resources: str) -> None:
     bearer = request.get(BEARER)
     if bearer is None:
         return
-    unmet = [need for resource in resources if first_lacking(bearer, (need := Need(resource, READ, "", ANY),))]
+    unmet = [need for resource in resources if first_unmet(bearer, (need := Need(resource, READ, "", ANY),))]
     if len(unmet) == len(resources):
         raise Refused(lacks(bearer, unmet[0]), http_status=403)
 
@@ -46,7 +46,7 @@ def permit(request: web.Request, *needs: Need) -> None:
     bearer = request.get(BEARER)
     if bearer is None:
         return
-    if unmet := first_lacking(bearer, needs):
+    if unmet := first_unmet(bearer, needs):
         raise Refused(lacks(bearer, unmet), http_status=403)
     if needs:
         request[NEEDS] = (*request.get(NEEDS, ()), *needs)

@@ -34,9 +34,9 @@ async def require_http(ctx: Context, *changes: Any) -> None:
     """Reject commands that would leave an HTTP-only feature on a non-HTTP service. Raises BadRequest."""
     if not any(map(_can_violate, changes)):
         return
-    stored = (await ctx.whole.query("config.list", {})).value
+    stored = (await ctx.unfiltered.query("config.list", {})).value
     entries = {(entry["Kind"], entry["Name"]): entry for entry in stored}
-    rows = (await ctx.whole.query("intentions.list", {})).decode(list[Intention])
+    rows = (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention])
     l7_services = {row.id: row.destination_service or row.destination_name for row in rows if _is_l7(row)}
     before, existing = violations(entries, l7_services.values()), {WILDCARD, *l7_services.values()}
     for change in changes:
@@ -150,8 +150,8 @@ def _has_l7_rules(change: Any) -> bool:
 def _protocol(entries: Entries, service: str) -> str:
     """Return the protocol from the service's defaults or else the global defaults; empty if neither declares one."""
     own = _field(entries.get((DEFAULTS, service)), "protocol")
-    stated = own or _field(_field(entries.get((GLOBAL, "global")), "config"), "protocol")
-    return stated.lower() if isinstance(stated, str) else ""
+    declared = own or _field(_field(entries.get((GLOBAL, "global")), "config"), "protocol")
+    return declared.lower() if isinstance(declared, str) else ""
 
 
 def _listens(entries: Entries, name: str) -> set[str] | None:
@@ -173,5 +173,5 @@ async def _destination(ctx: Context, change: c.UpsertIntention) -> str:
     row = change.intention
     if row.destination_service or not change.resolve:
         return row.destination_service or row.destination_name
-    found = (await ctx.whole.query("intentions.resolve", {"reference": row.destination_name})).value
+    found = (await ctx.unfiltered.query("intentions.resolve", {"reference": row.destination_name})).value
     return str(found.get("Service", row.destination_name))

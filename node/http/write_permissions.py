@@ -7,7 +7,7 @@ from typing import Any
 from aiohttp import web
 
 from node.access.commands import RunQuery, needs_of, txn_needs
-from node.access.needs import Need, first_lacking, is_hidden, lacks
+from node.access.needs import Need, first_unmet, is_hidden, lacks
 from node.acl_tokens import Bearer
 from node.errors import Refused
 from node.http.context import Context
@@ -36,7 +36,7 @@ async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.Txn
         return []
     ask, errors = _cached_queries(ctx), []
     for number, op in enumerate(ops):
-        if unmet := first_lacking(bearer, await txn_needs(op, ask)):
+        if unmet := first_unmet(bearer, await txn_needs(op, ask)):
             errors.append({"OpIndex": number, "What": _denial(bearer, op, unmet)})
     request[COVERED] = not errors
     return errors
@@ -44,10 +44,10 @@ async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.Txn
 
 def _denial(bearer: Bearer, op: c.TxnOp, unmet: Need) -> str:
     """Return why an operation is denied. A row that the token may not read is reported as missing."""
-    provided = unmet.hidden_as
-    if provided is None or isinstance(op, c.TxnKV) or op.verb != "get" or not is_hidden(bearer, unmet):
+    hidden_as = unmet.hidden_as
+    if hidden_as is None or isinstance(op, c.TxnKV) or op.verb != "get" or not is_hidden(bearer, unmet):
         return lacks(bearer, unmet)
-    return lacks(bearer, provided) if first_lacking(bearer, (provided,)) else f"{c.named_row(op)} doesn't exist"
+    return lacks(bearer, hidden_as) if first_unmet(bearer, (hidden_as,)) else f"{c.named_row(op)} doesn't exist"
 
 
 def _cached_queries(ctx: Context) -> RunQuery:
@@ -57,7 +57,7 @@ def _cached_queries(ctx: Context) -> RunQuery:
     async def ask(query: str, params: dict[str, Any]) -> Any:
         key = canonical(query, params)
         if key not in results:
-            results[key] = (await ctx.whole.query(query, params)).value
+            results[key] = (await ctx.unfiltered.query(query, params)).value
         return results[key]
 
     return ask

@@ -44,7 +44,7 @@ async def write(ctx: Context, request: web.Request, command: Any) -> Any:
     await require_within_limits(ctx, command)
     await require_http(ctx, command)
     command = await with_sealed_keys(ctx.backend, command)
-    return (await ctx.whole.apply(command, request_id=request_id(request))).unwrap()
+    return (await ctx.unfiltered.apply(command, request_id=request_id(request))).unwrap()
 
 
 async def read_body(request: web.Request, limit: int) -> bytes:

@@ -163,7 +163,7 @@ class JoinPort:
 
 def split(address: str, port: int) -> tuple[str, int]:
     """Return host and port of ``HOST``, ``HOST:PORT`` or an IPv6 address with or without brackets."""
-    host, colon, provided = address.rpartition(":")
-    if colon and provided.isdigit() and (":" not in host or host.startswith("[")):
-        return host.strip("[]"), int(provided)
+    host, colon, port_text = address.rpartition(":")
+    if colon and port_text.isdigit() and (":" not in host or host.startswith("[")):
+        return host.strip("[]"), int(port_text)
     return address.strip("[]"), port

@@ -11,7 +11,7 @@ import msgspec
 
 from node.errors import BadRequest, Refused
 from node.login.fetch import checked_url, trusting
-from node.login.verify import SIGNED_BY, pem_key
+from node.login.verify import SIGNING_ALGORITHMS, pem_key
 from raftstate.model.auth_method import GLOBAL, JWT, LOCAL, OIDC, TYPES, AuthMethod, MethodConfig
 from raftstate.model.durations import format_duration, input_duration_s
 
@@ -80,8 +80,10 @@ def _check_values(config: MethodConfig) -> None:
         except Refused as error:
             raise ValueError(f"JWTValidationPubKeys[{number}]: {error}") from None
     for algorithm in config.jwt_supported_algs:
-        if algorithm not in SIGNED_BY:
-            raise ValueError(f"Invalid supported algorithm: {algorithm[:40]!r}: choose from {', '.join(SIGNED_BY)}")
+        if algorithm not in SIGNING_ALGORITHMS:
+            raise ValueError(
+                f"Invalid supported algorithm: {algorithm[:40]!r}: choose from {', '.join(SIGNING_ALGORITHMS)}"
+            )
     for leeway in (config.expiration_leeway, config.not_before_leeway, config.clock_skew_leeway):
         input_duration_s(leeway)
     for what, names in (

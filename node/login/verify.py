@@ -18,12 +18,12 @@ from raftstate.model import pem
 from raftstate.model.auth_method import MethodConfig
 from raftstate.model.durations import stored_duration_s
 
-SIGNED_BY = ("RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512")
+SIGNING_ALGORITHMS = ("RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512")
 """The algorithms allowed in ``JWTSupportedAlgs``: asymmetric signatures only, never a shared secret."""
-_ANY = (*SIGNED_BY, "EdDSA")
+_ANY = (*SIGNING_ALGORITHMS, "EdDSA")
 TOKEN_CHARS_MAX = 16 * 1024
 DEFAULT_LEEWAY_S = 150.0
-"""How long a token without ``exp`` is valid after its start, and one without ``nbf`` before its expiry."""
+"""The assumed lifetime of a token that has no expiry (``exp``) or no start time (``nbf``, ``iat``)."""
 DEFAULT_SKEW_S = 60.0
 
 

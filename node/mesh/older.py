@@ -64,9 +64,9 @@ def unapplied_settings(sidecars: Iterable[Mapping[str, Any]], entries: Entries) 
     """
     for sidecar in sidecars:
         is_older = sidecar.get("Configuration") == "" and sidecar["Ready"] and not sidecar["Trouble"]
-        if is_older and (requested := " and ".join(_configured_kinds(sidecar["Service"], entries))):
+        if is_older and (configured := " and ".join(_configured_kinds(sidecar["Service"], entries))):
             where = f"{sidecar['Instance']} on {sidecar['Node']}, which runs an older release of Lictor"
-            yield sidecar["Service"], sidecar["Node"], f"{requested}: not applied by {where}"
+            yield sidecar["Service"], sidecar["Node"], f"{configured}: not applied by {where}"
 
 
 def _configured_kinds(service: str, entries: Entries) -> Iterator[str]:

@@ -33,7 +33,7 @@ from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
 from raftstate.model.traffic import CONNECT_FAILED, INJECTED_FAULT, NO_RESPONSE, SERVER_ERROR
 from raftstate.model.wire import Wire
 
-STOPPED, REFUSED, WEAKENED, NOTED = range(4)
+STOPPED, REFUSED, DEGRADED, INFO = range(4)
 """Severity: calls or writes fail; calls are denied; degraded; informational."""
 ERRORS_MIN, ERRORS_MANY = 0.01, 0.2
 """Error-rate thresholds for a service: below the first it is ignored, and from the second it counts as failing."""
@@ -152,7 +152,7 @@ def _node_problems(mesh: Mesh) -> dict[Key, Problem]:
     for server in () if mesh.lost_quorum else sorted(mesh.silent_servers | (silent.keys() & mesh.servers)):
         needed = f"{len(mesh.servers) // 2 + 1} of {len(mesh.servers)} servers"
         text = f"server {server} is down; the cluster is still available, and needs {needed} for quorum"
-        found["node", server] = Problem("server", WEAKENED, text, _start(mesh, server), node=server)
+        found["node", server] = Problem("server", DEGRADED, text, _start(mesh, server), node=server)
     for check in silent.values():
         if check.node not in mesh.servers:
             text = (
@@ -160,7 +160,7 @@ def _node_problems(mesh: Mesh) -> dict[Key, Problem]:
                 f"{_words(check.output)}"
             )
             remedy = f"{_start(mesh, check.node)}; if it is running, check its log and port 8300"
-            found["node", check.node] = Problem("agent", WEAKENED, text, remedy, node=check.node)
+            found["node", check.node] = Problem("agent", DEGRADED, text, remedy, node=check.node)
     return found
 
 
@@ -197,7 +197,7 @@ def _gateway_token_problems(mesh: Mesh) -> dict[Key, Problem]:
         if proxy is not None and kind in ALL_GATEWAYS and (error := token_error(row.checks)):
             reason = token_reason(f"the gateway {proxied_id(row)} on {node}", node, error)
             level, effect = (
-                (WEAKENED, "keeps serving its last known routes") if kind in GATEWAYS else (STOPPED, "rejects calls")
+                (DEGRADED, "keeps serving its last known routes") if kind in GATEWAYS else (STOPPED, "rejects calls")
             )
             name = proxy.destination_service_name
             text = f"{reason.text}. It {effect}"
@@ -218,13 +218,13 @@ def _service_problem(service: str, failing: Sequence[Party], count: int, has_por
         cause, why, remedy = "agent", f"the agent on {first.node} is not responding", reason.remedy if reason else ""
     elif first.acl_token and reason is not None:
         cause, why, remedy = reason.cause, reason.text, reason.remedy
-    elif (unfit := health_problem(first, service)) is not None:
-        cause, why, remedy = unfit.cause, unfit.text, unfit.remedy
+    elif (unhealthy := health_problem(first, service)) is not None:
+        cause, why, remedy = unhealthy.cause, unhealthy.text, unhealthy.remedy
     else:
         cause, why = "sidecar", f"the sidecar of {first.named} is down: {first.sidecar}"
         remedy = reason.remedy if reason else ""
     if len(failing) < count:
-        level, text = WEAKENED, f"{len(failing)} of {count} instances of {service} are unavailable: {why}"
+        level, text = DEGRADED, f"{len(failing)} of {count} instances of {service} are unavailable: {why}"
     else:
         more = f" (and {len(failing) - 1} more with a problem)" if len(failing) > 1 else ""
         lost = f"nobody can call {service}"
@@ -306,7 +306,7 @@ class _Attribution:
         if code == "limited":  # rate limiting is intentional
             text = text.rstrip(".")
             key: Key = ("limited", text)
-            problem = Problem("limited", NOTED, text, limit_remedy(cause.entry), destination, source)
+            problem = Problem("limited", INFO, text, limit_remedy(cause.entry), destination, source)
         elif _is_missing_jwt(pair):
             key = ("token", destination, source)
             problem = Problem("denied", REFUSED, text, look, destination, source)
@@ -370,7 +370,7 @@ class _Attribution:
         else:
             remedy = f"check the application's log, and watch its calls: lictor tap {service}"
         text += f"; last error: {last['FailedBy']}" if last["FailedBy"] else ""
-        return Problem("errors", STOPPED if share >= ERRORS_MANY else WEAKENED, text, remedy, service)
+        return Problem("errors", STOPPED if share >= ERRORS_MANY else DEGRADED, text, remedy, service)
 
     def problems(self) -> Iterator[Problem]:
         """Yield all problems, each with the calls that fail because of it."""
@@ -422,52 +422,52 @@ def _ejected(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
             "instances"
         )
         remedy = f"check the application's log, and watch the failing requests: lictor tap {service} -status 5xx"
-        yield Problem("left-out", WEAKENED, text, remedy, service)
+        yield Problem("left-out", DEGRADED, text, remedy, service)
 
 
 def _notes(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
     """Yield warnings: problems that cause no failed calls, or that are known only from a status report."""
     for status in mesh.certificates:
         if status.problem or status.missing_hosts or not status.is_served:
-            level = WEAKENED if status.is_served else STOPPED if status.problem else NOTED
+            level = DEGRADED if status.is_served else STOPPED if status.problem else INFO
             text = f"the certificate {status.name}: {status.text}"
             yield Problem("certificate", level, text, REMEDY if status.problem else "")
     if mesh.exposed_keys is not None:
         for text, remedy in credentials.exposed_keys(mesh.exposed_keys, mesh.entries):
-            yield Problem("exposed-key", WEAKENED, text, remedy)
+            yield Problem("exposed-key", DEGRADED, text, remedy)
         for text, remedy in credentials.missing_references(mesh.entries):
-            yield Problem("missing-entry", WEAKENED, text, remedy)
+            yield Problem("missing-entry", DEGRADED, text, remedy)
     for check in mesh.checks:
         if check.check_id.startswith(NODE_WARNING):
             remedy = CLOCK_REMEDY if check.check_id == f"{NODE_WARNING}clock" else f"on {check.node}: lictor check"
-            yield Problem("warning", NOTED, f"{check.node}: {_words(check.output)}", remedy, node=check.node)
+            yield Problem("warning", INFO, f"{check.node}: {_words(check.output)}", remedy, node=check.node)
     for cause in sorted(set(mesh.unchecked.values())):
         nodes = sorted(node for node, reason in mesh.unchecked.items() if reason == cause)
         remedy = 'set external_checks = "on" for an agent in cluster.toml, then on its host: lictor reload'
         yield Problem(
-            "warning", NOTED, f"no agent runs the health checks of {named(nodes)}: {cause}", remedy, node=nodes[0]
+            "warning", INFO, f"no agent runs the health checks of {named(nodes)}: {cause}", remedy, node=nodes[0]
         )
     for sidecar in mesh.traffic["Sidecars"]:
         service, node, problem = sidecar["Service"], sidecar["Node"], _words(sidecar["Trouble"])
         if ("service", service) in found or ("node", node) in found or (sidecar["Ready"] and not problem):
             continue
         text = f"the sidecar of {sidecar['Instance']} on {node}: {problem or 'it is not ready'}"
-        yield Problem("sidecar", NOTED, text, f"check its log on {node}", service, node=node)
+        yield Problem("sidecar", INFO, text, f"check its log on {node}", service, node=node)
     for service, node, text in unapplied_settings(mesh.traffic["Sidecars"], mesh.entries):
-        yield Problem("older", NOTED, text, "upgrade that host, and restart its sidecars", service, node=node)
+        yield Problem("older", INFO, text, "upgrade that host, and restart its sidecars", service, node=node)
     yield from _tested(mesh.traffic["Sidecars"])
     yield from _external(mesh)
     down = {check.node for check in mesh.checks if check.check_id == SERF_HEALTH}
     for node in mesh.traffic["Silent"]:
         if node not in down and node not in mesh.lost_quorum:
             text = f"the agent on {node} has not reported recently, so the traffic of its sidecars is unknown"
-            yield Problem("silent", NOTED, text, f"check its log on {node}", node=node)
+            yield Problem("silent", INFO, text, f"check its log on {node}", node=node)
     for pair in mesh.traffic["Pairs"]:
         if _is_audited(pair, mesh):
             source, destination = pair["Source"], pair["Destination"]
             text = f"calls from {source} to {destination} are allowed only by audit mode: {pair['AuditedBy']['Text']}"
             remedy = _allow_remedy(mesh, source, destination)
-            yield Problem("audited", NOTED, text, remedy, destination, source)
+            yield Problem("audited", INFO, text, remedy, destination, source)
 
 
 def _external(mesh: Mesh) -> Iterator[Problem]:
@@ -475,9 +475,9 @@ def _external(mesh: Mesh) -> Iterator[Problem]:
     gateways: dict[tuple[str, str, int], set[str]] = {}
     for sidecar in mesh.traffic["Sidecars"]:
         for item in sidecar.get("Outside", ()):
-            text, level, ends = item["Trouble"], WEAKENED, item["CertificateExpires"]
+            text, level, ends = item["Trouble"], DEGRADED, item["CertificateExpires"]
             if not text and ends and datetime.fromisoformat(ends).timestamp() < mesh.now + SOON_S:
-                text, level = f"its certificate expires on {ends[:10]}", NOTED
+                text, level = f"its certificate expires on {ends[:10]}", INFO
             if text:
                 gateways.setdefault((item["Service"], text, level), set()).add(sidecar["Instance"])
     for (service, text, level), names in gateways.items():
@@ -503,10 +503,10 @@ def _tested(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
             copied += msgspec.convert(sidecar.get("Copied", ()), list[MirrorCounts])
     for service, (tested, entry, copied) in sorted(found.items()):
         joined = merged_mirror_counts(copied)
-        text = "; ".join((f"{service}: {tested}", *(item.words for item in joined)))
+        text = "; ".join((f"{service}: {tested}", *(item.description for item in joined)))
         unreachable = [item.service for item in joined if item.lost and not (item.same or item.other)]
         remedy = f"lictor why {service} {unreachable[0]}" if unreachable else tests_remedy(entry)
-        yield Problem("tested", NOTED, text, remedy, service)
+        yield Problem("tested", INFO, text, remedy, service)
 
 
 def _is_audited(pair: Mapping[str, Any], mesh: Mesh) -> bool:

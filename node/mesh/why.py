@@ -217,11 +217,11 @@ def _lost_share(facts: Facts) -> Iterator[Reason]:
     """Yield the problems of each failing part of a traffic split, such as a canary."""
     for share in facts.shares if len(facts.shares) > 1 else ():
         callees = [callee for callee in facts.callees if (callee.node, callee.id) in share.callees]
-        led = f"{share.percent:g} % of the calls to {facts.destination} are routed to {share.where}"
+        routed = f"{share.percent:g} % of the calls to {facts.destination} are routed to {share.where}"
         if not callees:
-            yield Reason("route", f"{led}, which has no instances", f"lictor config chain {facts.destination}")
+            yield Reason("route", f"{routed}, which has no instances", f"lictor config chain {facts.destination}")
         for reason in (*_none_usable(facts, callees), *_failed_probes(facts, callees)):
-            yield Reason(reason.cause, f"{led}: {reason.text}", reason.remedy)
+            yield Reason(reason.cause, f"{routed}: {reason.text}", reason.remedy)
 
 
 def _errors(facts: Facts) -> Iterator[Reason]:
@@ -302,11 +302,11 @@ def _denied(facts: Facts) -> Reason:
 def _unchecked_tokens(facts: Facts) -> Iterator[Reason]:
     """Yield the first callee that cannot verify JWTs, if none of them can."""
     if all(callee.tokens for callee in facts.callees):
-        requested = f"rejects requests because intention {facts.verdict.intention} requires a JWT"
+        description = f"rejects requests because intention {facts.verdict.intention} requires a JWT"
         remedy = "upgrade Lictor on {}, and restart the sidecar"
         yield from _counted(
             [
-                Reason("denied", f"{callee.named} {requested}: {callee.tokens}", remedy.format(callee.node))
+                Reason("denied", f"{callee.named} {description}: {callee.tokens}", remedy.format(callee.node))
                 for callee in facts.callees
             ]
         )

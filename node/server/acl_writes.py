@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from node.access.commands import RunQuery, needs_of
-from node.access.needs import first_lacking, lacks
+from node.access.needs import first_unmet, lacks
 from node.acl_tokens import Tokens, hash_of
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
@@ -109,7 +109,7 @@ class AclWrites:
             command = c.BootstrapACL(command.token, reset_index)
         elif isinstance(command, c.UpsertPreparedQuery):
             bearer = await self._tokens.resolve(token)
-            if unmet := first_lacking(bearer, await needs_of(command, self._ask)):
+            if unmet := first_unmet(bearer, await needs_of(command, self._ask)):
                 raise Refused(lacks(bearer, unmet), http_status=403)
         elif not await self._may_write(token):
             raise Refused("Permission denied: the token lacks permission 'acl:write'", http_status=403)

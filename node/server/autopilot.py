@@ -59,10 +59,10 @@ def health(
     for member in status.members:
         leads, name = member.id == status.leader, names.get(member.id, member.id)
         lag = 0 if leads else status.lag.get(member.id, status.last_index)
-        existing = max(0, status.last_index - lag)
+        last_index = max(0, status.last_index - lag)
         silent_s = 0.0 if leads else status.silent_s.get(member.id, 0.0)
         heard = member.id not in status.cut_off and silent_s <= silent_s_max
-        healthy = leads or (alive(name) and heard and existing > 0 and lag <= config.max_trailing_logs)
+        healthy = leads or (alive(name) and heard and last_index > 0 and lag <= config.max_trailing_logs)
         voters += member.voter
         well_voters += member.voter and healthy
         servers.append(
@@ -75,7 +75,7 @@ def health(
                 "Leader": leads,
                 "LastContact": "0s" if leads else f"{int(silent_s * 1000)}ms",
                 "LastTerm": status.term,
-                "LastIndex": existing,
+                "LastIndex": last_index,
                 "Healthy": healthy,
                 "Voter": member.voter,
                 "StableSince": since.get(member.id, ""),

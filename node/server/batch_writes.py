@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from node.access.commands import RunQuery, needs_of
-from node.access.needs import first_lacking, lacks
+from node.access.needs import first_unmet, lacks
 from node.acl_tokens import Tokens
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
@@ -43,7 +43,7 @@ class BatchWrites:
         command = decode_batch(asked)
         if self._tokens is not None:
             bearer = await self._tokens.resolve(asked.token)
-            if unmet := first_lacking(bearer, await needs_of(command, self._ask)):
+            if unmet := first_unmet(bearer, await needs_of(command, self._ask)):
                 raise Refused(lacks(bearer, unmet), http_status=403)
         elif any(isinstance(change.command, _ACL_CHANGES) for change in command.changes):
             raise Refused("policies and roles require ACLs, which are disabled in this cluster", http_status=401)

@@ -125,13 +125,15 @@ def _found(
                 f"({', '.join(sorted(response.founders))}) than this server's ({', '.join(sorted(founders))}): make "
                 "them the same",
             )
-    founded = [server for server in others if answers[server].stage == FOUNDED]
+    bootstrapped = [server for server in others if answers[server].stage == FOUNDED]
     if own.stage == FOUNDED:
-        if len(founded) == len(others):
+        if len(bootstrapped) == len(others):
             return Step("start")
-        return Step("wait", f"{', '.join(sorted(set(others) - set(founded)))} must replicate the initial Raft log")
-    if founded:
-        return Step("adopt", by=founded[0])
+        return Step(
+            "wait", f"{', '.join(sorted(set(others) - set(bootstrapped)))} must replicate the initial Raft log"
+        )
+    if bootstrapped:
+        return Step("adopt", by=bootstrapped[0])
     if name == min(founders):
         return Step("found")
     return Step("wait", f"{min(founders)} must bootstrap the cluster")

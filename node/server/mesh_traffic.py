@@ -114,15 +114,15 @@ class MeshTraffic:
         if node not in self._reports and len(self._reports) >= AGENTS_MAX:
             raise BadRequest(f"this server already holds the reports of {AGENTS_MAX} agents")
         self._reports[node] = _LastReport(self._now(), read_report(params.get("report")))
-        news = self._waiting[node] = asyncio.Event()
+        changed = self._waiting[node] = asyncio.Event()
         try:
             if not self.probes.due(node):
                 async with asyncio.timeout(self._every_s()):
-                    await news.wait()
+                    await changed.wait()
         except TimeoutError:
             pass
         finally:
-            if self._waiting.get(node) is news:
+            if self._waiting.get(node) is changed:
                 del self._waiting[node]
         return Wanted(self._every_s(), self.taps.wanted(), self.probes.wanted(node))
 
@@ -138,8 +138,8 @@ class MeshTraffic:
 
     def _release_one(self, node: str) -> None:
         """Release the held response of one agent."""
-        if (news := self._waiting.get(node)) is not None:
-            news.set()
+        if (changed := self._waiting.get(node)) is not None:
+            changed.set()
 
     async def traffic(self, params: dict[str, Any]) -> Any:
         """Return the traffic of the mesh; with ``own`` set, what this server's agents have reported."""

@@ -353,7 +353,7 @@ def _run_to_end(check: Coroutine[Any, Any, None]) -> None:
     except StopIteration:
         return
     check.close()
-    raise RuntimeError("the check unexpectedly awaited")
+    raise RuntimeError("the ACL check unexpectedly awaited")
 
 
 def _for_agents_too(call: Call, asked: str, servers_only: frozenset[str]) -> None:

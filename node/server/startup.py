@@ -61,9 +61,9 @@ class RaftStartup:
         if marker is not None and marker.stage == LEAVE:
             self._replica.waits_for = "it has lost its raft data and is waiting to rejoin"
             return
-        founded = bootstrap_entries(journal)
-        if founded is not None:
-            self._set_status(FOUNDED, *founded)
+        initial_entries = bootstrap_entries(journal)
+        if initial_entries is not None:
+            self._set_status(FOUNDED, *initial_entries)
         elif predates_elections(journal) and await asyncio.to_thread(snapshots.latest) is None:
             journal.clear()
             self._set_status(EMPTY)

@@ -77,9 +77,9 @@ class CallerAccess:
         return min((self._rules[one] for one in sources if one in self._rules), default=(0, frozenset()))[1]
 
     def within(self, caller: Caller, before: CallerAccess | None = None) -> Iterable[rbac.Source]:
-        """Return a caller's identities that intentions or revocations may treat differently, here or in ``before``.
+        """Return a caller's identities that intentions or revocations may treat differently, now or in ``before``.
 
-        An instance ID that one of the two names without a service also applies to services that only the other names.
+        An instance ID without a service applies to every service, so the names in both snapshots are combined.
         """
         if caller.instance:
             return [(caller.service, caller.instance)]
@@ -96,7 +96,7 @@ class CallerAccess:
         return [(name, one) for name in services - {""} for one in anywhere | named(name)]
 
     def services(self) -> list[str]:
-        """Return the services that an intention allows by name, or of which it allows an instance."""
+        """Return the services that an intention allows by name, in full or for some instances."""
         named = {service for (service, _), (_, allowed) in self._rules.items() if allowed}
         return sorted(one for one in named - {WILDCARD} if self.admits(one))
 
@@ -134,7 +134,7 @@ class Chains:
         self._access: CallerAccess | None = None
         self._digests: dict[Caller, str] = {}
         """Digests from an earlier stream of the Envoy, not compared yet."""
-        self.alike = False
+        self.access_unchanged = False
         """Whether no caller has lost access since that stream."""
 
     def all(self) -> list[Chain]:
@@ -151,7 +151,7 @@ class Chains:
         """
         before, self._access = self._access, access
         if before is not None:
-            self._end(one for one in self._chains if access.revokes_from(before, one))
+            self._drain(one for one in self._chains if access.revokes_from(before, one))
         self._compare()
         wanted = self._wanted(access, instances, services)
         if gone := self._chains.keys() - wanted:
@@ -182,11 +182,11 @@ class Chains:
         found = dict.fromkeys([EVERYONE_ELSE, *kept, *here, *gone[-GONE_MAX:]])
         return dict.fromkeys(list(found)[:CHAINS_MAX])
 
-    def _end(self, callers: Iterable[Caller]) -> None:
-        ended = list(callers)
-        if ended:
+    def _drain(self, callers: Iterable[Caller]) -> None:
+        drained = list(callers)
+        if drained:
             self._counter += 1
-        for one in ended:
+        for one in drained:
             self._chains[one] = self._counter
 
     def state(self) -> str:
@@ -220,8 +220,8 @@ class Chains:
         if access is None or not self._digests:
             return
         changed = [one for one, digest in self._digests.items() if access.digest(one) != digest]
-        self._end(changed)
-        self.alike, self._digests = not changed, {}
+        self._drain(changed)
+        self.access_unchanged, self._digests = not changed, {}
 
 
 def _unpack(state: str) -> tuple[int, list[tuple[str, str, int, str]]] | None:

@@ -69,9 +69,9 @@ def upstream_clusters(
     found = {}
     for node_name, node in plan.resolvers(upstream.plan).items():
         one = plan.node_cluster(name, node_name)
-        whom = plan.services(upstream.plan, node) or [NOBODY]
+        services = plan.services(upstream.plan, node) or [NOBODY]
         settings = ClusterSettings(upstream, snapshot.self, node)
-        found[one] = _cluster(one, whom, upstream, snapshot, settings, checked)
+        found[one] = _cluster(one, services, upstream, snapshot, settings, checked)
     return found
 
 

@@ -111,11 +111,11 @@ class Rejections:
             key, resource = (type_url, name), resources.get(type_url, {}).get(name)
             if resource is None or not _admits(key) or name in self._fallbacks or key in self._closed:
                 continue
-            had = self._accepted.get(key)
-            revokes = self._revokes(key, resource, had, rights)
+            accepted = self._accepted.get(key)
+            revokes = self._revokes(key, resource, accepted, rights)
             if type_url == types.EXTENSION and name not in (types.JOINED_HEADERS, types.TOKENS):
                 # Even if no access is revoked: Envoy accepts no listener that uses a rejected filter.
-                fallback = _Offer(_admitting_nobody(resource), None) if revokes else had
+                fallback = _Offer(_admitting_nobody(resource), None) if revokes else accepted
                 if fallback is None:
                     continue
                 self._fallbacks[name] = version_of(resource), fallback

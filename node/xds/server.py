@@ -18,7 +18,7 @@ from typing import Any, NoReturn
 import grpc
 import msgspec
 
-from node.access.needs import first_lacking, lacks
+from node.access.needs import first_unmet, lacks
 from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition, ServiceDefinition
@@ -234,7 +234,7 @@ class XdsServer:
             return lambda: None
         needs = tuple(registration_needs(self._agent, definition))
         bearer = await access.bearer(token)
-        if lacking := first_lacking(bearer, needs):
+        if lacking := first_unmet(bearer, needs):
             raise Refused(lacks(bearer, lacking), http_status=403)
         return lambda: self._agent.sidecar_tokens.watch(access, definition.service_id(), token, bearer, needs)
 
@@ -328,16 +328,16 @@ class _Stream:
     def _report(self) -> None:
         """Report the configuration that this Envoy does not apply, whenever that changes."""
         mode = self._feed.mode
-        unserved = f"Meta[{MODE_KEY!r}] = {mode!r}: Envoy cannot record requests" if mode == RECORD else ""
+        unsupported = f"Meta[{MODE_KEY!r}] = {mode!r}: Envoy cannot record requests" if mode == RECORD else ""
         if mode == AUDIT and not self._session.logs:
-            unserved = (
+            unsupported = (
                 "audit mode cannot report calls with this bootstrap; regenerate it (lictor connect envoy -bootstrap)"
             )
         if ignored := self._feed.rules:
             ignored = (
                 f"{ignored}: not applied, because rate limits, fault injection and mirroring require a Lictor sidecar"
             )
-        trouble = "; ".join(filter(None, (self._session.trouble, unserved, ignored)))
+        trouble = "; ".join(filter(None, (self._session.trouble, unsupported, ignored)))
         if trouble != self._trouble:
             self._trouble = trouble
             self._on_unapplied(trouble)

@@ -164,8 +164,8 @@ class Session:
             return
         self._access = CallerAccess(snapshot.enforced())
         self._chains.follow(self._access, self._instances, self._services)
-        if self._chains.alike:
-            self._rejections.before, self._chains.alike = self._access, False
+        if self._chains.access_unchanged:
+            self._rejections.before, self._chains.access_unchanged = self._access, False
         mixed: set[str] = set()
         if self._checked is not None:
             mixed = self._withdrawn_endpoints.follow(snapshot, self._clock())

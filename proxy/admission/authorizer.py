@@ -107,6 +107,6 @@ class Authorizer:
     def _follow_mode(self) -> None:
         self._records_requests = self._config.mode != ENFORCE
         if not self._records_requests:
-            self._callers.noting_since = None
-        elif self._callers.noting_since is None:
-            self._callers.noting_since = time.time() if self._any_request else 0.0
+            self._callers.recording_since = None
+        elif self._callers.recording_since is None:
+            self._callers.recording_since = time.time() if self._any_request else 0.0

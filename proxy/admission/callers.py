@@ -36,7 +36,7 @@ from raftstate.model.traffic import (
 FAILED_GRPC = frozenset({"2", "4", "13", "14", "15"})
 """gRPC statuses that indicate a server error: unknown, deadline exceeded, internal, unavailable, data loss."""
 REQUEST_TEXT_MAX = 200
-REFUSED = frozenset(("denied", RATE_LIMITED))
+REJECTION_ORIGINS = frozenset(("denied", RATE_LIMITED))
 """The origins of responses to rejected requests."""
 NONE: Mapping[str, int] = {}
 
@@ -80,7 +80,7 @@ class Callers:
 
     def __init__(self) -> None:
         self.seen = SeenRequests()
-        self.noting_since: float | None = None
+        self.recording_since: float | None = None
         """Unix time since which all requests are recorded in ``seen``; None if they are not recorded."""
         self._errors: dict[str, _CallerErrors] = {}
         self._reported: dict[str, CallerCounts] = {}
@@ -111,9 +111,9 @@ class Callers:
 
     def audited(self, source: str, destination: str, decision: Decision, request: Request | None, now: float) -> str:
         """Count a call that only audit mode allowed, and return why it would be denied."""
-        requested = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if request is not None else ""
+        request_line = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if request is not None else ""
         by = refusal_of(
-            decision, requested if decision.permissions or decision.jwt_error else "", source, destination
+            decision, request_line if decision.permissions or decision.jwt_error else "", source, destination
         )
         if request is None and decision.intention is not None and decision.intention.permissions:
             text = f"The intention for {source} has HTTP permissions, but {destination} has no declared protocol."
@@ -176,13 +176,13 @@ class Callers:
         errors, before = self._errors.get(source) or _CallerErrors(), self._last_reported(source)
         calls, refusals = pair.total if pair is not None else 0, errors.refusals
         if http is not None:
-            denied = sum(count for (_, _, origin), count in http.requests.items() if origin in REFUSED)
+            denied = sum(count for (_, _, origin), count in http.requests.items() if origin in REJECTION_ORIGINS)
             calls = http.latency_count - denied + errors.failures + unanswered
             refusals += denied
             if protocol == "tcp":  # no protocol is declared; use the detected one
                 protocol = "grpc" if http.grpc_calls else "http"
-            noted = self.noting_since is not None and self.noting_since <= self._reported_at
-            if not noted and calls > before.calls:
+            recorded = self.recording_since is not None and self.recording_since <= self._reported_at
+            if not recorded and calls > before.calls:
                 self.seen.miss(source, now)
         return CallerCounts(
             source=source,
@@ -238,7 +238,7 @@ def _failed(http: HttpCounters) -> Counter[_Failure]:
     """Count the failed requests by kind of failure. Rejected requests are not failures."""
     found: Counter[_Failure] = Counter()
     for (_, code, origin), count in http.requests.items():
-        if origin not in REFUSED and (code >= 500 or code == 0):
+        if origin not in REJECTION_ORIGINS and (code >= 500 or code == 0):
             found[_classify(code, origin)] += count
     for (_, status, origin), count in http.grpc_calls.items():
         if origin == "app" and status in FAILED_GRPC:

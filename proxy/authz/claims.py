@@ -49,18 +49,18 @@ def unmet(use: ProviderUse, claims: dict[str, Any]) -> str:
     for condition in use.verify_claims:
         if not _holds(condition, claims):
             name = ".".join(condition.path)
-            stated = claim_at(claims, condition.path)
-            has = f"is {_text(stated)[:200]}" if stated is not None else "is missing"
+            claim = claim_at(claims, condition.path)
+            has = f"is {_text(claim)[:200]}" if claim is not None else "is missing"
             return f"the token's claim {name} {has}, and this request needs {condition.value!r}"
     return ""
 
 
 def _holds(condition: VerifyClaim, claims: dict[str, Any]) -> bool:
-    stated = claim_at(claims, condition.path)
-    if stated is None:
+    claim = claim_at(claims, condition.path)
+    if claim is None:
         return False
-    if isinstance(stated, list):
-        return any(_text(item) == condition.value for item in stated)
-    if isinstance(stated, str) and condition.path[-1] in SPACED and condition.value in stated.split():
+    if isinstance(claim, list):
+        return any(_text(item) == condition.value for item in claim)
+    if isinstance(claim, str) and condition.path[-1] in SPACED and condition.value in claim.split():
         return True
-    return _text(stated) == condition.value
+    return _text(claim) == condition.value

@@ -94,8 +94,8 @@ def _algorithms(found: Any) -> tuple[str, ...]:
         able = (EC_ALGORITHMS.get(found.key.curve.name, ""),)
     else:
         able = (OKP_ALGORITHMS,) if found.key_type == "OKP" else ()
-    stated = getattr(found, "_jwk_data", {}).get("alg")
-    return tuple(item for item in able if item and stated in (None, item))
+    declared = getattr(found, "_jwk_data", {}).get("alg")
+    return tuple(item for item in able if item and declared in (None, item))
 
 
 def claims_of(token: bytes) -> dict[str, Any]:

@@ -159,9 +159,9 @@ class _Provider:
                 isinstance(audience, str) and normalized_audience(audience) in self._audiences
                 for audience in audiences
             ):
-                meant = ", ".join(repr(str(audience)[:200]) for audience in audiences[:5] if audience) or "nobody"
-                requested = " or ".join(map(repr, provided.audiences))
-                raise JwtRejected(f"the token is for {meant} (aud), and must be for {requested}", _INVALID)
+                actual = ", ".join(repr(str(audience)[:200]) for audience in audiences[:5] if audience) or "nobody"
+                expected = " or ".join(map(repr, provided.audiences))
+                raise JwtRejected(f"the token is for {actual} (aud), and must be for {expected}", _INVALID)
         skew = provided.clock_skew_s
         begins, ends = _time(claims, "nbf", 0.0) - skew, _time(claims, "exp", float("inf")) + skew
         return _Verified(claims, begins, ends, headers_of(self._claim_headers(token, claims)))

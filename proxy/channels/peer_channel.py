@@ -107,4 +107,4 @@ class ForeignChannel(PeerChannel):
         peer.peer = self
         self.pass_on()
         if self.lost and not self.early_eof:
-            peer.abort(StreamClosed("foreign sidecar closed the connection"))
+            peer.abort(StreamClosed("the peer proxy closed the connection"))

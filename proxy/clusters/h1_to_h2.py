@@ -104,7 +104,7 @@ class StreamedRequest(ExchangeOwner):
         self._exchange.sent_fields = FieldList([*head, *self._fields, (b"te", b"trailers")])
         self._fields = []
         if not self._link.open(self._exchange):
-            self._lose(StreamRefused(frames.DRAINING, "the instance takes no more requests"))
+            self._lose(StreamRefused(frames.DRAINING, "the instance accepts no more requests"))
 
     def on_body(self, body: bytes) -> None:
         add_data(self._exchange.to_server, body, 0, end=False)
@@ -165,7 +165,7 @@ class StreamedRequest(ExchangeOwner):
         self._lose(StreamClosed(f"the instance ended the request with the code {int(code)}"))
 
     def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
-        self._lose(StreamRefused(frames.DRAINING, "the instance takes no more requests"))
+        self._lose(StreamRefused(frames.DRAINING, "the instance accepts no more requests"))
 
     def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
         self._lose(error)

@@ -138,7 +138,7 @@ class Http2Pool(Http2Source):
             if (link := self.take(key)) is not None:
                 return link
             if self.allows_no_streams(key):
-                raise ConnectFailed("refused", "takes no requests for now")
+                raise ConnectFailed("refused", "is not accepting requests at the moment")
             task = self._connecting.get(key)
             if task is None and self._at_limit(key):
                 self._waiting.append(asyncio.get_running_loop().create_future())
@@ -182,7 +182,7 @@ class Http2Pool(Http2Source):
         await self._greetings[link]
         del self._greetings[link]
         if link.closed:
-            raise ConnectFailed("lost", link.failure or "it ended the connection as soon as it was made")
+            raise ConnectFailed("lost", link.failure or "it closed the connection immediately")
 
     def _new(self, key: Key, streams_before_settings: int = 0) -> Http2UpstreamConnection:
         """Return a new link; without ``streams_before_settings`` it is to be :meth:`_greeted`."""

@@ -208,7 +208,7 @@ class SessionPool:
                 if result.closed:
                     # In TLS 1.3 the server rejects a client's certificate after the handshake. Dialing again would
                     # never end.
-                    text = f"{key.address}:{key.port} ended the session as soon as it was made"
+                    text = f"{key.address}:{key.port} closed the session immediately"
                     raise ConnectFailed("lost", text)
                 if result.core.can_open:
                     return result

@@ -64,16 +64,16 @@ class UpstreamSettings:
         """Return the balancing of a resolver's target; settings of the upstream itself have precedence."""
         if node is None:
             return self.balancer
-        stated, options = node.balancing, self.balancer
-        if stated.policy and "load_balancer" not in self._config:
+        balancing, options = node.balancing, self.balancer
+        if balancing.policy and "load_balancer" not in self._config:
             options = options._replace(
-                policy=stated.policy,
-                choice_count=stated.choice_count,
-                ring_size_min=stated.ring_size_min,
-                ring_size_max=stated.ring_size_max,
+                policy=balancing.policy,
+                choice_count=balancing.choice_count,
+                ring_size_min=balancing.ring_size_min,
+                ring_size_max=balancing.ring_size_max,
             )
-        if stated.locality and "locality" not in self._config and self._me is not None:
-            node_too = self._me.node if stated.locality == "node" else ""
+        if balancing.locality and "locality" not in self._config and self._me is not None:
+            node_too = self._me.node if balancing.locality == "node" else ""
             options = options._replace(prefer_node=node_too, prefer_zone=self._me.zone)
         if "connect_timeout_ms" not in self._config:
             options = options._replace(connect_timeout_s=node.connect_timeout_s)
@@ -110,10 +110,10 @@ def _unknown(part: Mapping[str, object], known: AbstractSet[str], at: str) -> li
 
 
 def _no_numbers(part: Mapping[str, object], names: AbstractSet[str], at: str) -> list[str]:
-    stated = [(name, part[name]) for name in sorted(names & part.keys())]
+    configured = [(name, part[name]) for name in sorted(names & part.keys())]
     return [
         f"{at}{name}: {value!r} must be a number of 0 or more"
-        for name, value in stated
+        for name, value in configured
         if isinstance(value, bool) or not isinstance(value, int | float) or value < 0
     ]
 

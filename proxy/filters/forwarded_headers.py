@@ -65,27 +65,29 @@ class ForwardedHeadersFilter(Filter):
         except BadRequest as error:
             return error.reply()
         headers = exchange.headers.without(FORWARDING_HEADERS)
-        added = _with_statements(client, exchange.headers) if client.is_trusted_proxy else client.forwarding_headers
+        added = (
+            _with_trusted_headers(client, exchange.headers) if client.is_trusted_proxy else client.forwarding_headers
+        )
         if client.host != received.authority:
             headers = headers.with_host(client.host)
         exchange.headers = headers.plus(added)
         return None
 
 
-def _with_statements(client: IngressClient, received: Headers) -> Headers:
+def _with_trusted_headers(client: IngressClient, received: Headers) -> Headers:
     """Return the gateway's forwarding headers, followed by those that it accepts from a trusted proxy.
 
-    Names with underscores are left out: a proxy that overwrites a header passes on its client's other spelling.
+    Names with underscores are left out: a proxy that overwrites a header may still forward that variant.
     """
-    stated = [
+    forwarded = [
         (name, value)
         for name, value in received.fields()
         if _FROM_PROXY.includes(name) and not _NEVER_FROM_PROXY.includes(name) and b"_" not in name
     ]
-    if not stated:
+    if not forwarded:
         return client.forwarding_headers
-    own = client.forwarding_headers.without(HeaderNames([name for name, _ in stated]))
-    return own.plus(headers_of(stated))
+    own = client.forwarding_headers.without(HeaderNames([name for name, _ in forwarded]))
+    return own.plus(headers_of(forwarded))
 
 
 def _describe(client: IngressClient, authority: bytes, address: str, scheme: bytes) -> None:

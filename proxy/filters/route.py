@@ -19,7 +19,7 @@ from proxy.router.routes import Routing
 _EVADES: Final = LocalReply(
     400,
     BAD_REQUEST,
-    "the request can be read as one for a route with another JWT requirement or other access rules: send it without "
+    "the request could also match a route with another JWT requirement or other access rules: send it without "
     "path parameters, needless escapes, or repeated headers and query parameters",
 )
 _OVERRIDE: Final = LocalReply(

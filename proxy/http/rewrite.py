@@ -20,6 +20,6 @@ def rewritten(target: bytes, rewrites: tuple[PrefixRewrite, ...]) -> bytes:
         elif rest and not rest.startswith(b"/") and rewrite.whole_segments:
             rest = b"/" + rest
         if leaves_prefix(replacement.decode("latin-1"), rest.decode("latin-1")):
-            raise BadRequest(400, "the path leaves the prefix that its route rewrites it to")
+            raise BadRequest(400, "the rewritten path escapes the route's prefix")
         path = replacement + rest
     return path + mark + query

@@ -8,10 +8,10 @@ import os
 def file_stamp(path: str) -> tuple[object, ...]:
     """Return a value that changes when a file is written or replaced, or the error if it cannot be read."""
     try:
-        existing = os.stat(path)
+        info = os.stat(path)
     except OSError as error:
         return path, error.errno
-    return path, existing.st_ino, existing.st_size, existing.st_mtime_ns
+    return path, info.st_ino, info.st_size, info.st_mtime_ns
 
 
 def no_password() -> str:

@@ -61,7 +61,7 @@ class TlsMaterial(NamedTuple):
         except BadCertificate as error:
             return error
         if not self.bundle.trusts_chain(proof.chain_der):
-            return BadCertificate("untrusted-certificate", "peer's root has left the trust bundle")
+            return BadCertificate("untrusted-certificate", "peer's root CA is no longer in the trust bundle")
         return None
 
     def forget_sessions(self) -> None:
@@ -154,20 +154,20 @@ def _prefer_short_keys(context: Any) -> None:
         context.set_ciphersuites(":".join(sorted(allowed, key=lambda name: "AES_128_GCM" not in name)))
 
 
-def proof_of(ssl_object: ssl.SSLObject | ssl.SSLSocket, rendered: Sequence[bytes] = ()) -> PeerProof:
+def proof_of(ssl_object: ssl.SSLObject | ssl.SSLSocket, presented: Sequence[bytes] = ()) -> PeerProof:
     """Return the result of a finished handshake. Raises :class:`BadCertificate`.
 
-    ``rendered`` is the chain from a resumed session's full handshake. OpenSSL keeps the certificate, but a client
+    ``presented`` is the chain from a resumed session's full handshake. OpenSSL keeps the certificate, but a client
     session that Python has copied lacks the intermediates.
     """
     der = ssl_object.getpeercert(binary_form=True)
     if not der:
         raise BadCertificate("no-certificate", "peer presented no certificate")
     resumed = bool(ssl_object.session_reused)
-    if resumed and rendered:
-        if rendered[0] != der:
+    if resumed and presented:
+        if presented[0] != der:
             raise BadCertificate("wrong-identity", "the resumed session is not the one that was offered")
-        chain = tuple(rendered)
+        chain = tuple(presented)
     else:
         chain = (der, *_sent_chain(ssl_object)[1:])
     return PeerProof(identity_of(der), chain, ssl_object.selected_alpn_protocol() or "", resumed)

@@ -67,11 +67,13 @@ class IngressTlsObject(ssl.SSLObject):
             return []
         try:
             certificate = x509.load_der_x509_certificate(der)
-            stated = {"subject": certificate.subject.rfc4514_string(), "san": ",".join(_general_names(certificate))}
+            details = {"subject": certificate.subject.rfc4514_string(), "san": ",".join(_general_names(certificate))}
         except ValueError as error:
             log.warning("cannot parse a client certificate, so its details are not forwarded to the app: %s", error)
             return []
-        return [(b"x-client-cert-" + name.encode(), _escaped(text).encode()) for name, text in stated.items() if text]
+        return [
+            (b"x-client-cert-" + name.encode(), _escaped(text).encode()) for name, text in details.items() if text
+        ]
 
 
 def _general_names(certificate: x509.Certificate) -> list[str]:

@@ -184,7 +184,7 @@ def check_trusted(chain_der: Sequence[bytes], bundle: TrustBundle, now_s: float)
     """
     window = bundle.window(chain_der)
     if window is None:
-        raise BadCertificate("untrusted-certificate", "peer's root has left the trust bundle")
+        raise BadCertificate("untrusted-certificate", "peer's root CA is no longer in the trust bundle")
     if now_s > window.until_s:
         raise BadCertificate("expired-certificate", "peer's certificate has expired, or its issuer's has")
     if now_s < window.from_s:

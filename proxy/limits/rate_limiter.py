@@ -105,8 +105,8 @@ class _Limit:
         if per == CLIENT:
             return [client or caller]
         if per == CLAIM:
-            stated = claim_at(request.claims, self._limit.claim)
-            return [_key_of(msgspec.json.encode(stated)) if stated is not None else ""]
+            claim = claim_at(request.claims, self._limit.claim)
+            return [_key_of(msgspec.json.encode(claim)) if claim is not None else ""]
         values = request.values(self._header)
         if len(values) > 1:
             return [_key_of(value) for value in set(values)]

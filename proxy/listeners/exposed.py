@@ -39,7 +39,7 @@ class _Listener:
     def __init__(
         self, sock: socket.socket, app_port: int, protocol: str, config: Configuration, service: AppService
     ) -> None:
-        self.leads_to = app_port, protocol
+        self.target = app_port, protocol
         self._paths: frozenset[str] = frozenset()
         self._config, self._service = config, service
         self.http = ConnectionManager(HttpOptions(), memory=service.memory)
@@ -110,7 +110,7 @@ class ExposedPaths:
         for item in me.exposed if me is not None else ():
             wanted.setdefault((_host(me), item.listener_port), []).append(item)
         for at, listener in list(self._listeners.items()):
-            if at not in wanted or listener.leads_to != _target(wanted[at][0]):
+            if at not in wanted or listener.target != _target(wanted[at][0]):
                 del self._listeners[at]
                 listener.drain()
                 self._service.tasks.spawn(listener.http.close())

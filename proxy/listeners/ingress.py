@@ -20,7 +20,7 @@ from proxy.listeners import handshake_slots
 from proxy.listeners.handshake_slots import HandshakeSlots
 from proxy.listeners.http_connection import HttpAppConnection
 from proxy.listeners.ingress_upstream import IngressUpstream
-from proxy.listeners.preread import Arrival
+from proxy.listeners.preread import AcceptedSocket
 from proxy.listeners.slow_clients import SlowClients
 from proxy.logs.limited_log import BurstLog
 from proxy.net.hello import BadClientHello
@@ -90,37 +90,37 @@ class IngressListener:
             log.info("listener %s: certificates reloaded", self.upstream.name)
             self.certificates = renewed
 
-    def trusts(self, arrival: Arrival) -> bool:
+    def trusts(self, accepted: AcceptedSocket) -> bool:
         """Whether a connection comes from one of the listener's trusted proxies."""
-        return str(arrival.address[0]) in self.upstream.trusted
+        return str(accepted.address[0]) in self.upstream.trusted
 
     def has_challenge(self, host: str) -> bool:
         """Whether the listener can respond to a pending TLS-ALPN-01 challenge for ``host``."""
         return self._tls is not None and host in self._challenge_certificates
 
-    def accept(self, arrival: Arrival, slots: HandshakeSlots) -> None:
+    def accept(self, accepted: AcceptedSocket, slots: HandshakeSlots) -> None:
         """Serve a connection, or close it if its client is over its share. Raises OSError."""
-        client, many = client_of(str(arrival.address[0])), self.trusts(arrival)
+        client, many = client_of(str(accepted.address[0])), self.trusts(accepted)
         if not self._may_connect(client, many=many):
-            arrival.close()
+            accepted.close()
             self.refused("too-many-connections")
         elif self._tls is None:
-            TcpTransport(self._poller, self._protocol(arrival)).accepted(arrival.fd, arrival.address)
+            TcpTransport(self._poller, self._protocol(accepted)).accepted(accepted.fd, accepted.address)
         elif (context := self._context()) is None:
-            arrival.close()
+            accepted.close()
             self._failed("no-certificate-here", "the listener has no usable certificate")
         elif not slots.take(client, many=many):
-            arrival.close()
+            accepted.close()
             self.refused("too-many-handshakes")
         else:
-            self._start_handshake(arrival, context, slots, client)
+            self._start_handshake(accepted, context, slots, client)
 
     def _context(self) -> ssl.SSLContext | None:
         context = self.certificates.context if self.certificates is not None else None
         return challenge_context() if context is None and self._challenge_certificates else context
 
-    def _protocol(self, arrival: Arrival) -> AppConnection | HttpAppConnection:
-        protocol = self.upstream.connection_for(arrival)
+    def _protocol(self, accepted: AcceptedSocket) -> AppConnection | HttpAppConnection:
+        protocol = self.upstream.connection_for(accepted)
         if isinstance(protocol, HttpAppConnection):
             self._slow.add(protocol, time.monotonic())
         return protocol
@@ -139,11 +139,13 @@ class IngressListener:
             channel: Any = connection.app if isinstance(connection, TcpCall) else connection
             yield client_of(source_address(channel))
 
-    def _start_handshake(self, arrival: Arrival, context: ssl.SSLContext, slots: HandshakeSlots, client: str) -> None:
+    def _start_handshake(
+        self, accepted: AcceptedSocket, context: ssl.SSLContext, slots: HandshakeSlots, client: str
+    ) -> None:
         hello = ClientHello(self._challenge_certificates) if self._challenge_certificates else None
         transport = TlsTransport(
             self._poller,
-            self._protocol(arrival),
+            self._protocol(accepted),
             context,
             server=True,
             on_shaken=self._handshake_done,
@@ -153,7 +155,7 @@ class IngressListener:
             transport.get_extra_info("ssl_object").hello = hello
         self._handshaking[transport] = (time.monotonic() + handshake_slots.HANDSHAKE_TIMEOUT_S, client, slots)
         try:
-            transport.accepted(arrival.fd, arrival.address)
+            transport.accepted(accepted.fd, accepted.address)
         except OSError:
             self._ended(transport)
             raise

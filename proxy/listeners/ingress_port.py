@@ -16,7 +16,7 @@ from proxy.listeners import handshake_slots
 from proxy.listeners.handshake_slots import HandshakeSlots
 from proxy.listeners.ingress import IngressListener
 from proxy.listeners.port import Port
-from proxy.listeners.preread import Arrival, Preread, ProxyHeaderPreread, ServerNamePreread
+from proxy.listeners.preread import AcceptedSocket, Preread, ProxyHeaderPreread, ServerNamePreread
 from proxy.matching.hostnames import Hostnames
 from proxy.net.hello import ALERT_UNRECOGNIZED_NAME
 from proxy.net.poller import Poller
@@ -63,49 +63,49 @@ class IngressPort:
 
     def accept(self, fd: int, address: tuple[Any, ...]) -> None:
         """Serve an accepted connection. Raises OSError."""
-        arrival = Arrival(fd, address)
-        if self._expects_header and self._default.trusts(arrival):
-            self._wait(ProxyHeaderPreread(self._poller, arrival, self._header_read))
+        accepted = AcceptedSocket(fd, address)
+        if self._expects_header and self._default.trusts(accepted):
+            self._wait(ProxyHeaderPreread(self._poller, accepted, self._header_read))
         else:
-            self._select(arrival)
+            self._select(accepted)
 
-    def _select(self, arrival: Arrival) -> None:
+    def _select(self, accepted: AcceptedSocket) -> None:
         if self._selects_by_sni:
-            self._wait(ServerNamePreread(self._poller, arrival, self._server_name_read))
+            self._wait(ServerNamePreread(self._poller, accepted, self._server_name_read))
         else:
-            self._default.accept(arrival, self._slots)
+            self._default.accept(accepted, self._slots)
 
     def _wait(self, preread: Preread) -> None:
-        arrival = preread.arrival
-        client = client_of(str(arrival.address[0]))
-        if self._slots.take(client, many=self._default.trusts(arrival)):
+        accepted = preread.accepted
+        client = client_of(str(accepted.address[0]))
+        if self._slots.take(client, many=self._default.trusts(accepted)):
             self._waiting[preread] = (time.monotonic() + handshake_slots.HANDSHAKE_TIMEOUT_S, client)
             preread.start()
         else:
-            arrival.close()
+            accepted.close()
             self._default.refused("too-many-handshakes")
 
     def _header_read(self, preread: Preread, error: Exception | None) -> None:
         self._slots.give_back(self._waiting.pop(preread)[1])
         if error is None:
-            self._select(preread.arrival)
+            self._select(preread.accepted)
             return
-        preread.arrival.close()
+        preread.accepted.close()
         if isinstance(error, BadProxyHeader | TimeoutError):  # a TCP health check merely disconnects
             reason = "it sent no PROXY protocol header in time" if isinstance(error, TimeoutError) else str(error)
-            self._default.refused("proxy-protocol", f"{preread.arrival.address[0]} is a trusted proxy, but {reason}")
+            self._default.refused("proxy-protocol", f"{preread.accepted.address[0]} is a trusted proxy, but {reason}")
 
     def _server_name_read(self, preread: Preread, error: Exception | None) -> None:
         self._slots.give_back(self._waiting.pop(preread)[1])
-        arrival = preread.arrival
+        accepted = preread.accepted
         if error is not None:
-            arrival.close()
+            accepted.close()
             self._default.handshake_failed(error)
-        elif (listener := self._listener_for(arrival.server_name)) is not None:
-            listener.accept(arrival, self._slots)
+        elif (listener := self._listener_for(accepted.server_name)) is not None:
+            listener.accept(accepted, self._slots)
         else:
-            arrival.close(ALERT_UNRECOGNIZED_NAME)
-            sent = f"the SNI {arrival.server_name!r}" if arrival.server_name else "a client without SNI"
+            accepted.close(ALERT_UNRECOGNIZED_NAME)
+            sent = f"the SNI {accepted.server_name!r}" if accepted.server_name else "a client without SNI"
             self._default.refused("unknown-sni", f"no listener on its port has a Hostname that matches {sent}")
 
     def _listener_for(self, server_name: str) -> IngressListener | None:

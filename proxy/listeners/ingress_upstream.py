@@ -14,7 +14,7 @@ from proxy.http.manager import DownstreamConnection
 from proxy.http.options import HEAD_BYTES_MAX, HttpOptions
 from proxy.limits.fair_shares import FairShares
 from proxy.listeners.http_connection import HttpAppConnection
-from proxy.listeners.preread import Arrival
+from proxy.listeners.preread import AcceptedSocket
 from proxy.listeners.proxied_connection import ProxiedConnection
 from proxy.listeners.upstream import Upstream
 from proxy.matching.hostnames import Hostnames
@@ -104,10 +104,10 @@ class IngressUpstream(Upstream):
         self.virtual_host.hostnames, self.virtual_host.by_hostname = hostnames if hosts else None, hosts
         self._settings = replace(self._settings, hostname=hostname, port_hostnames=hostnames)
 
-    def connection_for(self, arrival: Arrival) -> AppConnection | HttpAppConnection:
+    def connection_for(self, accepted: AcceptedSocket) -> AppConnection | HttpAppConnection:
         """Return the protocol for a client's connection."""
         if self._listener.send_proxy_protocol:
-            return ProxiedConnection(self._tcp, self._listener.send_proxy_protocol, arrival)
+            return ProxiedConnection(self._tcp, self._listener.send_proxy_protocol, accepted)
         return self.new_connection()
 
     def serve_http(self, channel: Channel, http2: bool) -> DownstreamConnection:

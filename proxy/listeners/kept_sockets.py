@@ -78,8 +78,8 @@ class KeptSockets:
         sock = self._found.pop(kept_name(kind, name), None)
         if sock is None:
             return None
-        existing = sock.getsockname()
-        if _same_address(existing[0], host) and port in (0, existing[1]):
+        bound = sock.getsockname()
+        if _same_address(bound[0], host) and port in (0, bound[1]):
             return sock
         sock.close()
         self._forget(kept_name(kind, name))

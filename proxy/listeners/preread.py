@@ -1,4 +1,4 @@
-"""Reads what precedes the choice of a listener: a PROXY protocol header, and the SNI of a TLS ClientHello.
+"""Reads the data needed to select a listener: the PROXY protocol header and the TLS ClientHello's SNI.
 
 The header is consumed. The ClientHello is only peeked at, and stays in the socket for whoever serves the connection.
 """
@@ -20,7 +20,7 @@ HELLO_PEEK_BYTES: Final = 20 * 1024
 _ENDED: Final = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 
 
-class Arrival:
+class AcceptedSocket:
     """An accepted connection that has no transport yet."""
 
     def __init__(self, fd: int, address: tuple[Any, ...]) -> None:
@@ -57,17 +57,19 @@ class Arrival:
 class Preread(Handler):
     """Waits for the first bytes of one connection."""
 
-    def __init__(self, poller: Poller, arrival: Arrival, done: Callable[[Preread, Exception | None], None]) -> None:
+    def __init__(
+        self, poller: Poller, accepted: AcceptedSocket, done: Callable[[Preread, Exception | None], None]
+    ) -> None:
         """``done`` is called once, with the error if there is one. The connection is then no longer watched."""
-        self.arrival = arrival
+        self.accepted = accepted
         self._poller = poller
         self._done: Callable[[Preread, Exception | None], None] | None = done
 
     def start(self) -> None:
         """Begin to wait."""
         try:
-            os.set_blocking(self.arrival.fd, False)
-            self._poller.add(self.arrival.fd, self, READ)
+            os.set_blocking(self.accepted.fd, False)
+            self._poller.add(self.accepted.fd, self, READ)
         except OSError as error:
             self.stop(error)
 
@@ -75,7 +77,7 @@ class Preread(Handler):
         """Stop waiting, and report the outcome. Idempotent."""
         done, self._done = self._done, None
         if done is not None:
-            self._poller.remove(self.arrival.fd)
+            self._poller.remove(self.accepted.fd)
             done(self, error)
 
     def on_ready(self, events: int) -> None:
@@ -97,11 +99,11 @@ class Preread(Handler):
         self.stop(error)
 
     def _read(self) -> bool:
-        """Record what has arrived in :attr:`arrival`; return False if more is needed."""
+        """Record what has arrived in :attr:`accepted`; return False if more is needed."""
         raise NotImplementedError
 
     def _peek(self, size: int) -> bytes:
-        data: bytes = with_socket(self.arrival.fd, lambda sock: sock.recv(size, socket.MSG_PEEK))
+        data: bytes = with_socket(self.accepted.fd, lambda sock: sock.recv(size, socket.MSG_PEEK))
         return data
 
 
@@ -109,12 +111,12 @@ class ProxyHeaderPreread(Preread):
     """Consumes the PROXY protocol header."""
 
     def _read(self) -> bool:
-        header, arrival = parse_header(self._peek(HEADER_BYTES_MAX)), self.arrival
+        header, accepted = parse_header(self._peek(HEADER_BYTES_MAX)), self.accepted
         if header is None:
             return False
-        os.read(arrival.fd, header.size)
+        os.read(accepted.fd, header.size)
         if header.source is not None:
-            arrival.address, arrival.destination = header.source, header.destination
+            accepted.address, accepted.destination = header.source, header.destination
         return True
 
 
@@ -124,5 +126,5 @@ class ServerNamePreread(Preread):
     def _read(self) -> bool:
         name = server_name(self._peek(HELLO_PEEK_BYTES))
         if name is not None:
-            self.arrival.server_name = name
+            self.accepted.server_name = name
         return name is not None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from proxy.listeners.preread import Arrival
+from proxy.listeners.preread import AcceptedSocket
 from proxy.net.proxy_protocol import header_v1, header_v2
 from proxy.router.tcp import AppConnection, TcpCalls
 
@@ -12,12 +12,12 @@ from proxy.router.tcp import AppConnection, TcpCalls
 class ProxiedConnection(AppConnection):
     """Sends the header ahead of the client's data, without waiting for any: the app may be the first to speak."""
 
-    def __init__(self, calls: TcpCalls, version: str, arrival: Arrival) -> None:
+    def __init__(self, calls: TcpCalls, version: str, accepted: AcceptedSocket) -> None:
         """``version``: ``v1`` or ``v2``."""
-        self._source = (str(arrival.address[0]), int(arrival.address[1]))
-        self._destination = arrival.local_address()
+        self._source = (str(accepted.address[0]), int(accepted.address[1]))
+        self._destination = accepted.local_address()
         self._version = version
-        self._server_name = arrival.server_name
+        self._server_name = accepted.server_name
         super().__init__(calls)
 
     def connection_made(self, transport: Any) -> None:

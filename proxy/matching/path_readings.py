@@ -89,7 +89,7 @@ def _closure(paths: Iterable[str], steps: tuple[_Step, ...]) -> set[str]:
     while pending:
         path = pending.pop()
         if len(found) > READINGS_MAX or len(found) * len(path) > READINGS_BYTES_MAX:
-            raise TooManyReadings("the path can be read in too many ways")
+            raise TooManyReadings("the path has too many possible interpretations")
         new = {step(path) for step in steps} - found
         found |= new
         pending += new

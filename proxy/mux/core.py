@@ -320,7 +320,7 @@ class MuxCore:
                 else:
                     self._receive_control(kind, stream_id, payload)
         if self.out_bytes > OUT_MAX_BYTES:
-            raise MuxError("peer makes us answer but reads nothing")
+            raise MuxError("peer is not reading the replies to its frames")
         if self.waiting and not self.blocked:
             self.wake()
 

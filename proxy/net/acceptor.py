@@ -92,7 +92,7 @@ class Acceptor(Handler):
             try:
                 self._take(fd, address)
             except OSError as error:
-                self._log.warning(f"a connection from {address[0]} was lost at once: {error.strerror}")
+                self._log.warning(f"a connection from {address[0]} was lost immediately: {error.strerror}")
 
     def on_failure(self, error: Exception) -> None:
         """Ignore the failure of one connection; the others continue."""

@@ -303,7 +303,7 @@ class Poller:
                 self._failed(handler, error)
 
     def _failed(self, handler: Handler, error: Exception) -> None:
-        self._report("handling of a connection failed", error)
+        self._report("a connection handler failed", error)
         handler.on_failure(error)
 
     def _report(self, message: str, error: Exception) -> None:
@@ -322,13 +322,13 @@ class Poller:
                         try:
                             receiver.flush()
                         except Exception as error:  # noqa: BLE001 - as above
-                            self._report("the end of a connection's turn failed", error)
+                            self._report("a connection's end-of-batch callback failed", error)
                     continue
                 ends, self._ends = self._ends, []
                 for end in ends:
                     try:
                         end()
                     except Exception as error:  # noqa: BLE001 - as above
-                        self._report("the end of a connection's turn failed", error)
+                        self._report("a connection's end-of-batch callback failed", error)
         finally:
             self.inside = inside

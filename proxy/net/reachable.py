@@ -23,7 +23,7 @@ async def try_port(host: str, port: int) -> None:
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except ValueError as error:  # user input: empty or overlong labels, for example
-        raise OSError(errno.EINVAL, f"{host[:300]!r} is no host name: {error}") from error
+        raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
     failure: OSError | None = None
     for family, _, _, _, address in found:
         try:
@@ -32,7 +32,7 @@ async def try_port(host: str, port: int) -> None:
             failure = failure or error
         else:
             return
-    raise failure or OSError(errno.EADDRNOTAVAIL, f"{host} leads to no address")
+    raise failure or OSError(errno.EADDRNOTAVAIL, f"{host} resolves to no address")
 
 
 async def _connect(family: int, address: Any) -> None:

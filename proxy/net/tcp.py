@@ -151,7 +151,7 @@ class TcpTransport(Handler):
         """Connect to the first address that accepts."""
         if self._state == _CONNECTING:
             self._addresses = list(addresses)
-            self._try_next(OSError(errno.EADDRNOTAVAIL, "the name leads to no address"))
+            self._try_next(OSError(errno.EADDRNOTAVAIL, "the name resolves to no address"))
 
     def cannot_connect(self, error: OSError) -> None:
         """Fail: there is no address to connect to."""
@@ -269,7 +269,7 @@ class TcpTransport(Handler):
             return
         self._silent_checks += 1
         if self._silent_checks >= SILENT_CHECKS_MAX:
-            self._break(TimeoutError(errno.ETIMEDOUT, "the peer has vanished: it acknowledges nothing"))
+            self._break(TimeoutError(errno.ETIMEDOUT, "the peer stopped acknowledging data"))
 
     def _readable(self, events: int) -> None:
         if events & _MORE:
@@ -641,5 +641,5 @@ async def resolve(host: str, port: int) -> list[Address]:
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except ValueError as error:  # user input: empty or overlong labels, for example
-        raise OSError(errno.EINVAL, f"{host[:300]!r} is no host name: {error}") from error
+        raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
     return [(family, address) for family, _, _, _, address in found]

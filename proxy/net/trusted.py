@@ -51,14 +51,14 @@ class TrustedProxies:
         found = ipaddress.ip_address(plain)
         return any(found in network for network in self._networks if network.version == found.version)
 
-    def client(self, stated: Sequence[bytes], peer: str) -> str:
+    def client(self, forwarded_for: Sequence[bytes], peer: str) -> str:
         """Return the address of the client on whose behalf ``peer``, a trusted proxy, sent a request.
 
-        ``stated`` has the values of ``X-Forwarded-For`` in order. If they name no other client, the result is the
+        ``forwarded_for`` has the ``X-Forwarded-For`` values in order. If they name no other client, the result is the
         peer's address.
         """
         client = peer
-        for text in reversed(b",".join(stated).decode("latin-1").split(",")):
+        for text in reversed(b",".join(forwarded_for).decode("latin-1").split(",")):
             address = plain_address(text)
             if not address:
                 break

@@ -10,7 +10,7 @@ from proxy.identity.ticket_keys import TicketSecret
 from proxy.listeners.kept_sockets import KeptSockets
 from proxy.listeners.sockets import FIRST_ADMIN_PORT
 from proxy.mux.flow import BUFFER_BYTES
-from proxy.telemetry.admin import AdminServer, Subject
+from proxy.telemetry.admin import AdminServer, AdminTarget
 from proxy.telemetry.otlp_headers import Headers
 from raftstate.model.address import LOOPBACK
 
@@ -68,7 +68,7 @@ class BoundPorts:
     """0 without an admin endpoint."""
 
 
-def bind_admin(options: SidecarOptions, sidecar: Subject, sockets: KeptSockets) -> AdminServer | None:
+def bind_admin(options: SidecarOptions, sidecar: AdminTarget, sockets: KeptSockets) -> AdminServer | None:
     """Bind the admin endpoint and that for metrics, if there are any. Raises :class:`PortUnavailable`."""
     admin = metrics = None
     if options.admin_port != OFF:

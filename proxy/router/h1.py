@@ -119,7 +119,7 @@ class RoutedHttp1Connection(Http1Connection):
         try:
             server = await self._source.connect(instance, self)
             if server.lost:
-                raise ConnectFailed("lost", "the connection was lost at once")
+                raise ConnectFailed("lost", "the connection was lost immediately")
         except (ConnectFailed, OSError) as error:
             if attempts.connected(number):
                 self._connecting = False

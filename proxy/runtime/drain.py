@@ -43,7 +43,7 @@ class Drain:
             async with asyncio.timeout(timeout_s):
                 if not self.started:
                     self.started = True
-                    log.info("draining: live calls have %g s to end", timeout_s)
+                    log.info("draining: calls in flight have %g s to finish", timeout_s)
                     if replaced:
                         self._hand_over()
                     await self._drain_inbound(mesh, replaced=replaced)
@@ -55,7 +55,7 @@ class Drain:
                 await _until(lambda: not roles.live_calls() and not (mesh is not None and mesh.sessions))
         except TimeoutError:
             if calls := roles.live_calls():
-                log.warning("%d calls were still live when the time to drain was over", calls)
+                log.warning("%d calls were still in flight at the drain timeout", calls)
 
     def _hand_over(self) -> None:
         """Leave new connections to the next process. Idle ones close later, when no request can be on its way."""

@@ -47,15 +47,15 @@ def without_keys(upstream: SidecarUpstream) -> SidecarUpstream:
     listener = upstream.listener
     if listener is None or listener.tls is None:
         return upstream
-    rendered = tuple(
+    redacted = tuple(
         certificate if certificate.from_files else msgspec.structs.replace(certificate, private_key=REDACTED)
         for certificate in listener.tls.certificates
     )
-    tls = msgspec.structs.replace(listener.tls, certificates=rendered)
+    tls = msgspec.structs.replace(listener.tls, certificates=redacted)
     return msgspec.structs.replace(upstream, listener=msgspec.structs.replace(listener, tls=tls))
 
 
-class Subject(Protocol):
+class AdminTarget(Protocol):
     """The proxy that the endpoint describes: one in this process, or a group of worker processes."""
 
     config: Configuration
@@ -90,7 +90,7 @@ class Subject(Protocol):
 class AdminServer:
     """Serves a proxy's admin endpoint, and its metrics for other hosts, on sockets that are already bound."""
 
-    def __init__(self, admin: socket.socket | None, metrics: socket.socket | None, sidecar: Subject) -> None:
+    def __init__(self, admin: socket.socket | None, metrics: socket.socket | None, sidecar: AdminTarget) -> None:
         self.port: int = admin.getsockname()[1] if admin is not None else 0
         self._admin, self._metrics_only = admin, metrics
         self._sidecar = sidecar

@@ -34,12 +34,12 @@ class LocalRejections:
         if not destination:
             return
         if upstream.denied and not self.revocation:
-            stated = f"The port of the upstream {upstream.name} routes to {upstream.denied}, which no intention lets"
-            reason, cause = Refusal("denied", "", f"{stated} {me.service} call."), NO_CAUSE
+            message = f"The port of the upstream {upstream.name} routes to {upstream.denied}, which no intention lets"
+            reason, cause = Refusal("denied", "", f"{message} {me.service} call."), NO_CAUSE
         else:
             # Agents before 0.4.0 read the detail from this sentence.
-            stated = f"The sidecar of {me.service} sent the call to no instance: {text[:TEXT_MAX]}."
-            reason = Refusal("revoked" if self.revocation else "unavailable", "", stated)
+            message = f"The sidecar of {me.service} sent the call to no instance: {text[:TEXT_MAX]}."
+            reason = Refusal("revoked" if self.revocation else "unavailable", "", message)
             cause = RefusalCause((self.revocation or text)[:TEXT_MAX])
         self._add(me.service, destination, upstream.protocol, reason, cause, now)
 

@@ -166,7 +166,7 @@ class WorkerGroup:
     async def drain(self, timeout_s: float, *, app_runs: bool = False, replaced: bool = False) -> None:
         """Drain every worker, as :meth:`Proxy.drain`."""
         self.pool.stopping = True
-        log.info("draining: live calls have %g s to end", timeout_s)
+        log.info("draining: calls in flight have %g s to finish", timeout_s)
         self.pool.broadcast(Drain(timeout_s, app_runs, replaced))
         self._worker_sockets.close()
         if replaced and self._admin is not None:

@@ -100,12 +100,12 @@ def compile_rules(rules: Iterable[Rule], default: int) -> Authorizer:
             table[rule.name] = rule.access if existing is None else stronger(existing, rule.access)
         if rule.resource == "service":
             key = (rule.prefix, rule.name)
-            stated = intentions.get(key)
-            intentions[key] = rule.intentions if stated is None else stronger(stated, rule.intentions)
-    for (prefix, name), stated in intentions.items():
+            explicit = intentions.get(key)
+            intentions[key] = rule.intentions if explicit is None else stronger(explicit, rule.intentions)
+    for (prefix, name), explicit in intentions.items():
         services = names["service"].prefixes if prefix else names["service"].exact
         # Without an explicit `intentions`, they are readable if the service is, and never writable.
-        access = min(services.get(name, DENY), READ) if stated is None else stated
+        access = min(services.get(name, DENY), READ) if explicit is None else explicit
         (names[INTENTION].prefixes if prefix else names[INTENTION].exact)[name] = access
     for resource in BY_OPERATOR:
         if not names[resource].prefixes:

@@ -143,8 +143,8 @@ def parse_hcl(text: str) -> list[Entry]:
         raise
     except lark.exceptions.UnexpectedInput as error:
         line, column = getattr(error, "line", "?"), getattr(error, "column", "?")
-        existing = getattr(error, "char", None) or str(getattr(error, "token", ""))
-        instead = f", not {existing[:40]!r}" if existing.strip() else ""
+        unexpected = getattr(error, "char", None) or str(getattr(error, "token", ""))
+        instead = f", not {unexpected[:40]!r}" if unexpected.strip() else ""
         raise BadSyntax(f'line {line}, column {column}: expected NAME = "…" or NAME "…" {{ … }}{instead}') from None
     except lark.exceptions.VisitError as error:
         if isinstance(error.orig_exc, BadSyntax):

@@ -19,7 +19,7 @@ from raftstate.chain.kinds import KINDS
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, with_certificate_kinds
 from raftstate.chain.kinds.record import Kind
 from raftstate.chain.kinds.service_intentions import SERVICE_INTENTIONS, legacy_meta
-from raftstate.chain.parts import problems_of, unserved_in
+from raftstate.chain.parts import input_problems_of, problems_of
 from raftstate.chain.spelling import spell
 from raftstate.model.intention import MODE_KEY, MODES, HTTPMatch, Permission
 
@@ -43,9 +43,9 @@ def check_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any
     This is all that replicas check. User input goes through `check_new_entry`.
     """
     record = KINDS[kind]
-    spelt = spell(entry, shape_of(record.form), kind, name)
-    _reject(kind, name, problems_of(read_entry(kind, name, spelt), tenants=record.stored))
-    return spelt
+    normalized = spell(entry, shape_of(record.form), kind, name)
+    _reject(kind, name, problems_of(read_entry(kind, name, normalized), tenants=record.stored))
+    return normalized
 
 
 def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
@@ -55,11 +55,11 @@ def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str,
     given = with_normalized_certificates(kind, given_entry(entry, shape_of(KINDS[kind].form), kind, name))
     given = with_certificate_kinds(given) if kind == API_GATEWAY.name else given
     _reject(kind, name, private_key_problems(kind, given))  # first, because other errors quote the value
-    spelt = check_entry(kind, name, given)
-    _reject(kind, name, _mode(KINDS[kind], spelt))
-    if not too_costly_to_compile(spelt):  # else the limits reject it, unless it is stored already
-        _reject(kind, name, unserved_in(read_entry(kind, name, spelt)))
-    return spelt
+    normalized = check_entry(kind, name, given)
+    _reject(kind, name, _mode(KINDS[kind], normalized))
+    if not too_costly_to_compile(normalized):  # else the limits reject it, unless it is stored already
+        _reject(kind, name, input_problems_of(read_entry(kind, name, normalized)))
+    return normalized
 
 
 def check_intentions(name: str, entry: Mapping[str, Any]) -> tuple[dict[str, Any], list[tuple[str, Permission]]]:
@@ -68,16 +68,16 @@ def check_intentions(name: str, entry: Mapping[str, Any]) -> tuple[dict[str, Any
     Returns the entry with its keys in the spelling of Consul's API, and its permissions with their field paths, which
     the caller compiles and validates.
     """
-    spelt = check_new_entry(INTENTIONS, name, entry)
-    form = read_entry(INTENTIONS, name, spelt)
+    normalized = check_new_entry(INTENTIONS, name, entry)
+    form = read_entry(INTENTIONS, name, normalized)
     permissions = [
         (f"Sources[{number}].Permissions[{place}]", Permission(part.action, part.http or HTTPMatch()))
         for number, source in enumerate(form.sources or ())
         for place, part in enumerate(source.permissions or ())
     ]
     if legacy := legacy_meta(form):
-        spelt["Meta"] = legacy
-    return {key: value for key, value in spelt.items() if value is not None}, permissions
+        normalized["Meta"] = legacy
+    return {key: value for key, value in normalized.items() if value is not None}, permissions
 
 
 def _reject(kind: str, name: str, problems: Problems) -> None:
@@ -88,8 +88,8 @@ def _reject(kind: str, name: str, problems: Problems) -> None:
 def _mode(record: Kind, entry: Mapping[str, Any]) -> Problems:
     """Reject an unknown intentions mode, or a mode in a kind that does not support one."""
     if (mode := (entry.get("Meta") or {}).get(MODE_KEY)) is not None:
-        if not record.takes_mode:
-            takers = [name for name, kind in KINDS.items() if kind.takes_mode]
-            yield f"Meta[{MODE_KEY!r}]", f"can only be set in {' or '.join(takers)}"
+        if not record.accepts_mode:
+            supported = [name for name, kind in KINDS.items() if kind.accepts_mode]
+            yield f"Meta[{MODE_KEY!r}]", f"can only be set in {' or '.join(supported)}"
         elif mode not in MODES:
             yield f"Meta[{MODE_KEY!r}]", f"{str(mode)[:80]!r} is not one of {', '.join(MODES)}"

@@ -131,8 +131,8 @@ class _Compiler:
         if own is not None and own.protocol:
             return own.protocol
         everyone: GlobalEntry | None = self._entry(GLOBAL, "global")
-        stated = settings_of(everyone.config).get("protocol", "") if everyone is not None else ""
-        return stated if isinstance(stated, str) else ""
+        declared = settings_of(everyone.config).get("protocol", "") if everyone is not None else ""
+        return declared if isinstance(declared, str) else ""
 
     def _spend(self, steps: int) -> None:
         if self._budget is not None:
@@ -202,20 +202,20 @@ class _Compiler:
             to = part.service or service
             if part.weight == 0:
                 continue
-            requested = merged(request, part.request_headers)
+            request_changes = merged(request, part.request_headers)
             answered = merged(response, part.response_headers)
-            self._spend((_length(requested) + _length(answered)) // 8)
+            self._spend((_length(request_changes) + _length(answered)) // 8)
             nested = to != service and not part.service_subset and self._entry(SPLITTER, to) is not None
             if nested:
                 if to in above:
                     way = " -> ".join((*above[above.index(to) :], to))
                     raise BadEntry(SPLITTER, service, f"{at}.Service", f"splitters lead in a circle: {way}")
-                self._flatten(to, share * part.weight / 100, requested, answered, above, into)
+                self._flatten(to, share * part.weight / 100, request_changes, answered, above, into)
                 continue
             node = self._resolver(to, part.service_subset, SPLITTER, service, at)
-            key = (node, _frozen(requested), _frozen(answered))
+            key = (node, _frozen(request_changes), _frozen(answered))
             weight = share * part.weight + (into[key].weight if key in into else 0.0)
-            into[key] = Split(weight, node, requested, answered)
+            into[key] = Split(weight, node, request_changes, answered)
             if len(into) > SPLITS_MAX:
                 raise BadEntry(SPLITTER, service, "Splits", f"lead to more than {SPLITS_MAX} places in the end")
 

@@ -18,7 +18,7 @@ ITEMS_MAX = 512
 Duration = str | int | float
 Problems = Iterator[tuple[str, str]]
 """(field path, error message)"""
-Unserved = Mapping[str, tuple[str, tuple[str, ...]]]
+UnsupportedFields = Mapping[str, tuple[str, tuple[str, ...]]]
 """By field: why it is unsupported, and the values that are accepted anyway because they are neutral or implemented.
 """
 
@@ -34,7 +34,7 @@ class BadEntry(ValueError):
 class Part(Wire, frozen=True):
     """A part of an entry that validates itself. Field paths are relative to it; an empty one means the whole part."""
 
-    fields_unserved: ClassVar[Unserved] = {}
+    unsupported_fields: ClassVar[UnsupportedFields] = {}
     """Unsupported fields, rejected only in user input. Neutral values are accepted, because clients send whole
     entries.
     """
@@ -46,7 +46,7 @@ class Part(Wire, frozen=True):
         """Yield errors that replicas reject too. They must not reject anything that an older release accepted."""
         return iter(())
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         """Yield errors that are rejected only in user input, such as expressions that do not compile."""
         return iter(())
 

@@ -100,7 +100,7 @@ def _condition(one: HeaderMatch | QueryCondition, at: str, *further: str) -> Pro
         yield at, f"exactly one of present, exact, regex{', '.join(('', *further))} must be set"
 
 
-def unserved_match(http: Match) -> Problems:
+def match_input_problems(http: Match) -> Problems:
     """Reject expressions that do not compile."""
     patterns = [("PathRegex", http.path_regex)]
     patterns += [(f"Header[{n}].Regex", item.regex) for n, item in enumerate(http.header)]
@@ -123,7 +123,7 @@ def retries(part: Any) -> Problems:
             yield f"RetryOnStatusCodes[{position}]", f"{code} is not a valid status code"
 
 
-def unserved_retries(part: Any) -> Problems:
+def retry_input_problems(part: Any) -> Problems:
     """Reject retry conditions that can never occur in Lictor."""
     for position, word in enumerate(part.retry_on):
         if word in _UNSERVED_RETRIES:

@@ -130,9 +130,9 @@ def services_behind_ingress(
 ) -> Iterator[tuple[str, Listener, list[str]]]:
     """Yield the services behind an ``ingress-gateway``, each with the listener and the hosts that the entry names."""
     for listener in msgspec.convert(entry, IngressEntry).listeners:
-        rendered = Listener(str(listener.port), listener.port, protocol=listener.protocol.lower() or "tcp")
+        api_listener = Listener(str(listener.port), listener.port, protocol=listener.protocol.lower() or "tcp")
         for service in exposed(listener, lookup, services):
-            yield service.name, rendered, list(service.hosts)
+            yield service.name, api_listener, list(service.hosts)
 
 
 def ports_to_all(entry: Entry) -> list[int]:

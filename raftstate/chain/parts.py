@@ -9,10 +9,16 @@ from typing import Any
 import msgspec
 
 from raftstate.chain.form import Duration, Form, Part, Problems, duration
-from raftstate.chain.http_parts import header_changes, match_problems, redirect_problems, unserved_match, variables
+from raftstate.chain.http_parts import (
+    header_changes,
+    match_input_problems,
+    match_problems,
+    redirect_problems,
+    variables,
+)
 from raftstate.chain.jwt import jwt_problems
 from raftstate.chain.route_filters import cors_problems, cors_warnings, path_modifier_problems
-from raftstate.chain.unserved import is_non_default
+from raftstate.chain.unsupported import is_non_default
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.plan import HeaderChange, Match, Redirect
 from raftstate.model.route_filters import Cors, PathModifier
@@ -26,7 +32,7 @@ _PROBLEMS: dict[type, Callable[[Any], Problems]] = {
 }
 _UNSERVED: dict[type, Callable[[Any], Problems]] = {
     HeaderChange: variables,
-    Match: unserved_match,
+    Match: match_input_problems,
     JwtRequirement: jwt_problems,
     Cors: cors_warnings,
 }
@@ -53,17 +59,17 @@ def problems_of(form: Any, *, tenants: bool) -> Problems:
         )
 
 
-def unserved_in(part: Any, at: str = "") -> Problems:
+def input_problems_of(part: Any, at: str = "") -> Problems:
     """Yield the errors that are rejected only in user input. ``at`` is the part's path."""
     for where, item in _parts(part, at):
         if not isinstance(item, Part):
             yield from _with_prefix(where, _UNSERVED.get(type(item), _none)(item))
             continue
         fields = _fields(type(item))
-        for name, (text, harmless) in item.fields_unserved.items():
+        for name, (text, harmless) in item.unsupported_fields.items():
             if is_non_default(getattr(item, fields[name].name), harmless):
                 yield _path(where, name), text
-        yield from _with_prefix(where, item.unserved())
+        yield from _with_prefix(where, item.input_problems())
 
 
 def _none(part: Any) -> Problems:

@@ -29,7 +29,7 @@ class Fault(Wire, frozen=True, omit_defaults=True):
     match: Match = Match()
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """A description of the fault for messages."""
         whose = f" from {', '.join(self.callers)}" if self.callers else ""
         what = [f"are delayed by {format_duration(self.delay_s)}"] if self.delay_s else []
@@ -46,7 +46,7 @@ class Mirror(Wire, frozen=True, omit_defaults=True):
     match: Match = Match()
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """A description of the mirror for messages."""
         return f"{self.percent:g} % of the requests{self.match.to_path} are mirrored to {self.service}"
 
@@ -77,7 +77,7 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
         return MirrorCounts(self.service, differed=more.differed or self.differed, **changes)
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """A one-sentence summary of the comparison."""
         answered = self.same + self.other
         if not answered:
@@ -113,9 +113,11 @@ class RequestTests(Wire, frozen=True, omit_defaults=True):
     name: str = ""
     """The entry's name."""
 
-    def words(self, now: float) -> str:
+    def description(self, now: float) -> str:
         """Describe the active faults and mirrors in a sentence; empty once they have expired."""
         if now >= self.until or not (self.faults or self.mirrors):
             return ""
-        done = "; ".join([fault.words for fault in self.faults] + [mirror.words for mirror in self.mirrors])
+        done = "; ".join(
+            [fault.description for fault in self.faults] + [mirror.description for mirror in self.mirrors]
+        )
         return f"{done} until {time_of(self.until)}, as configured by {self.named}"

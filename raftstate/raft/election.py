@@ -211,7 +211,7 @@ class Election(Driven):
 
     def _step_down(self, term: int, now: float) -> None:
         """Become a follower in `term`, with no leader known."""
-        led = self.role == LEADER
+        was_leader = self.role == LEADER
         if term > self.term:
             self._set_term(term, None)
         self._pre_votes = None
@@ -220,5 +220,5 @@ class Election(Driven):
         if self.role != FOLLOWER:
             self._set_role(FOLLOWER)
             self._deadline = now + self._election_timeout()
-        if led:
+        if was_leader:
             self._on_leadership_lost()

@@ -116,7 +116,7 @@ class Driven(SyncObj):  # type: ignore[misc]
         self.enter()
         super().__init__(Node(server), [], conf, nodeClass=Node, transport=_NoTransport())
         self._SyncObj__raftLastApplied = applied
-        # Unlike pysyncobj's, the journal's commit index is certified along with the entries it covers (like etcd's
+        # Unlike pysyncobj's, the journal's commit index is recorded along with the entries it covers (like etcd's
         # HardState), so a server that reaches no leader after a restart still recovers its previous state.
         known = log.getRaftCommitIndex()
         self._SyncObj__raftCommitIndex = max(applied, min(known, self.last_index) if known > 1 else 0)

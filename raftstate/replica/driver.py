@@ -6,7 +6,7 @@ returned.
 
 Work that nobody waits for comes last. A follower with a fast disk syncs inline, and acknowledges before it applies.
 With a slower disk it returns to the event loop immediately, because the kernel syncs on the requesting CPU once that
-is free. The journal writes its sync certificate when idle (`Journal.rest`).
+is free. The journal writes its sync marker when idle (`Journal.on_idle`).
 
 The driver does not import asyncio. `Loop` is the part of an event loop that it uses, which the simulation also
 implements.
@@ -168,7 +168,7 @@ class Driver:
             return
         try:
             if self._quiet and not self.syncing:
-                self._journal.rest()
+                self._journal.on_idle()
             self._quiet = True
             due = self._core.next_deadline() <= self._clock()
             if due:
@@ -183,22 +183,22 @@ class Driver:
 
     def _sync(self) -> bool:
         group = self._journal.take_pending()
-        existing = self._held
-        if group is None and not existing:
+        held = self._held
+        if group is None and not held:
             return False
         self._held = []
         if group is None:
-            self._release(existing)
+            self._release(held)
             return False
         core = self._core
         term = core.term
         self._quiet = False
         # A leader's heartbeats and reads must not wait for its own disk, which a quorum can do without.
-        if not self._run_sync(group, lambda error: self._synced(error, existing, term), here=not core.is_leader):
+        if not self._run_sync(group, lambda error: self._synced(error, held, term), here=not core.is_leader):
             self.syncing = True
             return True
-        if existing:
-            self._release(existing)
+        if held:
+            self._release(held)
         core.synced(term)
         if not core.silent:
             self.poke()  # our own vote has made us the leader

@@ -261,8 +261,8 @@ def tokens(store: Store) -> Answer:
 def listed(store: Store) -> Answer:
     """All tokens, including the anonymous one, without the hashes of their secrets."""
     rows = in_order({ANONYMOUS_ID: ANONYMOUS} | store.tokens.rows)
-    rendered = [msgspec.structs.replace(row, secret_hash="") for row in rows]
-    return store.answer(rendered, ("tokens",))
+    redacted = [msgspec.structs.replace(row, secret_hash="") for row in rows]
+    return store.answer(redacted, ("tokens",))
 
 
 def policy(store: Store, id: str = "", name: str = "") -> Answer:

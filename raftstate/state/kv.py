@@ -12,7 +12,7 @@ from raftstate.state.step import Step
 from raftstate.state.store import Store
 
 KEY_MAX = 2048
-"""Characters of a key."""
+"""Maximum length of a key, in characters."""
 VALUE_MAX = 512 * 1024
 """Maximum bytes of a value, as in Consul."""
 
@@ -151,8 +151,8 @@ def keys(store: Store, prefix: str = "", separator: str = "") -> Answer:
 
 def locked(store: Store) -> Answer:
     """Entries that a session has locked, in key order and without their values."""
-    existing = [row for rows in store.kv.by_session.values() for row in rows.values()]
-    rows = [msgspec.structs.replace(row, value=None) for row in existing if not row.key.startswith(INTERNAL_PREFIX)]
+    held = [row for rows in store.kv.by_session.values() for row in rows.values()]
+    rows = [msgspec.structs.replace(row, value=None) for row in held if not row.key.startswith(INTERNAL_PREFIX)]
     index = _tree_index(store, "", list(store.kv.rows.values()))
     return Answer(index, sorted(rows, key=lambda row: row.key), (("kv-prefix", ""),))
 

@@ -79,17 +79,17 @@ def end(step: Step, session: Session) -> None:
     step.touch("sessions")
     step.mark(session.node in store.sessions.by_node, "node-sessions", session.node)
     end_with_session(step, session.id)
-    existing = sorted(store.kv.by_session.get(session.id, ()))
-    for key in existing:
+    locked_keys = sorted(store.kv.by_session.get(session.id, ()))
+    for key in locked_keys:
         if session.behavior == BEHAVIOR_DELETE:
             remove_key(step, key)
         else:
             release_key(step, store.kv.rows[key])
-    if session.lock_delay > 0 and existing:
+    if session.lock_delay > 0 and locked_keys:
         if step.index % 64 == 0:
             _drop_past_delays(store)
         until = store.clock_us + session.lock_delay // 1000
-        for key in existing:
+        for key in locked_keys:
             store.lock_delays.put(key, until)
 
 

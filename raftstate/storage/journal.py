@@ -27,7 +27,7 @@ SEGMENT_BYTES = 16 << 20
 class Journal:
     """One server's Raft log, current term and vote, in a dedicated directory.
 
-    Opening replays the directory. A torn tail that was never certified as durable is truncated with a warning;
+    Opening replays the directory. A torn tail that was never marked as durable is truncated with a warning;
     earlier damage raises JournalDamaged. Everything found is durable when the constructor returns. All methods belong
     to the event loop's thread; only `Pending.sync` may run in another.
 
@@ -200,13 +200,13 @@ class Journal:
             self._outstanding.append(pending)
         return pending
 
-    def rest(self) -> None:
-        """Write the certificate that the next group would carry, while the journal is idle.
+    def on_idle(self) -> None:
+        """Write the sync marker that the next group would carry, while the journal is idle.
 
         Does nothing while a group is outstanding. Raises JournalFailed.
         """
         if not self._outstanding:
-            self._writer.rest(self._known_index())
+            self._writer.on_idle(self._known_index())
 
     def close(self) -> None:
         """Sync the remaining changes and close the files. A failed journal is only closed."""

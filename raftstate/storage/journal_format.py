@@ -4,14 +4,14 @@ A *segment* is a header followed by records. Each *record* carries its length, k
 seeded with the previous record's CRC, across segments. Stale bytes from another position, or from an earlier use of
 the file, therefore never pass as the next record.
 
-A *certificate* is a record outside that chain. It is written after a sync has returned, so one at offset X proves
+A *sync marker* is a record outside that chain. It is written after a sync has returned, so one at offset X proves
 that everything before X was durable. It is self-contained (its own CRC and offset, and the segment's nonce), so it
 can be found after damage. This distinguishes the two causes of an unreadable record:
 
-- no certificate follows it: the torn tail of a write that was never synced, which may be truncated;
-- a certificate follows it: acknowledged data is damaged, and the journal must be rejected.
+- no sync marker follows it: the torn tail of a write that was never synced, which may be truncated;
+- a sync marker follows it: acknowledged data is damaged, and the journal must be rejected.
 
-A *closing mark* is a certificate with the inverted nonce, at the end of a segment. It is written once the next
+A *closing mark* is a sync marker with the inverted nonce, at the end of a segment. It is written once the next
 segment is durable, so a closing mark without a next segment proves that the newest segment was lost.
 """
 
@@ -58,9 +58,9 @@ RECORD_OVERHEAD = _RECORD.size
 PAYLOAD_BYTES_MAX = 1 << 30
 
 # The length field of a record holds 0xFFFFFFFF here, which no record can have.
-_CERTIFICATE_MAGIC = b"\x9dCRT\xff\xff\xff\xff"
-_CERTIFICATE = struct.Struct("<8s16sQQIQI")  # magic, nonce, segment, own offset, chain, commit index, crc
-CERTIFICATE_BYTES = _CERTIFICATE.size
+_SYNC_MARKER_MAGIC = b"\x9dCRT\xff\xff\xff\xff"
+_SYNC_MARKER = struct.Struct("<8s16sQQIQI")  # magic, nonce, segment, own offset, chain, commit index, crc
+SYNC_MARKER_BYTES = _SYNC_MARKER.size
 
 _HEADER_MAGIC = b"LICTORJ\n"
 # magic, version, segment, nonce, first segment needed, previous segment's bytes, chain, term, commit index,
@@ -156,7 +156,7 @@ def decode_header(data: bytes) -> tuple[Header, int] | None:
 
 
 @dataclass(frozen=True, slots=True)
-class Certificate:
+class SyncMarker:
     """Proves that everything before `offset` of `segment` was durable, and records the commit index at that time."""
 
     nonce: bytes
@@ -166,21 +166,21 @@ class Certificate:
     commit_index: int
 
     def encode(self) -> bytes:
-        """The certificate's bytes."""
-        body = _CERTIFICATE.pack(
-            _CERTIFICATE_MAGIC, self.nonce, self.segment, self.offset, self.chain, self.commit_index, 0
+        """The marker's bytes."""
+        body = _SYNC_MARKER.pack(
+            _SYNC_MARKER_MAGIC, self.nonce, self.segment, self.offset, self.chain, self.commit_index, 0
         )[: -_CRC.size]
         return body + _CRC.pack(crc32(body))
 
 
-def decode_certificate(data: bytes, offset: int) -> Certificate | None:
-    """Return the certificate at `offset`, if it is intact and names that offset."""
-    if not data.startswith(_CERTIFICATE_MAGIC, offset) or offset + CERTIFICATE_BYTES > len(data):
+def decode_sync_marker(data: bytes, offset: int) -> SyncMarker | None:
+    """Return the sync marker at `offset`, if it is intact and names that offset."""
+    if not data.startswith(_SYNC_MARKER_MAGIC, offset) or offset + SYNC_MARKER_BYTES > len(data):
         return None
-    _, nonce, segment, own, chain, commit, crc = _CERTIFICATE.unpack_from(data, offset)
-    if own != offset or crc32(data[offset : offset + CERTIFICATE_BYTES - _CRC.size]) != crc:
+    _, nonce, segment, own, chain, commit, crc = _SYNC_MARKER.unpack_from(data, offset)
+    if own != offset or crc32(data[offset : offset + SYNC_MARKER_BYTES - _CRC.size]) != crc:
         return None
-    return Certificate(nonce, segment, own, chain, commit)
+    return SyncMarker(nonce, segment, own, chain, commit)
 
 
 def unknown_version(data: bytes) -> int | None:
@@ -191,24 +191,24 @@ def unknown_version(data: bytes) -> int | None:
     return version if version > VERSION else None
 
 
-def find_certificates(data: bytes, offset: int, segment: int, nonce: bytes | None) -> Iterator[Certificate]:
-    """Yield this segment's certificates at or after `offset`. If the header is lost, `nonce` None matches any."""
-    at = data.find(_CERTIFICATE_MAGIC, offset)
+def find_sync_markers(data: bytes, offset: int, segment: int, nonce: bytes | None) -> Iterator[SyncMarker]:
+    """Yield this segment's sync markers at or after `offset`. If the header is lost, `nonce` None matches any."""
+    at = data.find(_SYNC_MARKER_MAGIC, offset)
     while at >= 0:
-        found = decode_certificate(data, at)
+        found = decode_sync_marker(data, at)
         if found is not None and found.segment == segment and nonce in (None, found.nonce):
             yield found
-        at = data.find(_CERTIFICATE_MAGIC, at + 1)
+        at = data.find(_SYNC_MARKER_MAGIC, at + 1)
 
 
 def closing_mark(header: Header, offset: int) -> bytes:
     """Return the mark that ends this header's segment at `offset`, once the next segment is durable."""
-    return Certificate(_opposite(header.nonce), header.segment, offset, 0, 0).encode()
+    return SyncMarker(_opposite(header.nonce), header.segment, offset, 0, 0).encode()
 
 
 def is_closed(data: bytes, offset: int, header: Header) -> bool:
     """Whether a segment has a closing mark at or after `offset`."""
-    return any(find_certificates(data, offset, header.segment, _opposite(header.nonce)))
+    return any(find_sync_markers(data, offset, header.segment, _opposite(header.nonce)))
 
 
 def _opposite(nonce: bytes) -> bytes:

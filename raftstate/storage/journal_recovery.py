@@ -13,17 +13,17 @@ from dataclasses import dataclass, field
 from raftstate.errors import JournalDamaged
 from raftstate.storage.disk import Disk
 from raftstate.storage.journal_format import (
-    CERTIFICATE_BYTES,
     FIRST_SEGMENT,
+    SYNC_MARKER_BYTES,
     Entry,
     Header,
     Kind,
     Record,
-    decode_certificate,
     decode_header,
     decode_record,
+    decode_sync_marker,
     decode_vote,
-    find_certificates,
+    find_sync_markers,
     is_closed,
     segment_name,
     segment_number,
@@ -112,7 +112,7 @@ class Recovered:
     chain: int = 0
     header: Header | None = None  # of the newest segment
     valid: bytes = b""  # the newest segment up to its last intact record
-    certified_bytes: int = 0  # how much of that is certified, counting the certificate
+    marked_bytes: int = 0  # how much of that a sync marker covers, including the marker
     torn_bytes: int = 0  # unreadable bytes after it
     leftovers: list[str] = field(default_factory=list)  # names of obsolete files
 
@@ -143,7 +143,7 @@ def _newest_run(disk: Disk, directory: str, numbers: list[int], found: Recovered
     data = disk.read(newest)
     if decode_header(data) is None:
         _reject_unknown_version(newest, data)
-        if any(find_certificates(data, 0, numbers[-1], None)):
+        if any(find_sync_markers(data, 0, numbers[-1], None)):
             raise JournalDamaged(newest, 0, "the header fails its checksum")
         found.leftovers.append(segment_name(numbers[-1]))
         found.torn_bytes += len(data.rstrip(b"\0"))
@@ -181,8 +181,8 @@ def _replay(disk: Disk, directory: str, run: list[int], found: Recovered) -> Non
         found.segments.begin(number)
         found.commit_index = max(found.commit_index, header.commit_index)
         if following is None:
-            end, found.certified_bytes = _replay_segment(path, data, header, offset, None, found)
-            if any(find_certificates(data, end, number, header.nonce)):
+            end, found.marked_bytes = _replay_segment(path, data, header, offset, None, found)
+            if any(find_sync_markers(data, end, number, header.nonce)):
                 raise JournalDamaged(path, end, "a record fails its checksum")
             if is_closed(data, end, header):
                 gone = segment_name(number + 1)
@@ -201,8 +201,8 @@ def _replay(disk: Disk, directory: str, run: list[int], found: Recovered) -> Non
 def _replay_segment(
     path: str, data: bytes, header: Header, offset: int, limit: int | None, found: Recovered
 ) -> tuple[int, int]:
-    """Apply the records up to `limit` or the first damaged one. Return (end, certified end)."""
-    certified = 0
+    """Apply the records up to `limit` or the first damaged one. Return (end, end of the last sync marker)."""
+    marked = 0
     while limit is None or offset < limit:
         if (decoded := decode_record(data, offset, found.chain)) is not None:
             record, offset, found.chain = decoded
@@ -212,14 +212,14 @@ def _replay_segment(
                 raise JournalDamaged(path, offset, str(error)) from error
             found.segments.apply(record)
             continue
-        certificate = decode_certificate(data, offset)
+        sync_marker = decode_sync_marker(data, offset)
         if (
-            certificate is None
-            or (certificate.segment, certificate.nonce) != (header.segment, header.nonce)
-            or certificate.chain != found.chain
+            sync_marker is None
+            or (sync_marker.segment, sync_marker.nonce) != (header.segment, header.nonce)
+            or sync_marker.chain != found.chain
         ):
             break
-        offset += CERTIFICATE_BYTES
-        certified = offset
-        found.commit_index = max(found.commit_index, certificate.commit_index)
-    return offset, certified
+        offset += SYNC_MARKER_BYTES
+        marked = offset
+        found.commit_index = max(found.commit_index, sync_marker.commit_index)
+    return offset, marked

@@ -10,13 +10,13 @@ from collections.abc import Callable
 from raftstate.errors import JournalFailed
 from raftstate.storage.disk import Disk, DiskFile
 from raftstate.storage.journal_format import (
-    CERTIFICATE_BYTES,
     FIRST_SEGMENT,
     RECORD_OVERHEAD,
-    Certificate,
+    SYNC_MARKER_BYTES,
     Header,
     Kind,
     Record,
+    SyncMarker,
     closing_mark,
     encode_record,
     segment_name,
@@ -47,12 +47,12 @@ class Writer:
         self._file: DiskFile | None = None
         self._header = found.header
         self._bytes = len(found.valid)
-        # Without the certificate at the end, which is not synced.
+        # Without the sync marker at the end, which is not synced.
         self._durable_bytes = self._bytes - (
-            CERTIFICATE_BYTES if self._bytes and found.certified_bytes == self._bytes else 0
+            SYNC_MARKER_BYTES if self._bytes and found.marked_bytes == self._bytes else 0
         )
-        self._uncertified = False
-        """Whether there is durable data that no certificate covers yet."""
+        self._unmarked = False
+        """Whether there is durable data that no sync marker covers yet."""
         self._to_close: tuple[str, bytes] | None = None
         """The previous segment's path and its closing mark, until the mark has been written."""
         self._oldest = found.segments.first_segment
@@ -66,12 +66,10 @@ class Writer:
             self._disk.remove(self._path(name))
         header = found.header
         if found.torn_bytes:
-            log.warning(
-                "raft journal %s: cut %d bytes of a write that was never finished", self._directory, found.torn_bytes
-            )
+            log.warning("raft journal %s: cut %d bytes of an incomplete write", self._directory, found.torn_bytes)
         if header is not None:
             name = segment_name(header.segment)
-            if found.certified_bytes < len(found.valid) or self._disk.size(self._path(name)) > len(found.valid):
+            if found.marked_bytes < len(found.valid) or self._disk.size(self._path(name)) > len(found.valid):
                 self._rewrite(name, found)
             self._file = self._disk.open_append(self._path(name), self._room_bytes)
         self._disk.sync_dir(self._directory)
@@ -79,19 +77,19 @@ class Writer:
     def _rewrite(self, name: str, found: Recovered) -> None:
         """Replace the newest segment with a clean copy.
 
-        Records that no certificate covers may exist only in the page cache, and after a failed sync the kernel may
+        Records that no sync marker covers may exist only in the page cache, and after a failed sync the kernel may
         even consider those pages clean. Syncing the old file would prove nothing, but writing a copy does.
         """
-        certificate = self._certificate(found.commit_index).encode()
+        sync_marker = self._sync_marker(found.commit_index).encode()
         copy = self._disk.create(self._path(name + TEMPORARY_SUFFIX))
         try:
-            copy.append(found.valid + certificate)
+            copy.append(found.valid + sync_marker)
             copy.sync()
         finally:
             copy.close()
         self._disk.rename(self._path(name + TEMPORARY_SUFFIX), self._path(name))
         self._durable_bytes = self._bytes
-        self._bytes += len(certificate)
+        self._bytes += len(sync_marker)
 
     def commit(
         self, records: list[Record], commit_index: int, known_index: int, on_durable: Callable[[], None]
@@ -105,7 +103,7 @@ class Writer:
                 raise self.failed
             try:
                 built = self._file is None or self._bytes >= self._segment_bytes
-                data = self._begin_segment(commit_index) if built else self._due_certificate(known_index)
+                data = self._begin_segment(commit_index) if built else self._due_sync_marker(known_index)
                 data += self._encode(records)
                 assert self._file is not None
                 self._file.append(data)
@@ -115,7 +113,7 @@ class Writer:
                     self._close_previous()
                 self._bytes += len(data)
                 self._durable(on_durable)
-                self._certify(commit_index)
+                self._mark_synced(commit_index)
                 self._remove_old()
             except OSError as error:
                 raise self._fail(error) from error
@@ -127,7 +125,7 @@ class Writer:
         file = self._file
         if file is None or self._bytes >= self._segment_bytes:
             return -1
-        size = 2 * CERTIFICATE_BYTES  # that of the group before, and one for this group
+        size = 2 * SYNC_MARKER_BYTES  # that of the group before, and one for this group
         for record in records:
             if record.kind is Kind.COMPACT:
                 return -1  # files may have to be deleted
@@ -135,7 +133,7 @@ class Writer:
         if size > QUICK_BYTES or (fd := file.descriptor(size)) < 0:
             return -1
         try:
-            data = self._due_certificate(known_index) + self._encode(records)
+            data = self._due_sync_marker(known_index) + self._encode(records)
             file.append(data)
         except OSError as error:
             raise self._fail(error) from error
@@ -150,54 +148,54 @@ class Writer:
             raise self._fail(error) from error
         self._durable(on_durable)
 
-    def rest(self, known_index: int) -> None:
-        """Certify the durable data and its commit index. Must not be called while a group is in flight."""
+    def on_idle(self, known_index: int) -> None:
+        """Write a sync marker with the commit index. Must not be called while a group is in flight."""
         if self.failed is not None or self._file is None:
             return
         try:
-            self._certify(known_index)
+            self._mark_synced(known_index)
         except OSError as error:
             raise self._fail(error) from error
 
     def _durable(self, on_durable: Callable[[], None]) -> None:
         self._durable_bytes = self._bytes
-        self._uncertified = True
+        self._unmarked = True
         on_durable()
 
-    def _certify(self, known_index: int) -> None:
+    def _mark_synced(self, known_index: int) -> None:
         # Not synced: it reaches the disk with the next group or when the kernel writes back.
-        certificate = self._due_certificate(known_index)
-        if certificate:
+        sync_marker = self._due_sync_marker(known_index)
+        if sync_marker:
             assert self._file is not None
-            self._file.append(certificate)
-            self._bytes += len(certificate)
+            self._file.append(sync_marker)
+            self._bytes += len(sync_marker)
 
-    def _due_certificate(self, known_index: int) -> bytes:
-        """Return the certificate of the previous group, to be written after its records; b"" if it is written.
+    def _due_sync_marker(self, known_index: int) -> bytes:
+        """Return the sync marker of the previous group, to be written after its records; b"" if it is written.
 
         There is at most one per sync: a second one after a torn first would make a torn tail look like damage.
         """
-        if not self._uncertified:
+        if not self._unmarked:
             return b""
-        self._uncertified = False
-        return self._certificate(known_index).encode()
+        self._unmarked = False
+        return self._sync_marker(known_index).encode()
 
     def close(self, known_index: int = 0) -> None:
-        """Certify as `rest` does and close the files. Nothing is written afterwards."""
+        """Write the last sync marker, as `on_idle` does, and close the files. Nothing is written afterwards."""
         with self._busy:
             if self._file is not None:
                 try:
-                    self.rest(known_index)
+                    self.on_idle(known_index)
                 except JournalFailed as error:
-                    log.warning("raft journal %s: closed without its last certificate: %s", self._directory, error)
+                    log.warning("raft journal %s: closed without its last sync marker: %s", self._directory, error)
                 self._file.close()
                 self._file = None
             if self.failed is None:
                 self.failed = JournalFailed("the journal is closed")
 
     def _begin_segment(self, commit_index: int) -> bytes:
-        """Start a segment. Its header certifies the previous one, which must be durable up to `_durable_bytes`."""
-        self._uncertified = False
+        """Start a segment. Its header vouches for the previous one, which must be durable up to `_durable_bytes`."""
+        self._unmarked = False
         if self._file is not None:
             self._file.close()
         if self._header is not None:
@@ -219,7 +217,7 @@ class Writer:
         return self._header.encode()
 
     def _close_previous(self) -> None:
-        # Not synced, like certificates. Written only once the new segment is durable, since the mark proves that.
+        # Not synced, like sync markers. Written only once the new segment is durable, since the mark proves that.
         if self._to_close is not None:
             path, mark = self._to_close
             self._to_close = None
@@ -244,9 +242,9 @@ class Writer:
         self._chain = chain
         return b"".join(parts)
 
-    def _certificate(self, commit_index: int) -> Certificate:
+    def _sync_marker(self, commit_index: int) -> SyncMarker:
         assert self._header is not None
-        return Certificate(self._header.nonce, self._header.segment, self._bytes, self._chain, commit_index)
+        return SyncMarker(self._header.nonce, self._header.segment, self._bytes, self._chain, commit_index)
 
     def _remove_old(self) -> None:
         if self._oldest < self._segments.first_segment:

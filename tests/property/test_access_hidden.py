@@ -130,7 +130,7 @@ def test_every_endpoint_that_shows_rows_is_asked() -> None:
         return any(re.fullmatch(re.sub(r"{\w+}", ".*", pattern), path) for path in asked)
 
     rules = {name: route.access for name, route in routes_by_name().items() if name.startswith("GET ")}
-    shown = {name for name, one in rules.items() if one is None or not (one.kind == OPEN.kind or one.whole)}
+    shown = {name for name, one in rules.items() if one is None or not (one.kind == OPEN.kind or one.unfiltered)}
     assert {name for name in shown - set(OTHERS) if not is_asked(name.partition(" ")[2])} == set()
 
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from raftstate.errors import JournalDamaged
 from raftstate.storage.journal import Journal
-from raftstate.storage.journal_format import CERTIFICATE_BYTES, decode_header
+from raftstate.storage.journal_format import SYNC_MARKER_BYTES, decode_header
 from raftstate.storage.journal_writer import Writer
 from tests.support.journal_model import DIRECTORY, OPERATIONS, JournalRun, built, state_of
 from tests.support.simdisk import SimDisk, _SimFile
@@ -74,25 +74,25 @@ def test_planted_bug_of_a_skipped_sync_is_caught(
 
 @settings(max_examples=25, deadline=None)
 @given(calm_steps, st.integers(1, 255))
-def test_every_damaged_byte_that_is_certified_is_refused(operations: list[tuple[str, int]], mask: int) -> None:
+def test_every_damaged_byte_that_is_marked_is_refused(operations: list[tuple[str, int]], mask: int) -> None:
     run = built([*operations, ("add", 7), ("sync", 1)], segment_bytes=300)
     snapshot = run.disk.snapshot()
     files = {path: data for path, data in snapshot.items() if len(data) < 3000}
     newest = max(snapshot)
     for path, data in files.items():
-        certified = len(data) - CERTIFICATE_BYTES
+        marked = len(data) - SYNC_MARKER_BYTES
         if path != newest:
             following = decode_header(snapshot[min(later for later in snapshot if later > path)])
             assert following is not None
-            certified = following[0].previous_bytes
+            marked = following[0].previous_bytes
         for offset in range(len(data)):
             disk = SimDisk.of(run.disk.snapshot())
             disk.flip(path, offset, mask)
-            if offset < certified:
+            if offset < marked:
                 with pytest.raises(JournalDamaged, match="lictor operator raft recover"):
                     Journal(disk, DIRECTORY)
             else:
-                # Only the last certificate itself, or what closes the segment: nothing is lost with it.
+                # Only the last sync marker itself, or what closes the segment: nothing is lost with it.
                 assert state_of(Journal(disk, DIRECTORY)) == run.history[-1], (path, newest)
 
 

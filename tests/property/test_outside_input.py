@@ -65,7 +65,7 @@ def respond(data: bytes, *, udp: bool) -> bytes | None:
     server._zone = Zone(directory, "dc1", ["consul"])
     server._settings = DnsSettings()
     server._backend = LocalBackend()
-    server._repeated = ResponseCache()
+    server._response_cache = ResponseCache()
     return asyncio.run(server.respond(data, udp=udp))
 
 

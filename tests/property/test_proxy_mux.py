@@ -81,7 +81,7 @@ def test_a_peer_that_reads_nothing_is_cut_off_by_a_frame_of_data_too(data: bytes
     core = MuxCore(acceptor=lambda stream: stream.accept())
     core.receive(frames.frame(frames.OPEN, 1, b"web"))
     core.send_control(bytes(OUT_MAX_BYTES))
-    with pytest.raises(MuxError, match="reads nothing"):
+    with pytest.raises(MuxError, match="is not reading"):
         core.receive(frames.header(frames.DATA, 1, len(data)) + data)
 
 

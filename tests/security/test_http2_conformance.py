@@ -303,7 +303,7 @@ BY_CLIENTS = [
     Case("RFC 7541 5.2 padding by zeros", headers(ASK + HUFFMAN + b"\x81\x18"), BLOCK),
     Case("RFC 7541 5.2 EOS", headers(ASK + HUFFMAN + b"\x84\xff\xff\xff\xff"), BLOCK),
     asks("RFC 7541 6.2.3 a field never to be indexed", ASK + b"\x10\x01x\x01y"),
-    Case("RFC 7541 6.3 a table larger than was offered", headers(b"\x3f\xe2\x1f" + ASK), BLOCK),
+    Case("RFC 7541 6.3 the dynamic table size exceeds the advertised limit", headers(b"\x3f\xe2\x1f" + ASK), BLOCK),
     Case("RFC 7541 6.3 a block of a size alone", headers(b"\x20"), MALFORMED, asked=0),
 ]  # fmt: skip
 

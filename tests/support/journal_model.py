@@ -114,7 +114,7 @@ class JournalRun:
 
     def _rest(self, number: int) -> None:
         try:
-            self.journal.rest()
+            self.journal.on_idle()
         except SimCrash:
             self._restart(number)
 

@@ -34,7 +34,7 @@ class Gateway(Form, frozen=True):
     port: int = 0
     speed: str = ""
 
-    fields_unserved = {"Speed": ("it is always the best that the network has", ())}
+    unsupported_fields = {"Speed": ("it is always the best that the network has", ())}
 
     def problems(self) -> Problems:
         if not 0 <= self.port < 65536:
@@ -47,7 +47,7 @@ RECORD = Kind(
     read="service",
     write="mesh",
     level=1,
-    leads_to=("Listeners.Service",),
+    destination_fields=("Listeners.Service",),
     page=Page(
         label="Made-up gateway",
         what="Lets the world in.",

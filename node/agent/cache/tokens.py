@@ -10,7 +10,7 @@ from collections.abc import Callable, Container
 
 import msgspec
 
-from node.access.needs import Need, first_lacking
+from node.access.needs import Need, first_unmet
 from node.acl_tokens import AccessControl, Bearer
 from node.agent.cache.files import CacheFiles
 from node.tasks import Tasks
@@ -106,7 +106,7 @@ class SidecarTokens:
         while True:
             reason = await access.tokens.until_revoked(
                 self._tokens[sidecar_id].secret_hash,
-                lambda bearer: first_lacking(bearer, needs) is None,
+                lambda bearer: first_unmet(bearer, needs) is None,
                 lambda grants: self._update(sidecar_id, grants=grants, accessor_id=grants.accessor_id),
             )
             self._update(sidecar_id, grants=None)

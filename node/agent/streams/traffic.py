@@ -92,7 +92,7 @@ class TrafficReports:
             configuration="" if not sidecar.applied else "present" if is_current else "old",
             left_out=sidecar.left_out[:EJECTED_MAX],
             tested=sidecar.feed.tested(time.time())[:MESSAGE_CHARS_MAX],
-            tested_by=next((test.name for test in reversed(sidecar.feed.tests) if test.words(time.time())), ""),
+            tested_by=next((test.name for test in reversed(sidecar.feed.tests) if test.description(time.time())), ""),
             copied=sidecar.copied,
             outside=sidecar.outside[:OUTSIDE_MAX],
             observations=sidecar.observations,

@@ -16,11 +16,11 @@ from raftstate.model.catalog import Check
 T = TypeVar("T", bound=LocalService | LocalCheck)
 
 
-def limited(ctx: Context, reader: Reader) -> Context:
+def filtered_context(ctx: Context, reader: Reader) -> Context:
     """Return a context that exposes only what the request's token may read."""
     built = copy(ctx)
     built.reader = reader
-    built.backend = ReadableBackend(ctx.whole, reader)
+    built.backend = ReadableBackend(ctx.unfiltered, reader)
     built.local = ReadableLocal(ctx.agent.local, reader)
     built.mesh = ReadableTraffic(ctx.mesh, reader)
     return built
@@ -67,12 +67,12 @@ class ReadableLocal:
 class ReadableTraffic(MeshView):
     """The traffic of the mesh between services that a token may read."""
 
-    def __init__(self, whole: MeshView, reader: Reader) -> None:
-        self._whole, self._reader = whole, reader
+    def __init__(self, unfiltered: MeshView, reader: Reader) -> None:
+        self._unfiltered, self._reader = unfiltered, reader
 
     async def read(self, min_index: int = 0, wait_s: float = 0.0) -> tuple[int, dict[str, Any]]:
         """See MeshView.read."""
-        index, value = await self._whole.read(min_index, wait_s)
+        index, value = await self._unfiltered.read(min_index, wait_s)
         if wait_s:
             await self._reader.renew()
         seen = {
@@ -90,7 +90,7 @@ class ReadableTraffic(MeshView):
     @property
     def is_fresh(self) -> bool:
         """See MeshView.is_fresh."""
-        return self._whole.is_fresh
+        return self._unfiltered.is_fresh
 
     def _sidecar(self, row: dict[str, Any]) -> dict[str, Any]:
         """Return a sidecar's state. Its failures and dependencies may name any service, node or entry."""

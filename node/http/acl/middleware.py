@@ -11,16 +11,16 @@ from typing import Any, cast
 from aiohttp import web
 from aiohttp.typedefs import Middleware
 
-from node.access.needs import first_lacking, lacks
+from node.access.needs import first_unmet, lacks
 from node.access.reading import UNPRIVILEGED, Reader
 from node.acl_tokens import AccessControl, Bearer, bearer_token, caller_token, is_anonymous
 from node.errors import Refused
 from node.http.acl.anonymous import mask_filtering
-from node.http.acl.limited import limited
+from node.http.acl.limited import filtered_context
 from node.http.body import Body
 from node.http.context import OPEN, REQUEST_CONTEXT, Context, Route
 from node.http.errors import HttpError
-from node.http.middleware import foreign
+from node.http.middleware import cross_site_error
 from node.http.permit import BEARER, COVERED, NEEDS, WATCHED, permit
 from raftstate.acl import DENY
 
@@ -54,37 +54,37 @@ def make_enforcer(ctx: Context, control: AccessControl, routes: Mapping[str, Rou
         if route is None or access is None:
             raise HttpError(403, f"Permission denied: {_UNKNOWN}")
         secret = request_token(request)
-        if not secret and (refusal := foreign(request.method, request.headers, ctx.options.allowed_hosts)):
+        if not secret and (refusal := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts)):
             # Without a token the request could come from a web page.
             raise HttpError(403, refusal)
         caller_token.set(control.secret_for(secret))  # for this request's task: the servers check the token too
         if access.kind == OPEN.kind:
-            if not access.whole:
-                request[REQUEST_CONTEXT] = limited(ctx, UNPRIVILEGED)
+            if not access.unfiltered:
+                request[REQUEST_CONTEXT] = filtered_context(ctx, UNPRIVILEGED)
             return await handler(request)
         bearer = await control.bearer(secret)
         request[BEARER] = bearer
         if access.needs is not None:
             permit(request, *access.needs(ctx, request))
             request[COVERED] = access.kind == "path"
-        waits = any(name in request.query for name in _BLOCKING)
-        if not access.whole and (waits or not bearer.authorizer.everything):
-            request[REQUEST_CONTEXT] = limited(ctx, Reader(bearer, partial(control.bearer, secret)))
+        is_blocking = any(name in request.query for name in _BLOCKING)
+        if not access.unfiltered and (is_blocking or not bearer.authorizer.everything):
+            request[REQUEST_CONTEXT] = filtered_context(ctx, Reader(bearer, partial(control.bearer, secret)))
         if route.streams and request.method != "PUT":  # a restore may replace its own token
             return await _run_while_authorized(control, secret, request, handler)
         response = await handler(request)
-        if waits:
+        if is_blocking:
             # A blocking query may have waited for minutes: check the token's current permissions.
             bearer = await control.bearer(secret)
-            if unmet := first_lacking(bearer, request.get(NEEDS, ())):
+            if unmet := first_unmet(bearer, request.get(NEEDS, ())):
                 raise Refused(lacks(bearer, unmet), http_status=403)
         if is_anonymous(bearer):
             mask_filtering(request, response, bearer.authorizer)
         if "X-Consul-Index" in response.headers:
             response.headers[DEFAULT_POLICY_HEADER] = default
         content = cast(Any, request.content)
-        if isinstance(content, Body) and content.noted is not None:
-            content.holds = partial(control.has_same_bearer, bearer, secret, control.hash_for(secret))
+        if isinstance(content, Body) and content.recorded_query is not None:
+            content.still_authorized = partial(control.has_same_bearer, bearer, secret, control.hash_for(secret))
         return response
 
     return enforce
@@ -95,11 +95,11 @@ async def _run_while_authorized(
 ) -> web.StreamResponse:
     """Run a streaming handler, and close the connection when the token loses a permission that it needs."""
 
-    def still(bearer: Bearer) -> bool:
-        return first_lacking(bearer, request.get(NEEDS, ())) is None
+    def still_authorized(bearer: Bearer) -> bool:
+        return first_unmet(bearer, request.get(NEEDS, ())) is None
 
     async def watch() -> None:
-        reason = await control.tokens.until_revoked(control.hash_for(secret), still)
+        reason = await control.tokens.until_revoked(control.hash_for(secret), still_authorized)
         if request.transport is not None and not request.get(WATCHED):
             log.info("%s %s was closed: its token %s", request.method, request.path, reason)
             request.transport.close()

@@ -62,8 +62,8 @@ def _alias_needs(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
     if node and node != agent.options.node:
         return [Need("node", READ, node), *([Need("service", READ, id)] if id else [])]
     aliased = agent.local.services.get(id)
-    provided = Need("service", READ, id)
-    return [Need("service", READ, aliased.row.service, hidden_as=provided)] if aliased is not None else []
+    need_by_id = Need("service", READ, id)
+    return [Need("service", READ, aliased.row.service, hidden_as=need_by_id)] if aliased is not None else []
 
 
 def _service_permissions(ctx: Context, request: web.Request) -> Iterable[Need]:

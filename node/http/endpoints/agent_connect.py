@@ -156,8 +156,8 @@ async def answer(ctx: Context, request: web.Request) -> web.StreamResponse:
     This shows that the sidecar is not stalled. The body is optional.
     """
     sidecar_id = request.match_info["id"]
-    stated = await body_as(ctx, request, SidecarAck, optional=True)
-    if not ctx.agent.streams.on_ack(sidecar_id, _pid(request), stated):
+    ack = await body_as(ctx, request, SidecarAck, optional=True)
+    if not ctx.agent.streams.on_ack(sidecar_id, _pid(request), ack):
         raise NotFound(f"this process does not hold the configuration stream of sidecar {sidecar_id!r}")
     return empty()
 

@@ -26,7 +26,7 @@ from node.http.respond import json_response
 from node.http.write_permissions import permit_command
 from node.http.writing import body_as, request_id
 from node.server.batch_writes import write_batch
-from raftstate.chain.parts import unserved_in
+from raftstate.chain.parts import input_problems_of
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
@@ -71,7 +71,7 @@ class ChangeBody(Wire, frozen=True):
 async def batch(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Apply several changes atomically. Names in intentions are services, or ``service:instance``."""
     command = await with_sealed_keys(ctx.backend, await _permitted(ctx, request))
-    return json_response(await write_batch(ctx.whole, caller_token.get(), command, request_id(request)))
+    return json_response(await write_batch(ctx.unfiltered, caller_token.get(), command, request_id(request)))
 
 
 @routes.add("PUT", "/v1/batch/check", body=tuple[ChangeBody, ...], response=bool)
@@ -178,7 +178,7 @@ def _entry(body: dict[str, Any], *, deleted: bool) -> Any:
 def _entry_jwt(body: EntryJwtBody, *, deleted: bool) -> c.SetEntryJwt:
     if not body.name:
         raise BadRequest("EntryJWT has no Name")
-    for at, text in unserved_in(body.jwt, "EntryJWT.JWT"):
+    for at, text in input_problems_of(body.jwt, "EntryJWT.JWT"):
         raise BadRequest(f"{at}: {text}")
     return c.SetEntryJwt(body.name, None if deleted else body.jwt)
 

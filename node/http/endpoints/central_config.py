@@ -59,7 +59,7 @@ def _proxy(
 
 
 def _with_protocol(
-    config: dict[str, Any], stated: str, defaults: Entry | None, everyone: Entry | None
+    config: dict[str, Any], declared: str, defaults: Entry | None, everyone: Entry | None
 ) -> dict[str, Any]:
-    protocol = stated or default_protocol(defaults, everyone)
+    protocol = declared or default_protocol(defaults, everyone)
     return {**config, "protocol": protocol} if protocol else config

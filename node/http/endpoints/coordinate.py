@@ -38,7 +38,7 @@ class CoordinateBody(Wire, frozen=True):
 
 
 async def _stored(ctx: Context) -> dict[str, Coordinate]:
-    found = await ctx.whole.query("kv.list", {"prefix": PREFIX})
+    found = await ctx.unfiltered.query("kv.list", {"prefix": PREFIX})
     rows = found.decode(list[KVEntry])
     return {row.key.removeprefix(PREFIX): msgspec.json.decode(row.value or b"{}", type=Coordinate) for row in rows}
 

@@ -61,10 +61,10 @@ async def fire(ctx: Context, request: web.Request) -> web.StreamResponse:
         tag_filter=_pattern(query.get("tag", "")),
     )
     await write(ctx, request, commands.KVSet(key=PREFIX + event.id, value=msgspec.json.encode(event)))
-    existing = (await ctx.whole.query("kv.list", {"prefix": PREFIX})).decode(list[KVEntry])
+    existing = (await ctx.unfiltered.query("kv.list", {"prefix": PREFIX})).decode(list[KVEntry])
     oldest_first = sorted(existing, key=lambda entry: entry.create_index)
     for entry in oldest_first[: max(len(existing) - EVENTS_MAX, 0)]:
-        await ctx.whole.apply(commands.KVDelete(key=entry.key))
+        await ctx.unfiltered.apply(commands.KVDelete(key=entry.key))
     return json_response(event)
 
 
@@ -100,7 +100,7 @@ async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
     loop = asyncio.get_running_loop()
     ends_at = loop.time() + options.wait_s
     while True:
-        result, found, hidden = await ctx.whole.query("kv.list", {"prefix": PREFIX}), [], False
+        result, found, hidden = await ctx.unfiltered.query("kv.list", {"prefix": PREFIX}), [], False
         for entry in sorted(result.decode(list[KVEntry]), key=lambda entry: entry.create_index):
             event = msgspec.json.decode(entry.value or b"{}", type=Event)
             if not ctx.may_read("event", event.name):

@@ -16,10 +16,10 @@ routes = Routes("external nodes", read=FILTER)
 @routes.add("GET", "/v1/mesh/external", response=list[ExternalNode])
 async def external(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The nodes registered with ``external-node``, and which agent runs each check or why none does."""
-    found = msgspec.convert(await ask(ctx.whole, ListExternal()), list[ExternalNode])
-    rendered = [_readable(ctx, node) for node in found if ctx.may_read("node", node.node)]
-    hidden = rendered != found
-    return json_response(rendered, headers=filtered_by_acls(hidden))
+    found = msgspec.convert(await ask(ctx.unfiltered, ListExternal()), list[ExternalNode])
+    visible = [_readable(ctx, node) for node in found if ctx.may_read("node", node.node)]
+    hidden = visible != found
+    return json_response(visible, headers=filtered_by_acls(hidden))
 
 
 def _readable(ctx: Context, node: ExternalNode) -> ExternalNode:

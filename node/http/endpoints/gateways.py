@@ -60,9 +60,9 @@ async def with_status(ctx: Context, entries: list[dict[str, Any]]) -> list[dict[
     """
     if not any(entry["Kind"] in (*KINDS_WITH_STATUS, ACME_CERTIFICATE.name) for entry in entries):
         return entries
-    known = await entries_of(ctx.whole)
+    known = await entries_of(ctx.unfiltered)
     if any(entry["Kind"] == ACME_CERTIFICATE.name for entry in entries):
-        issued = {item.name: status_field(item) for item in await certificate_statuses_of(ctx.whole, known)}
+        issued = {item.name: status_field(item) for item in await certificate_statuses_of(ctx.unfiltered, known)}
         entries = [
             {**entry, "Status": issued[entry["Name"]]}
             if entry["Kind"] == ACME_CERTIFICATE.name and entry["Name"] in issued
@@ -94,12 +94,12 @@ async def _problems(ctx: Context) -> dict[str, list[str]]:
 
 async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> list[IngressPath]:
     """Return the ingress routes to a service, including those that reach it through another service's entries."""
-    names = sorted((await ctx.whole.query("catalog.services", {}, mode="stale")).value)
+    names = sorted((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).value)
     behind = {item for gateway in gateways(entries) for item, _, _ in services_behind(gateway, entries, names)}
     leading = {service}
     for name in behind - leading:
         params = {"service": name, "datacenter": ctx.agent.options.datacenter}
-        plan = (await ctx.whole.query("discovery.chain", params)).decode(Plan)
+        plan = (await ctx.unfiltered.query("discovery.chain", params)).decode(Plan)
         if any(target.service == service for target in plan.targets.values()):
             leading.add(name)
     return list(ingress_paths(entries, lambda: names, leading))
@@ -115,10 +115,10 @@ async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResp
     """The services that a gateway routes to."""
     name = request.match_info["gateway"]
     reading = await read(ctx, request, "config.list", {"kind": ""}, rows=False)
-    entries = await entries_of(ctx.whole)
+    entries = await entries_of(ctx.unfiltered)
     if (TERMINATING_GATEWAY.name, name) in entries:
         return query_response(reading, await _external_services(ctx, name) or None)
-    routed_to = await wildcard_destinations(ctx.whole, ctx.agent.options.datacenter, name, entries)
+    routed_to = await wildcard_destinations(ctx.unfiltered, ctx.agent.options.datacenter, name, entries)
     kind = API_GATEWAY.name if (API_GATEWAY.name, name) in entries else INGRESS
     rows = [
         {
@@ -136,7 +136,7 @@ async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResp
 
 
 async def _external_services(ctx: Context, gateway: str) -> list[dict[str, Any]]:
-    links = (await ctx.whole.query("gateway.services", {"gateway": gateway})).decode(list[GatewayLink])
+    links = (await ctx.unfiltered.query("gateway.services", {"gateway": gateway})).decode(list[GatewayLink])
     head = {"Gateway": {"Name": gateway}, "GatewayKind": TERMINATING_GATEWAY.name}
     return [
         {**head, **msgspec.to_builtins(link), "Service": {"Name": link.service}}
@@ -149,9 +149,9 @@ async def _external_services(ctx: Context, gateway: str) -> list[dict[str, Any]]
 async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The gateways that route to a service, with their health."""
     service = request.match_info["service"]
-    entries = await entries_of(ctx.whole) if ctx.may_read("service", service) else {}
+    entries = await entries_of(ctx.unfiltered) if ctx.may_read("service", service) else {}
     reading = await read(ctx, request, "health.connect", {"service": service})
-    found_in = await gateways_to(ctx.whole, ctx.agent.options.datacenter, service, entries)
+    found_in = await gateways_to(ctx.unfiltered, ctx.agent.options.datacenter, service, entries)
     found = [await ctx.backend.query("health.service", {"service": name}) for name in found_in]
 
     def rows() -> list[InstanceHealth]:

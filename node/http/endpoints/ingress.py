@@ -33,7 +33,7 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The ingress routes to a service by gateway, listener and route, each with any problem that blocks it."""
     service = request.match_info["service"]
     permit(request, Need("service", READ, service), intention_need(service, READ))
-    entries = await entries_of(ctx.whole)
+    entries = await entries_of(ctx.unfiltered)
     paths = [path for path in await ingress_routes_to(ctx, service, entries) if ctx.may_read("service", path.gateway)]
     pairs = list(dict.fromkeys((path.gateway, path.service) for path in paths))
     found = await asyncio.gather(
@@ -41,7 +41,9 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     )
     reasons = dict(zip(pairs, (reason for _, reason in found), strict=True))
     unmet = {
-        status.name: status for status in await certificate_statuses_of(ctx.whole, entries) if not status.is_served
+        status.name: status
+        for status in await certificate_statuses_of(ctx.unfiltered, entries)
+        if not status.is_served
     }
     by_listener = {(path.gateway, path.listener): path for path in paths}
     certificates = {key: _certificate(path, entries, unmet) for key, path in by_listener.items()}
@@ -76,5 +78,5 @@ def _certificate(path: IngressPath, entries: Entries, unmet: Mapping[str, Certif
 
 
 def _row(path: IngressPath, reason: Reason) -> IngressRouteStatus:
-    stated = {"cause": reason.cause, "text": reason.text, "remedy": reason.remedy}
-    return from_fields_of(IngressRouteStatus, path, status=CAUSES[reason.cause], **stated)
+    fields = {"cause": reason.cause, "text": reason.text, "remedy": reason.remedy}
+    return from_fields_of(IngressRouteStatus, path, status=CAUSES[reason.cause], **fields)

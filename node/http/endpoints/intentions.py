@@ -24,7 +24,7 @@ from raftstate.acl.rules import INTENTION
 from raftstate.chain.entry_limits import intention_entry, too_costly_to_compile
 from raftstate.chain.http_parts import warn_of_repeated_methods
 from raftstate.chain.jwt import denial_problems
-from raftstate.chain.parts import unserved_in
+from raftstate.chain.parts import input_problems_of
 from raftstate.model.clean import Name
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW, DENY, WILDCARD, HTTPMatch, Intention, display_action
@@ -82,7 +82,7 @@ def prepared(body: Intention, **changes: Any) -> Intention:
         raise BadRequest("Action must be omitted if Permissions are specified")
     too_large = bool(body.permissions) and too_costly_to_compile(intention_entry(body))  # the leader rejects it
     for number, permission in enumerate(() if too_large else body.permissions):
-        problems = (*unserved_in(permission.jwt, "JWT"), *denial_problems(permission.jwt, permission.action))
+        problems = (*input_problems_of(permission.jwt, "JWT"), *denial_problems(permission.jwt, permission.action))
         for at, text in problems:
             raise BadRequest(f"Permissions[{number}].{at}: {text}")
         # A sidecar would treat an invalid permission as a denial, so report the error to the author now.
@@ -123,7 +123,7 @@ class IntentionBody(Intention, frozen=True, kw_only=True):
         provided = {name: getattr(self, name) for name in Intention.__struct_fields__}
         if self.jwt:
             denied = denial_problems(self.jwt, DENY) if self.action == DENY else ()
-            for at, text in (*unserved_in(self.jwt, "JWT"), *denied):
+            for at, text in (*input_problems_of(self.jwt, "JWT"), *denied):
                 raise BadRequest(f"{at}: {text}")
         elif self.jwt is UNSET and not whole:
             provided["jwt"] = None
@@ -224,7 +224,9 @@ def _check_needs(ctx: Context, request: web.Request) -> tuple[Need]:
     return (Need("service", READ, request.query.get("destination", "").rpartition("/")[2]),)
 
 
-@routes.add("GET", "/v1/connect/intentions/check", access=by_path(_check_needs, whole=True), response=IntentionCheck)
+@routes.add(
+    "GET", "/v1/connect/intentions/check", access=by_path(_check_needs, unfiltered=True), response=IntentionCheck
+)
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Check whether a source may connect to a destination. As in Consul, L7 intentions count as deny."""
     source, destination = _pair(request)

@@ -149,13 +149,13 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
     for other, rows in found.items():
         if other == name or (rows and rows[0].service.kind == KIND_CONNECT_PROXY):
             continue
-        outward = policy.decide(Identity(service=name), other, "")
-        inward = policy.decide(Identity(service=other), name, "")
-        if other in dialled or (outward.allowed and outward.intention is not None):
+        outbound = policy.decide(Identity(service=name), other, "")
+        inbound = policy.decide(Identity(service=other), name, "")
+        if other in dialled or (outbound.allowed and outbound.intention is not None):
             source = "proxy-registration" if other in dialled else "specific-intention"
-            upstreams.append(_neighbour(other, rows, outward, source))
-        if inward.allowed and inward.intention is not None:
-            downstreams.append(_neighbour(other, rows, inward, "specific-intention"))
+            upstreams.append(_neighbour(other, rows, outbound, source))
+        if inbound.allowed and inbound.intention is not None:
+            downstreams.append(_neighbour(other, rows, inbound, "specific-intention"))
     body = {
         "Protocol": "tcp",
         "TransparentProxy": False,

@@ -46,7 +46,7 @@ async def traffic(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("GET", "/v1/mesh/seen", access=OPERATOR_READ, response=MeshSeen)
 async def seen(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All calls between services that the agents have recorded, with methods and paths where known."""
-    return json_response(await ctx.whole.operator(SEEN, {}))
+    return json_response(await ctx.unfiltered.operator(SEEN, {}))
 
 
 class SimulateBody(Wire, frozen=True):
@@ -83,7 +83,7 @@ async def _pairs(ctx: Context, request: web.Request) -> tuple[list[dict[str, Any
     """
     try:
         permit(request, Need("operator", READ))
-        pairs = (await ctx.whole.operator(SEEN, {}))["Pairs"]
+        pairs = (await ctx.unfiltered.operator(SEEN, {}))["Pairs"]
     except Refused as error:
         if error.http_status != 403:
             raise
@@ -117,14 +117,14 @@ async def tap(ctx: Context, request: web.Request) -> web.StreamResponse:
     wanted = _tap(request)
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
     requested = TapRequest(wanted)
-    reply = msgspec.convert(await ctx.whole.operator(TAP, {"request": to_msgpack(requested)}), TapReply)
+    reply = msgspec.convert(await ctx.unfiltered.operator(TAP, {"request": to_msgpack(requested)}), TapReply)
     await response.prepare(request)
     while request.transport is not None and not request.transport.is_closing():
         # Write even when idle, to detect a disconnected reader so that the sidecars can stop tapping.
         await response.write(b"".join(to_json(call) + b"\n" for call in reply.calls) or b"\n")
         await asyncio.sleep(TAP_EVERY_S)
         requested = TapRequest(wanted, reply.after)
-        reply = msgspec.convert(await ctx.whole.operator(TAP, {"request": to_msgpack(requested)}), TapReply)
+        reply = msgspec.convert(await ctx.unfiltered.operator(TAP, {"request": to_msgpack(requested)}), TapReply)
     return response
 
 

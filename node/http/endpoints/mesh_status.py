@@ -100,7 +100,7 @@ async def _lost_quorum(ctx: Context) -> str:
         return ""
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            await ctx.whole.query("catalog.datacenters")
+            await ctx.unfiltered.query("catalog.datacenters")
     except NoLeader as error:
         return str(error).removeprefix("No cluster leader: ")
     except (NodeError, TimeoutError):
@@ -121,7 +121,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
     server_nodes = frozenset(row.node for row in servers.decode(list[CatalogService]))
     silent = frozenset() if lost_quorum else await _silent_servers(ctx)
     external = [] if lost_quorum else await _external(ctx)
-    entries = {} if lost_quorum else await entries_of(ctx.whole)
+    entries = {} if lost_quorum else await entries_of(ctx.unfiltered)
     allowed, by_request, denied_by_name = await _decided(ctx, traffic["Pairs"])
     mesh = Mesh(
         traffic,
@@ -133,7 +133,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
         instances,
         {node.node: NO_AGENT for node in external if any(check.why == NO_AGENT for check in node.checks)},
         allowed,
-        await certificate_statuses_of(ctx.whole, entries) if ctx.may_read("mesh", "") else (),
+        await certificate_statuses_of(ctx.unfiltered, entries) if ctx.may_read("mesh", "") else (),
         time.time(),
         entries,
         by_request=by_request,
@@ -161,7 +161,7 @@ async def _external(ctx: Context) -> list[ExternalNode]:
     """Return the external nodes; none if the servers do not respond."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            found = msgspec.convert(await ask(ctx.whole, ListExternal()), list[ExternalNode])
+            found = msgspec.convert(await ask(ctx.unfiltered, ListExternal()), list[ExternalNode])
     except (NodeError, TimeoutError):
         return []
     return [node for node in found if ctx.may_read("node", node.node)]
@@ -170,7 +170,7 @@ async def _external(ctx: Context) -> list[ExternalNode]:
 async def _exposed_keys(ctx: Context) -> list[ExposedKey]:
     """Return the private keys that were stored in plain text; none if the server is of an older release."""
     try:
-        return (await ctx.whole.query("config.exposed_keys", mode="stale")).decode(list[ExposedKey])
+        return (await ctx.unfiltered.query("config.exposed_keys", mode="stale")).decode(list[ExposedKey])
     except BadRequest:
         return []
 
@@ -184,7 +184,7 @@ async def _silent_servers(ctx: Context) -> frozenset[str]:
     """Return the servers that the leader has lost contact with. Their checks turn critical a few seconds later."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            health = await ask(ctx.whole, AskHealth())
+            health = await ask(ctx.unfiltered, AskHealth())
     except (NodeError, TimeoutError):
         return frozenset()  # fall back on the health checks
     return frozenset(row["Name"] for row in health["Servers"] if parse_duration_s(row["LastContact"]) > SILENT_S)
@@ -212,7 +212,7 @@ async def _decided(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tuple[Pairs
     allowed, by_request, by_name = set(), set(), set()
     for destination in {to for _, to in denied}:
         params = {"by": "destination", "name": destination, "instance": "*"}
-        rows = (await ctx.whole.query("intentions.match", params, mode="stale")).decode(list[Intention])
+        rows = (await ctx.unfiltered.query("intentions.match", params, mode="stale")).decode(list[Intention])
         policy = compile_policy(rows, ctx.agent.options.default_allow)
         for source, to in denied:
             if to == destination:

@@ -84,7 +84,7 @@ async def gauges(ctx: Context) -> list[Sample]:
         found += [*_raft_gauges(status or {}), *_state_gauges(rows or {})]
         if status and status["state"] == "leader":
             found += _autopilot_gauges(await try_verb(ctx, AskHealth()))
-            rows_of = await ctx.whole.query("public_certificates.list", {}, mode="stale")
+            rows_of = await ctx.unfiltered.query("public_certificates.list", {}, mode="stale")
             found += _acme_gauges(rows_of.decode(list[AcmeCertificate]))
     return found
 

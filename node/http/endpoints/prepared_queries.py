@@ -145,7 +145,7 @@ async def _write(ctx: Context, request: web.Request, body: QueryBody, command: c
     """Write a query. If it has a token, it is sent to a server, which encrypts the secret."""
     if body.token:
         await permit_command(ctx, request, command)
-        written = await write_acl(ctx.whole, request_token(request), command, request_id(request), body.token)
+        written = await write_acl(ctx.unfiltered, request_token(request), command, request_id(request), body.token)
     else:
         written = await write(ctx, request, command)
     return str(written)
@@ -199,7 +199,7 @@ async def _query_responses(ctx: Context, request: web.Request, rows: list[Prepar
     secrets: dict[str, str] = {}
     if bearer is not None and _manages(bearer):
         sealed = {query_name(row.id): row.sealed_token for row in rows if row.sealed_token}
-        secrets = await open_secrets(ctx.whole, request_token(request), sealed)
+        secrets = await open_secrets(ctx.unfiltered, request_token(request), sealed)
     return [query_row(row, secrets.get(query_name(row.id), HIDDEN) if row.token_hash else "") for row in rows]
 
 
@@ -237,7 +237,7 @@ def _mode(request: web.Request) -> ReadMode:
 async def explain(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The query that an ID or name resolves to, with its template rendered."""
     mode = _mode(request)
-    row = await resolved(ctx.whole, request.match_info["id"], mode)
+    row = await resolved(ctx.unfiltered, request.match_info["id"], mode)
     if not await _may_read(ctx, row):
         require_any_read(request, "query")
         raise NotFound(NOT_FOUND)
@@ -252,11 +252,11 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
     limit = _limit(request)
     connect = request.query.get("connect") != "" and query_bool(request, "connect")
     mode = _mode(request)
-    row = await resolved(ctx.whole, request.match_info["id"], mode)
-    backend: Reads = ctx.whole
+    row = await resolved(ctx.unfiltered, request.match_info["id"], mode)
+    backend: Reads = ctx.unfiltered
     limited = False
     if ctx.access is not None:
-        backend, reader = await backend_for(ctx.whole, ctx.access, row, request[BEARER])
+        backend, reader = await backend_for(ctx.unfiltered, ctx.access, row, request[BEARER])
         if not reader.may("service", row.service.service) and not await _may_read(ctx, row):
             raise NotFound(NOT_FOUND)  # an empty result would reveal the service's name
         limited = not reader.may_all("service", "node")

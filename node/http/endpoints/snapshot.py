@@ -27,7 +27,7 @@ async def save(ctx: Context, request: web.Request) -> web.StreamResponse:
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
         archive = ArchiveWriter(spool)
         try:
-            async for piece in ctx.whole.snapshot_save():
+            async for piece in ctx.unfiltered.snapshot_save():
                 archive.add(piece)
         except OSError as error:
             raise HttpError(
@@ -51,7 +51,7 @@ async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
     foreign = request.query.get("foreign")
     if foreign not in (None, "", "true", "false"):
         raise BadRequest(f"foreign must be true or false, not {foreign!r}")
-    await ctx.whole.snapshot_restore(_unpacked(request), foreign=foreign in ("", "true"))
+    await ctx.unfiltered.snapshot_restore(_unpacked(request), foreign=foreign in ("", "true"))
     return empty()
 
 

@@ -324,10 +324,10 @@ class _FactCollector:
 
     async def _gateway(self, destination: str) -> tuple[bool, bool]:
         """Return whether the caller is a gateway, and whether one of its routes or filters calls the destination."""
-        source, ask = self._source[0], self._ctx.whole.query
+        source, ask = self._source[0], self._ctx.unfiltered.query
         if not [kind for kind in GATEWAYS if (await ask("config.get", {"kind": kind, "name": source})).value]:
             return False, False
-        entries = await entries_of(self._ctx.whole)
+        entries = await entries_of(self._ctx.unfiltered)
         if destination in side_services(source, entries) or await self._mirrors(destination):
             return True, True
         paths = await ingress_routes_to(self._ctx, destination, entries)
@@ -336,7 +336,7 @@ class _FactCollector:
     async def _mirrors(self, destination: str) -> bool:
         """Whether the caller's sidecars mirror requests to the destination."""
         params = {"kind": REQUEST_TESTS.name, "name": self._source[0]}
-        entry = (await self._ctx.whole.query("config.get", params)).value
+        entry = (await self._ctx.unfiltered.query("config.get", params)).value
         return entry is not None and destination in REQUEST_TESTS.references(entry)
 
     def _splits(self, plan: Plan) -> tuple[list[_Split], str]:

@@ -55,7 +55,7 @@ async def _follow(
         steps.append(Step("certificate", f"{certificate.kind} {certificate.name}: {certificate.text}"))
     name = "" if listener.name == f"port {url.port}" else listener.name
     params = {"service": listener_service(gateway.name, name), "datacenter": ctx.agent.options.datacenter}
-    plan = (await ctx.whole.query("gateway.plan", params)).decode(Plan)
+    plan = (await ctx.unfiltered.query("gateway.plan", params)).decode(Plan)
     if (found := rule_for(url, method, plan)) is None:
         text = f"no rule matches {method} {url.host}{url.target}, so the gateway {gateway.name} responds with 404"
         return Reason("route", text, "check the routes' Parents, Hostnames and Matches: lictor status -all")

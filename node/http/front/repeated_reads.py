@@ -35,7 +35,7 @@ StaleRead = Callable[[str, Mapping[str, Any]], QueryResult | None]
 class Memo:
     """A cached response, with the query and the rows that it was built from."""
 
-    __slots__ = ("body", "context", "holds", "name", "params", "raw", "repeated", "tail")
+    __slots__ = ("body", "context", "name", "params", "raw", "repeated", "still_authorized", "tail")
 
     def __init__(
         self,
@@ -44,13 +44,13 @@ class Memo:
         raw: Any,
         body: bytes,
         repeated: Counter,
-        holds: Callable[[], bool] | None = None,
+        still_authorized: Callable[[], bool] | None = None,
         marks: str = "",
     ) -> None:
-        self.name, self.params, self.raw, self.body, self.holds = name, params, raw, body, holds
+        self.name, self.params, self.raw, self.body, self.still_authorized = name, params, raw, body, still_authorized
         self.repeated = repeated
         """The response counter of this route."""
-        self.context = None if holds is None else copy_context()
+        self.context = None if still_authorized is None else copy_context()
         """The request's context, including its token, in which the query is run again."""
         self.tail = f"{marks}Content-Type: {JSON_TYPE}\r\nContent-Length: {len(body)}\r\nDate: "
 
@@ -62,11 +62,17 @@ MARKS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Policy", "Con
 def store(head: Head, body: Body, response: web.Response, *, guarded: bool) -> None:
     """Cache a response whose handler recorded its query. ``guarded``: ACLs are enabled."""
     built = response.body
-    if body.noted is None or (guarded and body.holds is None):
+    if body.recorded_query is None or (guarded and body.still_authorized is None):
         return
     if response.status == 200 and isinstance(built, bytes) and len(built) <= BODY_BYTES_MAX:
         marks = "".join([f"{name}: {response.headers[name]}\r\n" for name in MARKS if name in response.headers])
-        head.memo = Memo(*body.noted, built, response_counter(head.method, head.match, "200"), body.holds, marks)
+        head.memo = Memo(
+            *body.recorded_query,
+            built,
+            response_counter(head.method, head.match, "200"),
+            body.still_authorized,
+            marks,
+        )
 
 
 _SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
@@ -75,7 +81,7 @@ _SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
 def cached_response(memo: Memo, ask: StaleRead) -> bytes | None:
     """Return the cached response, or None if its rows or the token's permissions changed, or the query must wait."""
     try:
-        if memo.holds is not None and not memo.holds():
+        if memo.still_authorized is not None and not memo.still_authorized():
             return None
         context = memo.context
         result = ask(memo.name, memo.params) if context is None else context.run(ask, memo.name, memo.params)

@@ -60,7 +60,7 @@ class FrontRunner(web.AppRunner):
         # The fast paths for writes and repeated reads bypass the middleware, so they are enabled only if all
         # middleware is known. With ACLs, a cached response is used only after its token has been checked again.
         ctx = self.app[CONTEXT]
-        backend = ctx.whole
+        backend = ctx.unfiltered
         own = [guard] if ctx.access is None else [guard, ctx.enforcer]
         known = list(self.app.middlewares) == own
         plain = known and ctx.access is None

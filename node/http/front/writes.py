@@ -27,7 +27,7 @@ from node.http.errors import HttpError
 from node.http.front.client import Client
 from node.http.front.heads import Fields, Head
 from node.http.front.responses import encode, json_ok
-from node.http.middleware import foreign, node_error
+from node.http.middleware import cross_site_error, node_error
 from node.http.request_log import Exchange, logs_every_request
 from node.http.request_metrics import count_path, status_of
 from node.http.respond import JSON_TYPE
@@ -86,7 +86,7 @@ class Writes:
             return False  # the handler reports them
         if ctx.access is not None and not self._is_permitted(ctx.access, head.fields, command):
             return False
-        if not ctx.whole.submit(command, partial(self._done, connection, head, path, body)):
+        if not ctx.unfiltered.submit(command, partial(self._done, connection, head, path, body)):
             return False
         self._pending.add(connection)
         LOOP.requests -= 1  # a pending write is not load: it waits for raft
@@ -108,7 +108,7 @@ class Writes:
         if fields.may_write is None:
             headers = fields.headers
             allowed = self._ctx.options.allowed_hosts
-            fields.may_write = REQUEST_ID_HEADER not in headers and not foreign("PUT", headers, allowed)
+            fields.may_write = REQUEST_ID_HEADER not in headers and not cross_site_error("PUT", headers, allowed)
         return fields.may_write
 
     def _is_permitted(self, access: AccessControl, fields: Fields, command: Command) -> bool:

@@ -92,7 +92,7 @@ class ExternalCluster(Cluster):
             if channel in self._channels and (self._closed or channel.stale_check is None):
                 channel.abort()  # established just as the attempt was given up
         if self._closed:
-            raise ConnectFailed("closed", "the gateway no longer serves it")
+            raise ConnectFailed("closed", "the gateway no longer serves this external service")
         return instance, channel
 
     def _keep_spare(self, instance: Instance, channel: ExternalChannel) -> None:
@@ -110,7 +110,7 @@ class ExternalCluster(Cluster):
         self._closed = True
         self._spares.clear()
         for channel in list(self._channels):
-            channel.cut("the gateway no longer serves it")
+            channel.cut("the gateway no longer serves this external service")
             channel.transport.abort()  # one that is closing may wait for a server that reads nothing
 
 

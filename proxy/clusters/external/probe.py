@@ -51,7 +51,7 @@ async def _probe_tls(host: Host, tls: TlsOrigination, poller: Poller) -> tuple[t
     finally:
         transport.abort()
     hint = (
-        "see its log" if tls.settings.cert_file else "perhaps it wants a client certificate: set CertFile and KeyFile"
+        "see its log" if tls.settings.cert_file else "it may require a client certificate: set CertFile and KeyFile"
     )
     raise OSError(f"it closes the connection after the handshake; {hint}")
 

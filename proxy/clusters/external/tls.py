@@ -79,9 +79,9 @@ def explain_failure(error: OSError, name: str, tls: ExternalTls | None) -> str:
     code = reason.upper()
     advice = f"it rejects {tls.cert_file}" if tls.cert_file else "set CertFile and KeyFile"
     if "CERTIFICATE_REQUIRED" in code or "BAD_CERTIFICATE" in code:
-        return f"it wants a client certificate: {advice} ({reason})"
+        return f"it requires a client certificate: {advice} ({reason})"
     if "HANDSHAKE_FAILURE" in code:  # TLS 1.2 has this one alert for both
-        return f"it shares no cipher or TLS version with the gateway, or wants a client certificate ({reason})"
+        return f"it shares no cipher or TLS version with the gateway, or requires a client certificate ({reason})"
     if "WRONG_VERSION" in code or "HTTP_REQUEST" in code or "RECORD" in code:
         return f"it does not speak TLS at this port ({reason})"
     if "UNRECOGNIZED_NAME" in code:

@@ -105,27 +105,27 @@ class RefusedHead:
 
         Raises :class:`HeadRefused`.
         """
-        existing = self._data
-        existing += data
+        buffered = self._data
+        buffered += data
         if not self._searched:
-            while existing.startswith((b"\r", b"\n")):
-                del existing[0]  # empty lines before a message are skipped (RFC 9112, section 2.2)
+            while buffered.startswith((b"\r", b"\n")):
+                del buffered[0]  # empty lines before a message are skipped (RFC 9112, section 2.2)
             if self._is_request:
-                self._check_method(bytes(existing[: _METHOD_BYTES_MAX + 1]))
-        first = existing.find(b"\n")
+                self._check_method(bytes(buffered[: _METHOD_BYTES_MAX + 1]))
+        first = buffered.find(b"\n")
         if first < 0:
             return None
-        bare = existing[first - 1 : first] != b"\r"
-        if bare and self._is_request and not existing.startswith(b"CONNECT "):
+        bare = buffered[first - 1 : first] != b"\r"
+        if bare and self._is_request and not buffered.startswith(b"CONNECT "):
             raise HeadRefused("its lines end in a bare line feed")
         blank = b"\n\n" if bare else b"\r\n\r\n"
-        end = existing.find(blank, max(0, self._searched - len(blank)))
-        self._searched = len(existing)
-        if bare and b"\r" in existing[: end if end >= 0 else len(existing)]:
+        end = buffered.find(blank, max(0, self._searched - len(blank)))
+        self._searched = len(buffered)
+        if bare and b"\r" in buffered[: end if end >= 0 else len(buffered)]:
             raise HeadRefused("some of its lines end in a bare line feed and some do not")
         if end < 0:
             return None
-        head, rest = bytes(existing[: end + len(blank)]), bytes(existing[end + len(blank) :])
+        head, rest = bytes(buffered[: end + len(blank)]), bytes(buffered[end + len(blank) :])
         if bare:
             head = head.replace(b"\n", b"\r\n")
         if not self._is_request:

@@ -40,9 +40,9 @@ def _other_protocol(before: bytes, data: Data) -> str:
     """Return the app's protocol, if its first bytes show one that is often misconfigured as HTTP/1.1."""
     first = (before + bytes(data[:4]))[:4]
     if first[:2] == b"\x15\x03":
-        return "the app answers in TLS, and not in HTTP: it expects HTTPS"
+        return "the app responds with TLS instead of HTTP: it expects HTTPS"
     if first[:2] == b"\0\0" and first[3:] in (b"\x04", b"\x07"):  # SETTINGS or GOAWAY
-        return "the app answers in HTTP/2: declare its protocol as http2 or grpc"
+        return "the app responds with HTTP/2: declare its protocol as http2 or grpc"
     return ""
 
 
@@ -202,10 +202,10 @@ class UpstreamConnection(ChannelProtocol):
         count = len(self._fields)
         if self.busy and count > self._options.response_header_count_max:
             return BadResponse("the app's response has too many headers or trailers")
-        existing = self._incomplete_bytes
-        if existing:
-            existing += FIELD_BYTES * count + (len(self._head_text) if self._head_text is not None else 0)
-        if not self._account_buffered(existing):
+        buffered = self._incomplete_bytes
+        if buffered:
+            buffered += FIELD_BYTES * count + (len(self._head_text) if self._head_text is not None else 0)
+        if not self._account_buffered(buffered):
             return OutOfMemoryBudget("the proxy is buffering too many incomplete responses")
         return None
 
@@ -216,7 +216,7 @@ class UpstreamConnection(ChannelProtocol):
         if self.lost:
             return
         if not self.busy:
-            self._fail(BadResponse("the app sent bytes that nobody asked for"))
+            self._fail(BadResponse("the app sent unsolicited data"))
             return
         first, self.response_began = not self.response_began, True
         if self._left:
@@ -395,7 +395,7 @@ class UpstreamConnection(ChannelProtocol):
 
     def on_message_begin(self) -> None:
         if not self.busy:
-            raise BadResponse("the app sent a response that nobody asked for")
+            raise BadResponse("the app sent an unsolicited response")
 
     def on_status(self, reason: bytes) -> None:
         self._reason += reason
@@ -432,7 +432,7 @@ class UpstreamConnection(ChannelProtocol):
                 if not request.upgrade or not _was_requested(head.upgrade, request.upgrade):
                     raise BadResponse("the app switched protocols without being asked to")
                 if not parser.should_upgrade():
-                    raise BadResponse("the app switched protocols without saying so in Connection")
+                    raise BadResponse("the app switched protocols without Connection: upgrade")
                 self._out.append(head.wire(extra=b"connection: upgrade\r\nupgrade: " + head.upgrade + b"\r\n"))
                 return
             self._informational = True
@@ -445,7 +445,7 @@ class UpstreamConnection(ChannelProtocol):
             return
         if request.method == b"CONNECT" and status < 300:
             if head.chunked or head.length:
-                raise BadResponse("the app agrees to a CONNECT with a body")
+                raise BadResponse("the app's 2xx response to CONNECT has a body")
             self._tunnel = []
             self._out.append(head.wire())
             return
@@ -485,11 +485,11 @@ class UpstreamConnection(ChannelProtocol):
 
     def on_chunk_header(self) -> None:
         if not self.busy:
-            raise BadResponse("the app sent a body where there is none")
+            raise BadResponse("the app sent a body in a response that must not have one")
 
     def on_body(self, body: bytes) -> None:
         if not self.busy:
-            raise BadResponse("the app sent a body where there is none")
+            raise BadResponse("the app sent a body in a response that must not have one")
         if self._tunnel is not None:
             self._tunnel.append(body)
             return

@@ -155,7 +155,7 @@ class Http2Core(FrameSender):
     def _consume_preface(self, data: bytes) -> bytes:
         expected = self._preface[: len(data)]
         if data[: len(expected)] != expected:
-            raise protocol_error("no HTTP/2: the preface is wrong")
+            raise protocol_error("not HTTP/2: invalid connection preface")
         self._preface = self._preface[len(expected) :]
         return data[len(expected) :]
 
@@ -191,7 +191,7 @@ class Http2Core(FrameSender):
             elif kind == PING:
                 self._on_ping(flags, payload, events)
             elif len(payload) < 8:
-                raise frame_size_error("GOAWAY of less than eight bytes")
+                raise frame_size_error("GOAWAY is shorter than 8 bytes")
             else:
                 events.append(GoAwayReceived(number_at(payload, 0) & LAST_STREAM_ID))
         # Unknown frame types are ignored (section 5.5).
@@ -242,7 +242,7 @@ class Http2Core(FrameSender):
     def _refuse_more(self, stream_id: int, events: list[Event]) -> None:
         """Reset a stream that received frames after its end, unless they crossed our own reset (section 5.1)."""
         if stream_id in self._streams:
-            events.append(StreamReset(stream_id, ErrorCodes.STREAM_CLOSED, "more on a stream that was ended"))
+            events.append(StreamReset(stream_id, ErrorCodes.STREAM_CLOSED, "a frame on a half-closed stream"))
         elif self._resets.by_us(stream_id):
             return
         self._send_reset(stream_id, ErrorCodes.STREAM_CLOSED)
@@ -260,7 +260,7 @@ class Http2Core(FrameSender):
                 payload = without_padding(payload)
             if flags & PRIORITIZED:
                 if len(payload) < 5:
-                    raise frame_size_error("HEADERS with a priority of less than five bytes")
+                    raise frame_size_error("HEADERS has a truncated priority field")
                 check_dependency(stream_id, payload)
                 payload = payload[5:]
         if flags & END_HEADERS:
@@ -275,7 +275,7 @@ class Http2Core(FrameSender):
         self._fragments.append(payload)
         self._block_bytes += len(payload)
         if len(self._fragments) > BLOCK_FRAMES_MAX or self._block_bytes > BLOCK_BYTES_MAX:
-            raise Http2Error(ErrorCodes.ENHANCE_YOUR_CALM, "a header block that does not end")
+            raise Http2Error(ErrorCodes.ENHANCE_YOUR_CALM, "a header block is too long")
         if flags & END_HEADERS:
             stream_id, block = self._block_id, b"".join(self._fragments)
             self._block_id = 0
@@ -338,12 +338,12 @@ class Http2Core(FrameSender):
         else:
             stream.informational_count += 1
             if stream.informational_count > INFORMATIONAL_MAX:
-                raise Http2Error(ErrorCodes.ENHANCE_YOUR_CALM, "informational responses without end")
+                raise Http2Error(ErrorCodes.ENHANCE_YOUR_CALM, "too many informational responses")
         events.append(ResponseReceived(stream.id, message, status, end=end))
 
     def _on_reset(self, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:
-            raise frame_size_error("RST_STREAM is not of four bytes")
+            raise frame_size_error("RST_STREAM must be 4 bytes long")
         if not stream_id or self._is_idle(stream_id):
             raise protocol_error("RST_STREAM on an idle stream")
         if self._streams.pop(stream_id, None) is not None:
@@ -355,15 +355,15 @@ class Http2Core(FrameSender):
             raise protocol_error("PRIORITY without a stream")
         if len(payload) != 5:
             if stream_id in self._streams:
-                raise StreamError(ErrorCodes.FRAME_SIZE_ERROR, "PRIORITY is not of five bytes")
-            raise frame_size_error("PRIORITY is not of five bytes")
+                raise StreamError(ErrorCodes.FRAME_SIZE_ERROR, "PRIORITY must be 5 bytes long")
+            raise frame_size_error("PRIORITY must be 5 bytes long")
         check_dependency(stream_id, payload)
 
     # Windows, settings, pings
 
     def _on_window_update(self, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:
-            raise frame_size_error("WINDOW_UPDATE is not of four bytes")
+            raise frame_size_error("WINDOW_UPDATE must be 4 bytes long")
         size = number_at(payload, 0) & WINDOW_MAX
         if not stream_id:
             if not size:
@@ -388,7 +388,7 @@ class Http2Core(FrameSender):
     def _on_settings(self, flags: int, payload: bytes, events: list[Event]) -> None:
         if flags & ACK:
             if payload:
-                raise frame_size_error("an acknowledgement of SETTINGS with content")
+                raise frame_size_error("a SETTINGS acknowledgement with a payload")
             self._settings_acknowledged = True
             return
         if len(payload) % 6:
@@ -428,7 +428,7 @@ class Http2Core(FrameSender):
 
     def _on_ping(self, flags: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 8:
-            raise frame_size_error("PING is not of eight bytes")
+            raise frame_size_error("PING must be 8 bytes long")
         if not flags & ACK:
             self._frame(PING, ACK, 0, payload)
             events.append(PingReceived(0))
@@ -440,6 +440,6 @@ class Http2Core(FrameSender):
 def _check_first(head: bytes) -> None:
     """Raise :class:`Http2Error` unless the first frame, whose header is ``head``, is SETTINGS (section 3.4)."""
     if head.startswith(b"HTTP/"):
-        raise protocol_error("no HTTP/2: it answers as HTTP/1.1 does")
+        raise protocol_error("not HTTP/2: it responds with HTTP/1.1")
     if head[3] != SETTINGS or head[4] & ACK:
-        raise protocol_error("no HTTP/2: the first frame is not SETTINGS")
+        raise protocol_error("not HTTP/2: the first frame is not SETTINGS")

@@ -176,7 +176,7 @@ class Http2Connection(StreamRelay):
     def _client_events(self, endpoint: Http2Endpoint, events: list[Event]) -> None:
         self.now = monotonic()
         if self._guard.idle_frames_are_excessive(endpoint.core, self.now):
-            self._cut_abusive("sends little but empty frames, settings and pings")
+            self._cut_abusive("sends too many empty, SETTINGS or PING frames")
             return
         try:
             for event in events:
@@ -189,7 +189,7 @@ class Http2Connection(StreamRelay):
                     self._pump_to_client(exchange)
             self.flush()
         except Exception as error:  # a bug here must end this connection, not the session that carries others
-            log.exception("an HTTP/2 connection of %s is cut", self.client.name)
+            log.exception("aborted an HTTP/2 connection of %s", self.client.name)
             self.cut(error)
 
     def _cut_abusive(self, behavior: str) -> None:
@@ -221,7 +221,7 @@ class Http2Connection(StreamRelay):
             self._client_reset(event)
         elif isinstance(event, SettingsReceived | PingReceived):
             if not self._endpoint.count_control_frame():
-                self.cut(ProxyError("client makes us answer but reads nothing"))
+                self.cut(ProxyError("client is not reading the replies to its frames"))
                 return
             if isinstance(event, SettingsReceived) and event.windows:
                 self._windows_grew = True

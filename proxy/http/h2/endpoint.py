@@ -215,7 +215,7 @@ class Http2Endpoint(StreamPeer):
             return
         if self.full and self._unread_bytes > UNREAD_BYTES_MAX:
             on_end = self._on_end
-            beyond = ProxyError("makes us answer but reads nothing")
+            beyond = ProxyError("is not reading the replies to its frames")
             self.cut(beyond)
             on_end(self, beyond)
             return

@@ -268,10 +268,10 @@ def pump(
                     replay.add(piece, end=False)
                 part.data = part.data[room:]
                 exchange.waiting_bytes -= room
-                provided = room if room < part.flow else part.flow
-                part.flow -= provided
+                granted = room if room < part.flow else part.flow
+                part.flow -= granted
                 if source is not None:
-                    source.acknowledge(source_id, provided)
+                    source.acknowledge(source_id, granted)
                 continue
         parts.pop(0)
         exchange.waiting_bytes -= size

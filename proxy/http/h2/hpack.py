@@ -137,7 +137,7 @@ class Decoder:
                 self._inserted.append(field)
             elif octet & 0x20:
                 if size:
-                    raise compression_error("a change of the table's size after a field")
+                    raise compression_error("a dynamic table size update after a header field")
                 self._resize(self._integer(0x1F))
                 continue
             else:
@@ -179,7 +179,7 @@ class Decoder:
         shift: i64 = 0
         for _ in range(_INTEGER_OCTETS_MAX):
             if self._at >= len(block):
-                raise compression_error("an integer is cut off")
+                raise compression_error("an integer is truncated")
             octet: i64 = block[self._at]
             self._at += 1
             number += (octet & 0x7F) << shift
@@ -198,7 +198,7 @@ class Decoder:
         begin = self._at
         end = begin + length
         if end > len(block):
-            raise compression_error("a string is cut off")
+            raise compression_error("a string is truncated")
         self._at = end
         text = block[begin:end]
         return unhuffman(text) if coded else text
@@ -230,7 +230,7 @@ class Decoder:
             at = len(self._entries) + _STATIC_COUNT - index
             if at >= self._first:
                 return self._entries[at]
-        raise compression_error(f"no table has an entry {index}")
+        raise compression_error(f"invalid header table index {index}")
 
     def _add(self, field: Pair) -> None:
         self._entries.append(field)
@@ -240,7 +240,7 @@ class Decoder:
 
     def _resize(self, size: int) -> None:
         if size > TABLE_BYTES:
-            raise compression_error("a table larger than was offered")
+            raise compression_error("the dynamic table size exceeds the advertised limit")
         self._uses_table = True
         self._version += 1
         self._size_max = size

@@ -211,13 +211,13 @@ class StreamRelay(ExchangeOwner):
 
     def _account(self, exchange: StreamExchange) -> None:
         """Count the bytes that the exchange holds; drop it when the process holds too much."""
-        existing = exchange.head_bytes + exchange.waiting_bytes
+        buffered = exchange.head_bytes + exchange.waiting_bytes
         if exchange.replay is not None:
-            existing += exchange.replay.size
-        grown = existing - exchange.counted_bytes
+            buffered += exchange.replay.size
+        grown = buffered - exchange.counted_bytes
         if not grown or exchange.over:
             return
-        exchange.counted_bytes = existing
+        exchange.counted_bytes = buffered
         memory = self._manager.memory
         memory.held += grown
         if grown > 0 and memory.over:

@@ -245,7 +245,7 @@ class Http2UpstreamConnection(Upstream):
                 self.release(item)
                 item.owner.not_processed(item, going_away=True)
         elif not self.endpoint.count_control_frame():
-            self.cut(ProxyError("makes us answer but reads nothing"))
+            self.cut(ProxyError("is not reading the replies to its frames"))
         elif isinstance(event, SettingsReceived):
             self.settings_known = True
             if event.windows:

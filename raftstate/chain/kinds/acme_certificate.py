@@ -68,7 +68,7 @@ class AcmeEntry(StatusEntry, frozen=True):
         """The distinct hosts, in lower case."""
         return tuple(dict.fromkeys(host.lower() for host in self.hosts))
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if not self.hosts:
             yield "Hosts", "must not be empty: list the hostnames that the certificate is for"
         if len(self.names) > HOSTS_MAX:

@@ -32,7 +32,7 @@ class DynamicUpdate(Part, frozen=True):
             raise ValueError(self.server)
         return url.hostname, url.port or 53
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         try:
             _ = self.endpoint
         except ValueError:
@@ -52,6 +52,6 @@ class DnsSettings(Part, frozen=True):
     propagation_seconds: int = 30
     """How long all name servers of the zone may take to serve a new record."""
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if not 0 <= self.propagation_seconds <= 3600:
             yield "PropagationSeconds", "must be between 0 and 3600"

@@ -65,7 +65,7 @@ class ListenerTls(Part, frozen=True):
             if version not in TLS_VERSIONS:
                 yield field, f"{version!r} is not one of {', '.join(TLS_VERSIONS[1:])}"
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if self.sds:
             yield "SDS", "SDS is not supported: list the certificates in Certificates"
         if (wanted := self.client_validation) is None:
@@ -164,7 +164,7 @@ class Listener(Part, frozen=True):
         if self.proxy_protocol is not None and self.proxy_protocol.send:
             yield "ProxyProtocol.Send", "requires Protocol tcp: HTTP services get the address in X-Forwarded-For"
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         for field, value in (("Default", self.default), ("Override", self.override)):
             if value is not None and value.jwt is not None and self.protocol == "tcp":
                 yield f"{field}.JWT", "requires Protocol http: TCP connections carry no JWT"
@@ -176,7 +176,7 @@ class GatewayEntry(StatusEntry, frozen=True):
     listeners: tuple[Listener, ...] = ()
     tls: dict[str, Any] | None = None
 
-    fields_unserved = {"TLS": ("a gateway has no TLS settings of its own: set TLS on its Listeners", ())}
+    unsupported_fields = {"TLS": ("a gateway has no TLS settings of its own: set TLS on its Listeners", ())}
 
     def problems(self) -> Problems:
         yield from count(self.listeners, "Listeners")

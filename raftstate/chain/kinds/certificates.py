@@ -23,7 +23,7 @@ class CertificateEntry(Entry, frozen=True):
 class InlineEntry(CertificateEntry, frozen=True):
     """``inline-certificate``"""
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if _BEGINS not in self.certificate:
             yield "Certificate", "is not in PEM format: 'BEGIN CERTIFICATE' is missing"
         if self.private_key and not self.private_key.startswith(SEALED) and _KEY not in self.private_key:
@@ -33,7 +33,7 @@ class InlineEntry(CertificateEntry, frozen=True):
 class FilesEntry(CertificateEntry, frozen=True):
     """``file-system-certificate``"""
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         for field, path in (("Certificate", self.certificate), ("PrivateKey", self.private_key)):
             if "-----BEGIN" in path:
                 yield field, f"must be a file path: put PEM text in an {INLINE_CERTIFICATE.name}"

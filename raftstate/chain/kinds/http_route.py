@@ -14,8 +14,8 @@ from raftstate.chain.http_parts import (
     METHODS,
     regex_problem,
     retries,
+    retry_input_problems,
     rewritten_path,
-    unserved_retries,
 )
 from raftstate.chain.kinds.api_gateway import hostname
 from raftstate.chain.kinds.record import Kind, Page
@@ -97,11 +97,11 @@ class RouteMatch(Part, frozen=True):
         for position, query in enumerate(self.query):
             yield from query.problem(QUERY_MATCHES, f"Query[{position}]")
 
-    def unserved(self) -> Problems:
-        provided = [("Path", self.paths)]
-        provided += [(f"Headers[{number}]", header) for number, header in enumerate(self.headers)]
-        provided += [(f"Query[{number}]", item) for number, item in enumerate(self.query)]
-        for at, item in provided:
+    def input_problems(self) -> Problems:
+        matchers = [("Path", self.paths)]
+        matchers += [(f"Headers[{number}]", header) for number, header in enumerate(self.headers)]
+        matchers += [(f"Query[{number}]", item) for number, item in enumerate(self.query)]
+        for at, item in matchers:
             if item.match == "regex" and (problem := regex_problem(item.value)):
                 yield f"{at}.Value", problem
 
@@ -141,8 +141,8 @@ class RetryFilter(Part, frozen=True):
     def problems(self) -> Problems:
         return retries(self)
 
-    def unserved(self) -> Problems:
-        return unserved_retries(self)
+    def input_problems(self) -> Problems:
+        return retry_input_problems(self)
 
 
 class TimeoutFilter(Part, frozen=True):
@@ -154,7 +154,7 @@ class TimeoutFilter(Part, frozen=True):
 
     field_levels: ClassVar[Mapping[str, int]] = {"backend_request_timeout": 2}
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if 0 < parse_duration_s(self.request_timeout) < parse_duration_s(self.backend_request_timeout):
             yield "BackendRequestTimeout", "limits one attempt, so it must not be longer than RequestTimeout"
 
@@ -196,7 +196,7 @@ class Filters(Part, frozen=True):
 
     def problems(self) -> Problems:
         if self.skip_default_jwt and self.jwt is not None:
-            yield "SkipDefaultJWT", "cannot be combined with JWT, which replaces the listener's default already"
+            yield "SkipDefaultJWT", "cannot be combined with JWT, which already replaces the listener's default"
         if len(self.request_mirror) > MIRRORS_MAX:
             yield "RequestMirror", f"has {len(self.request_mirror)} items; the maximum is {MIRRORS_MAX}"
         if self.request_redirect is not None and self.request_mirror:
@@ -223,7 +223,7 @@ class RouteService(Form, frozen=True):
     limits: dict[str, Any] | None = None
     tls: dict[str, Any] | None = None
 
-    fields_unserved = {
+    unsupported_fields = {
         "TLS": ("per-service TLS is not supported: set the certificates on the gateway's listener", ()),
         "Limits": ("is not supported: set UpstreamConfig.Overrides in the gateway's service-defaults", ()),
     }
@@ -258,7 +258,7 @@ class Rule(Part, frozen=True):
         if self.filters is not None and self.filters.request_redirect is not None and self.services:
             yield "Services", "a rule can have either Services or a RequestRedirect, not both"
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         of_services = [(f"Services[{n}].Filters", service.filters) for n, service in enumerate(self.services)]
         kinds = {match.paths.match for match in self.matches}
         for at, filters in (("Filters", self.filters), *of_services):
@@ -285,7 +285,7 @@ class Rule(Part, frozen=True):
 
 
 def _path_problems(filters: Filters, kinds: set[str], at: str) -> Problems:
-    """Reject a replacement of the matched path if the rule's ``kinds`` of path matches do not define one."""
+    """Reject a path rewrite that is not possible with the rule's path match types (``kinds``)."""
     for field, part in (("URLRewrite", filters.url_rewrite), ("RequestRedirect", filters.request_redirect)):
         path = part.path if part is not None else None
         if isinstance(path, str) and path and "regex" in kinds:
@@ -308,7 +308,7 @@ class HttpRouteEntry(StatusEntry, frozen=True):
         for number, name in enumerate(self.hostnames):
             yield from hostname(name, f"Hostnames[{number}]")
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         paths = [match.paths for rule in self.rules for match in rule.matches]
         regex = min((path.value for path in paths if path.match == "regex"), key=len, default="")
         prefix = max((path.value for path in paths if path.match == "prefix"), key=len, default="")
@@ -326,7 +326,7 @@ HTTP_ROUTE = Kind(
     read="mesh",
     write="mesh",
     level=1,
-    leads_to=(
+    destination_fields=(
         "Rules.Services.Name",
         "Rules.Filters.ForwardAuth.Service",
         "Rules.Filters.RequestMirror.BackendRef.Name",

@@ -29,7 +29,7 @@ class IngressTls(Part, frozen=True):
     cipher_suites: tuple[str, ...] = ()
     sds: dict[str, Any] | None = None
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if self.sds:
             yield "SDS", _NO_TLS
         for field, version in (("TLSMinVersion", self.tls_min_version), ("TLSMaxVersion", self.tls_max_version)):
@@ -56,7 +56,7 @@ class IngressService(Form, frozen=True):
     passive_health_check: dict[str, Any] | None = None
     meta: dict[str, str] | None = None
 
-    fields_unserved = {"TLS": (_NO_TLS, ())} | dict.fromkeys(
+    unsupported_fields = {"TLS": (_NO_TLS, ())} | dict.fromkeys(
         ("MaxConnections", "MaxPendingRequests", "MaxConcurrentRequests", "PassiveHealthCheck"), (_NO_LIMITS, ())
     )
 
@@ -133,7 +133,7 @@ class IngressEntry(Entry, frozen=True):
         for number in repeated(listener.port for listener in self.listeners):
             yield f"Listeners[{number}].Port", f"{self.listeners[number].port} is the port of an earlier listener"
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         for number, listener in enumerate(self.listeners):
             for position, named in enumerate(listener.services):
                 if "*" in named.hostnames and tls_of(self, listener) is not None:
@@ -163,7 +163,7 @@ INGRESS_GATEWAY = Kind(
     read="service",
     write="mesh",
     level=1,
-    leads_to=("Listeners.Services.Name",),
+    destination_fields=("Listeners.Services.Name",),
     page=Page(
         label="Ingress gateway",
         what="Consul's predecessor of the API gateway: listeners and the services behind them.",

@@ -46,7 +46,7 @@ class LocalKeys(Part, frozen=True):
         if bool(self.jwks) == bool(self.filename):
             yield "", "must have either JWKS or Filename"
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if self.filename and not self.filename.startswith("/"):
             yield "Filename", "must be an absolute path, which is read on the host of each sidecar that needs it"
         if not self.jwks:
@@ -89,9 +89,9 @@ class TrustedCa(Part, frozen=True):
     inline_string: str = ""
     inline_bytes: str = ""
 
-    fields_unserved = {"EnvironmentVariable": ("is not supported: use InlineString or Filename", ())}
+    unsupported_fields = {"EnvironmentVariable": ("is not supported: use InlineString or Filename", ())}
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if sum(map(bool, (self.filename, self.inline_string, self.inline_bytes))) != 1:
             yield "", "must have exactly one of InlineString, InlineBytes and Filename"
 
@@ -104,7 +104,7 @@ class TlsCertificates(Part, frozen=True):
     )
     trusted_ca: TrustedCa | None = None
 
-    fields_unserved = {"CaCertificateProviderInstance": ("is specific to Envoy: use TrustedCA", ())}
+    unsupported_fields = {"CaCertificateProviderInstance": ("is specific to Envoy: use TrustedCA", ())}
 
 
 class KeyServer(Part, frozen=True):
@@ -114,7 +114,7 @@ class KeyServer(Part, frozen=True):
     tls_certificates: TlsCertificates | None = None
     connect_timeout: Duration = 0
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if self.discovery_type and self.discovery_type not in DISCOVERY_TYPES:
             yield (
                 "DiscoveryType",
@@ -200,7 +200,7 @@ class ProviderEntry(Entry, frozen=True):
         if self.clock_skew_seconds < 0:
             yield "ClockSkewSeconds", "must not be negative"
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         for number, location in enumerate(self.locations):
             if location.header is not None:
                 yield from _header_name(location.header.name, f"Locations[{number}].Header.Name")

@@ -22,7 +22,7 @@ class Transparency(Part, frozen=True):
 
     mesh_destinations_only: bool = False
 
-    fields_unserved = {"MeshDestinationsOnly": (_NO_TRANSPARENCY, ())}
+    unsupported_fields = {"MeshDestinationsOnly": (_NO_TRANSPARENCY, ())}
 
 
 class DirectionalTls(Part, frozen=True):
@@ -32,7 +32,7 @@ class DirectionalTls(Part, frozen=True):
     tls_max_version: str = ""
     cipher_suites: tuple[str, ...] = ()
 
-    fields_unserved = {
+    unsupported_fields = {
         "TLSMinVersion": (_TLS, ("TLS_AUTO", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3")),
         "TLSMaxVersion": (_TLS, ("TLS_AUTO", "TLSv1_3")),
         "CipherSuites": (f"{_TLS}, whose cipher suites are not configurable", ()),
@@ -54,7 +54,7 @@ class Normalization(Part, frozen=True):
     path_with_escaped_slashes_action: str = ""
     headers_with_underscores_action: str = ""
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         for field, value, allowed in (
             (
                 "PathWithEscapedSlashesAction",
@@ -79,7 +79,7 @@ class Http(Part, frozen=True):
     sanitize_x_forwarded_client_cert: bool = False
     incoming: Incoming | None = None
 
-    fields_unserved = {"SanitizeXForwardedClientCert": ("applications always receive the caller's identity", ())}
+    unsupported_fields = {"SanitizeXForwardedClientCert": ("applications always receive the caller's identity", ())}
 
 
 class Peering(Part, frozen=True):
@@ -87,7 +87,7 @@ class Peering(Part, frozen=True):
 
     peer_through_mesh_gateways: bool = False
 
-    fields_unserved = {"PeerThroughMeshGateways": ("cluster peering is not supported", ())}
+    unsupported_fields = {"PeerThroughMeshGateways": ("cluster peering is not supported", ())}
 
 
 class MeshEntry(Entry, frozen=True):
@@ -100,7 +100,7 @@ class MeshEntry(Entry, frozen=True):
     http: Http | None = None
     peering: Peering | None = None
 
-    fields_unserved = {
+    unsupported_fields = {
         "AllowEnablingPermissiveMutualTLS": ("connections between sidecars always use mutual TLS", ()),
         "ValidateClusters": ("is specific to Envoy and not supported", ()),
     }

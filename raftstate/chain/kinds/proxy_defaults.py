@@ -10,7 +10,7 @@ import msgspec
 from raftstate.chain.exposed import exposed_problems
 from raftstate.chain.form import Entry, Part, Problems
 from raftstate.chain.kinds.record import Kind, Page
-from raftstate.chain.unserved import BALANCED, NO_LOCALITY, PROXY_FIELDS, is_non_default
+from raftstate.chain.unsupported import BALANCED, NO_LOCALITY, PROXY_FIELDS, is_non_default
 from raftstate.model.plan import PROTOCOLS
 from raftstate.model.sidecar import settings_of
 
@@ -43,7 +43,7 @@ class AccessLogs(Part, frozen=True):
     json_format: str = msgspec.field(default="", name="JSONFormat")
     text_format: str = ""
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         kind, form = self.type or "stdout", self.json_format
         if kind not in ("stdout", "stderr", "file"):
             yield "Type", f"{kind[:80]!r} is not one of stdout, stderr, file"
@@ -69,7 +69,7 @@ class GlobalEntry(Entry, frozen=True):
     prioritize_by_locality: dict[str, Any] | None = None
     envoy_extensions: list[Any] | None = None
 
-    fields_unserved = {
+    unsupported_fields = {
         **PROXY_FIELDS,
         "FailoverPolicy": ("failover always follows the order of a service-resolver's targets", ("sequential",)),
         "PrioritizeByLocality": (NO_LOCALITY, ("none",)),
@@ -80,7 +80,7 @@ class GlobalEntry(Entry, frozen=True):
         if protocol not in ("", *PROTOCOLS):
             yield "Config.protocol", f"{protocol!r} is not one of {', '.join(PROTOCOLS)}"
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         yield from exposed_problems({"Expose": self.expose})
         for name, value in (self.config or {}).items():
             at, key = f"Config[{str(name)[:80]!r}]", str(name).lower()
@@ -116,7 +116,7 @@ PROXY_DEFAULTS = Kind(
     read="anyone",
     write="mesh",
     only_name="global",
-    takes_mode=True,
+    accepts_mode=True,
     always_shown=("TransparentProxy", "MeshGateway", "Expose"),
     page=Page(
         label="Proxy defaults",

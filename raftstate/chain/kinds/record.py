@@ -40,7 +40,7 @@ class Kind:
     page: Page
     level: int = 0
     """The feature level that it requires. A new kind gets the current `raftstate.model.levels.LEVEL`."""
-    leads_to: tuple[str, ...] = ()
+    destination_fields: tuple[str, ...] = ()
     """The paths of the fields that name destination services, such as ``Routes.Destination.Service``; ``*`` matches
     every key.
     """
@@ -50,7 +50,7 @@ class Kind:
     """The only name that an entry may have; empty allows any."""
     refused_names: Mapping[str, str] = field(default_factory=dict)
     """Names that a new entry may not have, each with its error message."""
-    takes_mode: bool = False
+    accepts_mode: bool = False
     """Whether the entry's ``Meta`` may set the intentions mode."""
     always_shown: tuple[str, ...] = ()
     """Objects that Consul's responses include even when they are empty."""
@@ -59,7 +59,7 @@ class Kind:
 
     def references(self, entry: Entry) -> Iterator[str]:
         """Yield the services that an entry routes to."""
-        for path in self.leads_to:
+        for path in self.destination_fields:
             yield from _named(entry, *path.split("."))
 
 

@@ -26,7 +26,7 @@ class LimitPart(Matching, frozen=True):
     header: str = ""
     claim: tuple[str, ...] = ()
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if not PER_SECOND_MIN <= self.requests_per_second <= PER_SECOND_MAX:
             yield "RequestsPerSecond", f"{self.requests_per_second:g} is not between 1/3600 and {PER_SECOND_MAX}"
         if not 0 <= self.requests_max_burst <= PER_SECOND_MAX:
@@ -48,7 +48,7 @@ class LimitsEntry(Entry, frozen=True):
 
     limits: tuple[LimitPart, ...] = ()
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if not self.limits:
             yield "Limits", "must not be empty: to remove all limits, delete the entry"
         if len(self.limits) > LIMITS_MAX:

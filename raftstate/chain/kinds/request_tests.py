@@ -28,7 +28,7 @@ class FaultPart(Matching, frozen=True):
     status: int = 0
     callers: tuple[str, ...] = ()
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         yield from _share(self.percent)
         if parse_duration_s(self.delay) > DELAY_S_MAX:
             yield "Delay", f"{self.delay!r} is more than 5 minutes"
@@ -44,7 +44,7 @@ class MirrorPart(Matching, frozen=True):
     service: str = ""
     percent: float = 100.0
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if not self.service or self.service == "*":
             yield "Service", "must name the service that receives the mirrored requests"
         yield from _share(self.percent)
@@ -57,7 +57,7 @@ class TestsEntry(Entry, frozen=True):
     faults: tuple[FaultPart, ...] = ()
     mirrors: tuple[MirrorPart, ...] = ()
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         try:
             lasts_s = _end(self.until, 0.0) if self.until else 0.0
         except ValueError:
@@ -116,7 +116,7 @@ REQUEST_TESTS = Kind(
     read="service",
     write="service",
     level=1,
-    leads_to=("Mirrors.Service",),
+    destination_fields=("Mirrors.Service",),
     needs_http="faults and mirrors apply only to HTTP requests",
     refused_names={"*": "must name one service"},
     page=Page(

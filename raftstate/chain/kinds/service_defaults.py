@@ -11,7 +11,7 @@ from raftstate.chain.exposed import exposed_problems
 from raftstate.chain.form import Duration, Entry, Form, Part, Problems
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.chain.rate_limits import rate_limit_problems
-from raftstate.chain.unserved import BALANCED, GATEWAY, PROXY_FIELDS
+from raftstate.chain.unsupported import BALANCED, GATEWAY, PROXY_FIELDS
 from raftstate.model.plan import PROTOCOLS
 
 _LAMBDA = "serverless.consul.hashicorp.com/"
@@ -62,7 +62,7 @@ class UpstreamPart(Form, frozen=True):
     mesh_gateway: dict[str, Any] | None = None
     balance_outbound_connections: str = ""
 
-    fields_unserved = {"MeshGateway": GATEWAY, "BalanceOutboundConnections": BALANCED}
+    unsupported_fields = {"MeshGateway": GATEWAY, "BalanceOutboundConnections": BALANCED}
 
     def problems(self) -> Problems:
         if self.protocol not in ("", *PROTOCOLS):
@@ -82,7 +82,7 @@ class UpstreamConfig(Part, frozen=True):
             if not part.name:
                 yield f"Overrides[{number}].Name", "must name the upstream's service"
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if self.defaults is not None and self.defaults.name:
             yield "Defaults.Name", "is allowed only in Overrides: Defaults apply to all upstreams"
 
@@ -107,7 +107,7 @@ class DefaultsEntry(Entry, frozen=True):
     rate_limits: dict[str, Any] | None = None
     envoy_extensions: list[Any] | None = None
 
-    fields_unserved = {
+    unsupported_fields = {
         **PROXY_FIELDS,
         "BalanceInboundConnections": BALANCED,
         "MaxRequestHeadersKB": ("is not supported: request headers are always limited to 64 KB", ()),
@@ -125,7 +125,7 @@ class DefaultsEntry(Entry, frozen=True):
             if value < 0:
                 yield field, "must not be negative"
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         for key, value in (self.meta or {}).items():
             if key.startswith(_LAMBDA) and value == "true":
                 yield f"Meta[{key!r}]", "give the AWS Lambda function a URL, and set its host as the Destination"
@@ -150,7 +150,7 @@ SERVICE_DEFAULTS = Kind(
     read="service",
     write="service",
     refused_names={"*": "must name one service; for all services, use proxy-defaults 'global'"},
-    takes_mode=True,
+    accepts_mode=True,
     always_shown=("TransparentProxy", "MeshGateway", "Expose"),
     page=Page(
         label="Service defaults",

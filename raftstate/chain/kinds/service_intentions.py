@@ -18,7 +18,7 @@ from raftstate.chain.form import Entry, Form, Part, Problems
 from raftstate.chain.http_parts import METHODS, warn_of_repeated_methods
 from raftstate.chain.jwt import denial_problems
 from raftstate.chain.kinds.record import Kind, Page
-from raftstate.chain.unserved import NO_PEERING
+from raftstate.chain.unsupported import NO_PEERING
 from raftstate.model.intention import DENY, HTTPMatch
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.levels import NOTHING, Needed
@@ -35,7 +35,7 @@ class PermissionPart(Part, frozen=True):
         """Return the feature level that ``JWT`` requires. Every release accepts the key with null."""
         return NOTHING if self.jwt is None else Needed(1, "JWT")
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         yield from denial_problems(self.jwt, self.action)
         if self.http is None or self.http == HTTPMatch():
             yield "HTTP", 'must specify which requests match; to match all, set PathPrefix = "/"'
@@ -67,9 +67,9 @@ class SourcePart(Form, frozen=True):
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     """A Lictor extension: overrides the entry's requirement for this source."""
 
-    fields_unserved = {"Peer": (NO_PEERING, ()), "SamenessGroup": (NO_PEERING, ())}
+    unsupported_fields = {"Peer": (NO_PEERING, ()), "SamenessGroup": (NO_PEERING, ())}
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if not self.name:
             yield "Name", "must not be empty"
         if "*" in self.name and self.name != "*":
@@ -89,7 +89,7 @@ class IntentionsEntry(Entry, frozen=True):
         """Return the feature level that ``JWT`` requires. Every release accepts the key with null."""
         return NOTHING if self.jwt is None else Needed(1, "JWT")
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         if not self.sources:
             yield "Sources", "must not be empty: to remove all intentions of the service, delete the entry"
         legacy = legacy_meta(self)

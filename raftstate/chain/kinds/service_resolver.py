@@ -10,7 +10,7 @@ import msgspec
 from raftstate.chain.form import Duration, Entry, Form, Part, Problems, count
 from raftstate.chain.http_parts import TOKEN
 from raftstate.chain.kinds.record import Kind, Page
-from raftstate.chain.unserved import NO_LOCALITY, NO_PEERING
+from raftstate.chain.unsupported import NO_LOCALITY, NO_PEERING
 from raftstate.model.filter import BadFilter, compile_filter
 from raftstate.model.plan import POLICIES
 from raftstate.model.wire import Wire
@@ -22,7 +22,7 @@ class Subset(Part, frozen=True):
     filter: str = ""
     only_passing: bool = False
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         try:
             compile_filter(self.filter or "Service is not empty")
         except BadFilter as error:
@@ -54,7 +54,7 @@ class Failover(Form, frozen=True):
     sameness_group: str = ""
     policy: dict[str, Any] | None = None
 
-    fields_unserved = {"Policy": ("failover always follows the order of the targets", ("sequential",))}
+    unsupported_fields = {"Policy": ("failover always follows the order of the targets", ("sequential",))}
 
     def problems(self) -> Problems:
         if self.sameness_group:
@@ -152,7 +152,7 @@ class ResolverEntry(Entry, frozen=True):
     load_balancer: LoadBalancer | None = None
     prioritize_by_locality: dict[str, Any] | None = None
 
-    fields_unserved = {"PrioritizeByLocality": (NO_LOCALITY, ("failover", "none"))}
+    unsupported_fields = {"PrioritizeByLocality": (NO_LOCALITY, ("failover", "none"))}
 
     def problems(self) -> Problems:
         subsets = self.subsets or {}
@@ -165,8 +165,8 @@ class ResolverEntry(Entry, frozen=True):
         if (to := self.redirect) is not None:
             if not (to.service or to.service_subset or to.datacenter):
                 yield "Redirect", "is empty: set Service or ServiceSubset"
-            besides = {"Subsets": subsets and to.service, "DefaultSubset": name, "Failover": self.failover}
-            for field in (field for field, value in besides.items() if value):
+            conflicting = {"Subsets": subsets and to.service, "DefaultSubset": name, "Failover": self.failover}
+            for field in (field for field, value in conflicting.items() if value):
                 yield field, "cannot be combined with Redirect"
         for subset in self.failover or {}:
             if subset not in ("*", "") and subset not in subsets:
@@ -178,7 +178,7 @@ SERVICE_RESOLVER = Kind(
     ResolverEntry,
     read="service",
     write="service",
-    leads_to=("Redirect.Service", "Failover.*.Service", "Failover.*.Targets.Service"),
+    destination_fields=("Redirect.Service", "Failover.*.Service", "Failover.*.Targets.Service"),
     page=Page(
         label="Service resolver",
         what="Defines subsets of a service's instances, and where traffic fails over when none is healthy.",

@@ -5,8 +5,8 @@ from __future__ import annotations
 from raftstate.chain.form import Duration, Entry, Form, Part, Problems, count
 from raftstate.chain.http_parts import (
     retries,
+    retry_input_problems,
     rewritten_path,
-    unserved_retries,
 )
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.plan import HeaderChange, Match
@@ -49,8 +49,8 @@ class Destination(Form, frozen=True):
         yield from rewritten_path(self.prefix_rewrite, "PrefixRewrite")
         yield from retries(self)
 
-    def unserved(self) -> Problems:
-        return unserved_retries(self)
+    def input_problems(self) -> Problems:
+        return retry_input_problems(self)
 
 
 class RoutePart(Matching, frozen=True):
@@ -78,7 +78,7 @@ SERVICE_ROUTER = Kind(
     RouterEntry,
     read="service",
     write="service",
-    leads_to=("Routes.Destination.Service",),
+    destination_fields=("Routes.Destination.Service",),
     page=Page(
         label="Service router",
         what="Routes HTTP requests to services by path, method and header.",

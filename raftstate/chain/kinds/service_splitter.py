@@ -42,7 +42,7 @@ SERVICE_SPLITTER = Kind(
     SplitterEntry,
     read="service",
     write="service",
-    leads_to=("Splits.Service",),
+    destination_fields=("Splits.Service",),
     needs_http="only HTTP requests can be split",
     page=Page(
         label="Service splitter",

@@ -15,7 +15,7 @@ class TcpService(Form, frozen=True):
     name: str = ""
     tls: dict[str, Any] | None = None
 
-    fields_unserved = {
+    unsupported_fields = {
         "TLS": ("per-service TLS is not supported: set the certificates on the gateway's listener", ())
     }
 
@@ -39,7 +39,7 @@ TCP_ROUTE = Kind(
     read="mesh",
     write="mesh",
     level=1,
-    leads_to=("Services.Name",),
+    destination_fields=("Services.Name",),
     page=Page(
         label="TCP route",
         what="Routes TCP connections from a gateway to a service.",

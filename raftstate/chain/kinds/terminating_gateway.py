@@ -26,7 +26,7 @@ class LinkedService(Form, frozen=True):
     disable_auto_host_rewrite: bool = False
     credential: dict[str, Any] | None = None
 
-    fields_unserved = {"Credential": _NO_CREDENTIALS}
+    unsupported_fields = {"Credential": _NO_CREDENTIALS}
 
     needed = ("Name",)
 
@@ -34,7 +34,7 @@ class LinkedService(Form, frozen=True):
         if bool(self.cert_file) != bool(self.key_file):
             yield "KeyFile" if self.cert_file else "CertFile", "a client certificate needs both CertFile and KeyFile"
 
-    def unserved(self) -> Problems:
+    def input_problems(self) -> Problems:
         try:
             clean_host(self.sni)
         except ValueError as error:
@@ -47,7 +47,7 @@ class TerminatingEntry(Entry, frozen=True):
     services: tuple[LinkedService, ...] | None = None
     credential_injection: dict[str, Any] | None = None
 
-    fields_unserved = {"CredentialInjection": _NO_CREDENTIALS}
+    unsupported_fields = {"CredentialInjection": _NO_CREDENTIALS}
 
     def problems(self) -> Problems:
         yield from count(self.services, "Services")
@@ -63,7 +63,7 @@ TERMINATING_GATEWAY = Kind(
     read="service",
     write="mesh",
     level=1,
-    leads_to=("Services.Name",),
+    destination_fields=("Services.Name",),
     page=Page(
         label="Terminating gateway",
         what="Forwards mesh traffic to external services, which have no sidecar.",

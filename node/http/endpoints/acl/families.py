@@ -40,7 +40,7 @@ async def write(ctx: Context, request: web.Request, command: AclCommand, secret:
 
     ``secret`` is that of the token being written.
     """
-    return await write_acl(ctx.whole, request_token(request), command, request_id(request), secret)
+    return await write_acl(ctx.unfiltered, request_token(request), command, request_id(request), secret)
 
 
 async def replace(ctx: Context, request: web.Request, what: str, command: AclCommand, secret: str = "") -> None:
@@ -57,7 +57,7 @@ async def decrypt_secrets(ctx: Context, request: web.Request, sealed: Mapping[st
     bearer = request.get(BEARER)
     if bearer is None or not bearer.authorizer.allows("acl", "", WRITE):
         return {}
-    return await open_secrets(ctx.whole, request_token(request), sealed)
+    return await open_secrets(ctx.unfiltered, request_token(request), sealed)
 
 
 async def policy_names(ctx: Context) -> dict[str, str]:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from dnslib import DNSRecord
 
-from node.dns.response_cache import BYTES_MAX, IsCurrent, ReplyRecipe, ResponseCache, never
+from node.dns.response_cache import BYTES_MAX, IsCurrent, PendingEntry, ResponseCache, never_current
 from raftstate.metrics import Counter
 from tests.support.promises import PATIENCE_S
 from tests.unit.node.dns.test_server import ask, resolving, settle, values
@@ -19,34 +19,34 @@ def message(number: int, answers: int, text: bytes = b"") -> bytes:
     return number.to_bytes(2, "big") + b"\x01\x00\x00\x01" + answers.to_bytes(2, "big") + b"\0\0\0\0" + text
 
 
-def made(*sources: IsCurrent) -> ReplyRecipe:
-    making = ReplyRecipe()
-    making.sources += sources
-    return making
+def made(*dependencies: IsCurrent) -> PendingEntry:
+    entry = PendingEntry()
+    entry.dependencies += dependencies
+    return entry
 
 
 def test_a_reply_is_sent_again_under_the_new_id_while_its_sources_hold() -> None:
     holds = [True]
     repeated, counter = ResponseCache(), Counter()
     assert repeated.find(message(1, 0)) is None
-    repeated.keep(message(1, 0), message(1, 1, b"one"), made(lambda: holds[0]), counter)
+    repeated.store(message(1, 0), message(1, 1, b"one"), made(lambda: holds[0]), counter)
     assert repeated.find(message(7, 0)) == message(7, 1, b"one")
     assert counter.value == 1
     holds[0] = False
     assert repeated.find(message(8, 0)) is None
 
 
-@pytest.mark.parametrize("making", [made(), made(lambda: True, never)])
-def test_what_is_found_out_for_each_question_is_not_kept(making: ReplyRecipe) -> None:
+@pytest.mark.parametrize("entry", [made(), made(lambda: True, never_current)])
+def test_what_is_found_out_for_each_question_is_not_kept(entry: PendingEntry) -> None:
     repeated = ResponseCache()
-    repeated.keep(message(1, 0), message(1, 1), making, Counter())
+    repeated.store(message(1, 0), message(1, 1), entry, Counter())
     assert repeated.find(message(1, 0)) is None
 
 
 def test_the_replies_that_are_kept_are_bounded() -> None:
     repeated, text = ResponseCache(), bytes(4000)
     for number in range(2 * BYTES_MAX // 4000):
-        repeated.keep(message(1, 0, b"%d" % number), message(1, 1, text), made(lambda: True), Counter())
+        repeated.store(message(1, 0, b"%d" % number), message(1, 1, text), made(lambda: True), Counter())
     held = sum(repeated.find(message(1, 0, b"%d" % n)) is not None for n in range(2 * BYTES_MAX // 4000))
     assert 0 < held * 4000 <= BYTES_MAX
 

@@ -178,7 +178,7 @@ async def test_the_command_shows_what_the_entries_make_together(
             "web (http)",
             "  path /admin…, method GET or PUT, header x not = 1",
             "                                        -> subset v2 of web; rewritten to /; 2 retries on 503",
-            "  all else                              -> splitter of web",
+            "  default                               -> splitter of web",
             "splitter of web",
             "  75 %                                  -> subset v1 of web",
             "  25 %                                  -> subset v2 of web; request headers =x-new",

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.mesh.problems import NOTED, REFUSED, STOPPED, WEAKENED, Mesh, Problem, find_problems
+from node.mesh.problems import DEGRADED, INFO, REFUSED, STOPPED, Mesh, Problem, find_problems
 from raftstate.model.catalog import (
     CRITICAL,
     KIND_CONNECT_PROXY,
@@ -83,7 +83,7 @@ def test_limits_that_an_agent_of_an_older_release_does_not_know_are_named() -> N
     entries = {("service-defaults", "api"): {"RateLimits": {"InstanceLevel": {"RequestsPerSecond": 5}}}}
     traffic = {"Pairs": [], "Sidecars": rows, "Silent": []}
     (one,) = found(traffic=traffic, entries=entries)
-    assert (one.cause, one.level, one.service, one.node) == ("older", NOTED, "api", "n1")
+    assert (one.cause, one.level, one.service, one.node) == ("older", INFO, "api", "n1")
     assert one.text.startswith("RateLimits of service-defaults 'api': not applied by ")
     assert found(traffic=traffic, entries={("service-defaults", "api"): {"Protocol": "http"}}) == []
 
@@ -92,7 +92,7 @@ def test_a_limit_that_refuses_requests_is_named_and_where_it_stands() -> None:
     text = "web makes too many requests to api: the limit is 10 requests a second in all, by request-limits 'api'."
     why = {"Reason": "limited", "IntentionID": "", "Text": text}
     (one,) = found([meshes.refused("web", "api", 5.0) | {"RefusedBy": why}])
-    assert (one.cause, one.level, one.service, one.text) == ("limited", NOTED, "api", text[:-1])
+    assert (one.cause, one.level, one.service, one.text) == ("limited", INFO, "api", text[:-1])
     assert one.remedy == "if the limit is too low, raise it: lictor config read -kind request-limits -name api"
     cause = {"Detail": "", "Entry": ["service-defaults", "it's, by me"]}
     (one,) = found([meshes.refused("web", "api", 5.0) | {"RefusedBy": why, "RefusalCause": cause}])
@@ -194,7 +194,7 @@ def test_what_is_in_maintenance_is_told_from_what_fails() -> None:
 
 def test_a_service_outside_of_the_mesh_needs_no_sidecar() -> None:
     (one,) = found((), [app("ntp"), app("ntp", "n2", output="timeout")])
-    assert (one.cause, one.level) == ("unhealthy", WEAKENED)
+    assert (one.cause, one.level) == ("unhealthy", DEGRADED)
     assert one.text.startswith(
         "1 of 2 instances of ntp are unavailable: ntp-1 on n2 is failing health check 'http': timeout"
     )
@@ -218,7 +218,7 @@ def test_without_a_quorum_that_comes_first_and_its_servers_have_no_trouble_of_th
     assert first.text.startswith(lost)
     assert [one.node for one in found(servers=servers, silent_servers=frozenset({"s3"}))] == ["s3"]
     (one,) = found(servers=servers, checks=down[:1])
-    assert (one.cause, one.level) == ("server", WEAKENED)
+    assert (one.cause, one.level) == ("server", DEGRADED)
     assert one.text == "server s2 is down; the cluster is still available, and needs 2 of 3 servers for quorum"
     assert one.remedy == "on s2: systemctl start lictor-agent"
     (one,) = found(servers=servers, checks=down[:1], is_local=True)
@@ -245,7 +245,7 @@ def test_an_instance_that_callers_leave_out_is_named_unless_its_service_fails() 
     out = [{"Service": "api", "Instance": "api-2", "Reason": "answered 500 too often in a row", "Until": until}]
     sidecars = [meshes.sidecar(name) | {"LeftOut": out} for name in ("cart", "web")]
     (one,) = found(traffic=meshes.traffic([meshes.pair("web", "api", 9.0, 5.0)], sidecars))
-    assert (one.cause, one.level, one.service) == ("left-out", WEAKENED, "api")
+    assert (one.cause, one.level, one.service) == ("left-out", DEGRADED, "api")
     assert one.text.startswith("api-2 answered 500 too often in a row: it is temporarily ejected by cart and web")
     (one,) = found(traffic=meshes.traffic([meshes.pair("web", "api", 9.0, 5.0, errors=9.0)], sidecars))
     assert one.cause == "errors"
@@ -256,7 +256,7 @@ def test_what_only_warns_comes_last() -> None:
     clock = Check("n1", f"{NODE_WARNING}clock", status="warning", output="the clock of n1 is 9 s behind")
     traffic = meshes.traffic([meshes.audited("web", "api", 2.0)], [meshes.sidecar("api", trouble="no certificate")])
     rows = found(checks=[clock], traffic=traffic | {"Silent": ["n7"]})
-    assert {one.level for one in rows} == {NOTED}
+    assert {one.level for one in rows} == {INFO}
     assert sorted(one.cause for one in rows) == ["audited", "sidecar", "silent", "warning"]
 
 
@@ -267,10 +267,10 @@ def test_services_outside_are_named_that_are_not_reached_or_whose_certificate_en
 
     assert outside() == outside(CertificateExpires="") == []
     (refused,) = outside(Trouble="bank.example:443: Connection refused")
-    assert (refused.level, refused.service) == (WEAKENED, "bank")
+    assert (refused.level, refused.service) == (DEGRADED, "bank")
     assert "): bank.example:443: Connection refused" in refused.text
     (ending,) = outside(CertificateExpires="2001-01-01T00:00:00Z")
-    assert (ending.level, "its certificate expires on 2001-01-01" in ending.text) == (NOTED, True)
+    assert (ending.level, "its certificate expires on 2001-01-01" in ending.text) == (INFO, True)
 
 
 def test_what_is_done_on_purpose_is_named_with_how_copies_compare_and_why_they_are_lost() -> None:
@@ -283,7 +283,7 @@ def test_what_is_done_on_purpose_is_named_with_how_copies_compare_and_why_they_a
         return one
 
     one = tested(MirrorCounts("next", same=3, other=1, differed="404 in place of 200", request_s=0.04, copy_s=0.08))
-    assert (one.cause, one.level, one.service) == ("tested", NOTED, "api")
+    assert (one.cause, one.level, one.service) == ("tested", INFO, "api")
     assert one.text == (
         "api: all requests are copied to next, by request-tests 'api'; next responded to 8 mirrored requests, "
         "75 % with the same status "

@@ -42,7 +42,7 @@ async def test_an_instance_that_takes_no_streams_gets_no_link_for_each_request()
     stream.peer.write(frame(4, 0, 0, struct.pack(">HL", 3, 0)))
     for _ in range(10):
         assert pool.ready(instance) is None
-        with pytest.raises(ConnectFailed, match="takes no requests"):
+        with pytest.raises(ConnectFailed, match="is not accepting requests"):
             await asyncio.wait_for(pool.connect(instance), 5)
     assert len(session.core.streams) == 1
     stream.peer.write(frame(4, 0, 0, struct.pack(">HL", 3, 1)))

@@ -27,5 +27,5 @@ async def test_the_program_behind_an_open_port_sees_no_connection(host: str) -> 
 
 @all_loops
 async def test_a_name_that_is_none_is_an_error_of_the_port() -> None:
-    with pytest.raises(OSError, match="no host name"):
+    with pytest.raises(OSError, match="not a valid hostname"):
         await try_port("a..b", 80)

@@ -325,7 +325,7 @@ async def test_a_name_is_looked_up_and_an_address_is_not() -> None:
 @pytest.mark.parametrize("name", ["a..b", "x" * 64 + ".example"])
 async def test_what_can_be_no_name_is_an_error_of_the_connection(name: str) -> None:
     """A registration's address is anything; what nobody awaits would leave its calls waiting for ever."""
-    with pytest.raises(OSError, match="no host name"):
+    with pytest.raises(OSError, match="not a valid hostname"):
         await resolve(name, 80)
 
 

@@ -107,8 +107,11 @@ async def test_a_request_is_mirrored_once_to_each_service() -> None:
 def test_the_comparison_in_words() -> None:
     one = MirrorCounts("next", 90, 0, "", 1, 0, 1.0, 2.0)
     (both,) = merged_mirror_counts((one, MirrorCounts("next", 0, 10, "404 in place of 200", 0, 0, 0.0, 1.0)))
-    assert both.words == (
+    assert both.description == (
         "next responded to 100 mirrored requests, 90 % with the same status (last difference: 404 in place of 200), "
         "in an average of 30.0 ms (originals: 10.0 ms); 1 got no response"
     )
-    assert MirrorCounts("next", lost=2).words == "next has not responded to a mirrored request yet; 2 got no response"
+    assert (
+        MirrorCounts("next", lost=2).description
+        == "next has not responded to a mirrored request yet; 2 got no response"
+    )

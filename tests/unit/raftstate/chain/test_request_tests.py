@@ -39,7 +39,7 @@ def test_a_duration_becomes_the_time_when_it_is_over() -> None:
     found = read_tests("api", msgspec.convert(with_end(entry, 1_000_000_000.0), Entry))
     assert found.until == 1_000_001_800.0
     said = "100 % of the requests are delayed by 2s until 2001-09-09T02:16:40Z, as configured by request-tests 'api'"
-    assert (found.words(1_000_001_799.0), found.words(1_000_001_800.0)) == (said, "")
+    assert (found.description(1_000_001_799.0), found.description(1_000_001_800.0)) == (said, "")
 
 
 @pytest.mark.parametrize(

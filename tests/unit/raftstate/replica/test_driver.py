@@ -356,7 +356,7 @@ def test_a_timer_that_came_too_early_is_only_set_anew() -> None:
 def test_a_quiet_driver_lets_the_journal_rest_but_not_during_a_sync(monkeypatch: pytest.MonkeyPatch) -> None:
     rig = Rig()
     rests: list[bool] = []
-    monkeypatch.setattr(rig.journal, "rest", lambda: rests.append(rig.driver.syncing))
+    monkeypatch.setattr(rig.journal, "on_idle", lambda: rests.append(rig.driver.syncing))
     rig.core.deadline = 0.005
     rig.append(1, commit=0)
     rig.loop.run_until(0.01)
@@ -375,7 +375,7 @@ def test_a_journal_that_cannot_rest_stops_the_driver(monkeypatch: pytest.MonkeyP
     def fail() -> None:
         raise JournalFailed("no space left")
 
-    monkeypatch.setattr(rig.journal, "rest", fail)
+    monkeypatch.setattr(rig.journal, "on_idle", fail)
     rig.core.deadline = 0.005
     rig.driver.poke()
     rig.loop.run_until(0.01)

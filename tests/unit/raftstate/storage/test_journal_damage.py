@@ -135,7 +135,7 @@ def test_a_group_that_the_loop_wrote_is_certified_by_the_group_behind_it() -> No
     assert journal(damaged_last_entry(disk, b"fourth")).last_index == 3
 
 
-@pytest.mark.parametrize("end", ["rest", "close"])
+@pytest.mark.parametrize("end", ["on_idle", "close"])
 def test_a_group_with_none_behind_it_is_certified_when_there_is_time(end: str) -> None:
     disk = SimDisk()
     log = filled(disk, 1)
@@ -151,16 +151,16 @@ def test_a_rest_writes_once_and_never_into_a_group_under_way() -> None:
     log = filled(disk, 1)
     log.add(b"second", 2, 1)
     sync_beside(disk, log)
-    log.rest()
+    log.on_idle()
     before = disk.snapshot()
-    log.rest()
+    log.on_idle()
     assert disk.snapshot() == before
     log.add(b"third", 3, 1)
     pending = log.take_pending()
     assert pending is not None
     file = pending.write()
     before = disk.snapshot()
-    log.rest()
+    log.on_idle()
     assert disk.snapshot() == before
     disk.fdatasync(file)
     pending.synced()
@@ -173,5 +173,5 @@ def test_a_disk_without_room_for_a_certificate_stops_the_journal() -> None:
     sync_beside(disk, log)
     disk.capacity = 0
     with pytest.raises(JournalFailed):
-        log.rest()
+        log.on_idle()
     assert log.failed is not None

@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from raftstate.chain.form import Unserved
+from raftstate.chain.form import UnsupportedFields
 from raftstate.model.sidecar import GATEWAY_MODES
 
 _NO_TRANSPARENCY = "transparent proxy mode is not supported: configure upstreams explicitly"
 BALANCED = ("the only supported value is 'exact_balance', which applies to Envoy's threads", ("exact_balance",))
 GATEWAY = ("Mode must be none, local or remote", GATEWAY_MODES)
-PROXY_FIELDS: Unserved = {
+PROXY_FIELDS: UnsupportedFields = {
     "Mode": (_NO_TRANSPARENCY, ("direct",)),
     "TransparentProxy": (_NO_TRANSPARENCY, ()),
     "MutualTLSMode": ("connections between sidecars always use mutual TLS", ("strict",)),
