@@ -166,13 +166,17 @@ class Routing:
     def _other_methods(self, request: DecodedRequest) -> list[str]:
         """Most frameworks run the handler of GET for HEAD, so that counts too, unless HEAD has a rule of its own."""
         methods = overriding_methods(request.method, request.headers)
-        return [*methods, "GET"] if request.method == "HEAD" and not self._names_method(request) else methods
+        if self.guarded and (request.method == "HEAD" or "HEAD" in methods):
+            for reading in readings_as("HEAD", request, by_values=self._by_values):
+                if not self._names_method(reading):
+                    return [*methods, "GET"]
+        return methods
 
-    def _names_method(self, request: DecodedRequest) -> bool:
-        if (match := self._index.find(request)) is not None:
+    def _names_method(self, reading: Reading) -> bool:
+        if (match := self._index.find_any(reading)) is not None:
             return bool(match.match.methods)
         rules = self._nodes.rules(self._plan.start)
-        return rules is not None and bool(rules.match_any([request]).match.methods)
+        return rules is not None and bool(rules.match_any(reading).match.methods)
 
     def _jwt_for(self, reading: Reading) -> JwtRequirement | None:
         if (match := self._index.find_any(reading)) is not None:

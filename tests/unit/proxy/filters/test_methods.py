@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from proxy.authz import Request, compile_policy
 from proxy.limits.rate_limiter import RequestLimiter
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HTTPMatch, Intention, Permission, with_jwt
 from raftstate.model.jwt import JwtRequirement, ProviderUse
+from raftstate.model.normalization import RequestNormalization
 from raftstate.model.plan import Match
 from raftstate.model.request_limits import RequestLimit, RequestLimits
-from tests.unit.proxy.filters.stage import every_role_and_version, stage
+from tests.unit.proxy.filters.stage import INGRESS, every_role_and_version, stage
 
 GET_NEEDS_JWT = Permission(
     "allow", HTTPMatch(path_prefix="/admin", methods=("GET",)), JwtRequirement((ProviderUse("okta"),))
@@ -59,3 +61,22 @@ def test_head_counts_against_a_rate_limit_on_get() -> None:
     ):
         assert limiter.check(request, "web", 0.0) is not None
     assert limiter.check(Request.of("POST", "/report"), "web", 0.0) is None
+
+
+@pytest.mark.parametrize("case", [(INGRESS, "http", "http"), (INGRESS, "http2", "http2")])
+@pytest.mark.parametrize(
+    "guard", [{"ClientAddresses": {"Allow": ["192.0.2.0/24"]}}, {"ForwardAuth": {"Service": "api"}}]
+)
+async def test_head_cannot_evade_the_access_rules_of_get(case, guard) -> None:
+    def rule(method: str, prefix: str) -> dict[str, object]:
+        return {"Matches": [{"Method": method, "Path": {"Match": "prefix", "Value": prefix}}]} | anything
+
+    anything = {"Services": [{"Name": "api"}]}
+    async with stage(case) as s:
+        me = replace(s.caller.sidecar.config.self, normalization=RequestNormalization(disabled=True))
+        await s.caller.push(self=me)
+        await s.rules(rule("GET", "/admin") | {"Filters": guard}, rule("HEAD", "/health"), anything)
+        for path in ("/admin", "/health/../admin"):
+            assert (await s.request(path, method="POST", **AS_HEAD)).status == 403
+        for path in ("/health", "/other"):
+            assert (await s.request(path, method="POST", **AS_HEAD)).status == 200

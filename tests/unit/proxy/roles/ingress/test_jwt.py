@@ -74,3 +74,6 @@ async def test_head_needs_the_jwt_of_get_unless_a_rule_names_it() -> None:
             assert served not in (400, 401, 403)
             assert [await head("/admin"), await head("/%61dmin"), await head("/admin", "guest")] == [401, 401, 403]
             assert [await head("/admin", "admin"), await head("/admin/health")] == [served, served]
+            as_head = ("-X", "POST", "-H", "X-HTTP-Method-Override: head")
+            assert (await edge.curl("/admin", *as_head))[0] == 401
+            assert (await edge.curl("/admin/health", *as_head))[0] == 200
