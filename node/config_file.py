@@ -14,6 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from node.config import (
+    ANY_ADDRESS,
     CLIENT,
     SERVER,
     ClusterConfig,
@@ -231,7 +232,9 @@ def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
             )
     taken: dict[tuple[str, str, int], str] = {}
     for node in config.nodes.values():
-        host = "loopback" if is_loopback(node.advertise_address) else node.advertise_address
+        # A peer's section may have only the address to dial. Its default listen addresses then mean nothing.
+        binds_it = node.bind_address == node.advertise_address or node.bind_address in ANY_ADDRESS
+        host = "loopback" if binds_it and is_loopback(node.advertise_address) else node.advertise_address
         ports = (
             ("rpc_port", node.bind_address, node.rpc_port),
             ("http_port", node.http_address, node.http_port),

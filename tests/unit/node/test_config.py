@@ -124,6 +124,13 @@ def test_a_fault_names_its_key_and_the_fix(text: str, expected: str) -> None:
     assert expected in problems(text)
 
 
+def test_peers_on_other_loopback_addresses_may_use_the_same_ports() -> None:
+    peers = [f'[nodes.s{n}]\nrole = "server"\nadvertise_address = "127.0.0.{n}"\n' for n in (2, 3)]
+    assert len(parse(SERVER + "".join(peers)).servers()) == 3
+    bound = SERVER + '[nodes.s2]\nrole = "server"\nbind_address = "127.0.0.2"\n'
+    assert "nodes.s2.http_port: 127.0.0.1:8500 is already used" in problems(bound)
+
+
 def test_http_beyond_loopback_needs_tls_and_tokens() -> None:
     text = problems(SERVER + 'http_address = "10.0.0.1"\n')
     assert "plain HTTP on 10.0.0.1" in text
