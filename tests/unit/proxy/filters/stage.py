@@ -176,8 +176,12 @@ class Stage:
         fields = {name.replace("_", "-"): value for name, value in headers.items()}
         if body:
             fields["content-length"] = str(len(body))
+        return await self.send(method or ("POST" if body else "GET"), path, fields, body)
+
+    async def send(self, method: str, path: str, headers: dict[str, str], body: bytes = b"") -> Message:
+        """The same with the header names exactly as given."""
         send = _http1_request if self.version == "http" else _http2_request
-        return await send(self.port, method or ("POST" if body else "GET"), path, fields, body)
+        return await send(self.port, method, path, headers, body)
 
     async def intentions(self, *intentions: Intention) -> None:
         await self._configure(self.callee, intentions=intentions)
