@@ -18,7 +18,7 @@ from proxy.authz.jwks import BadKeySet, BadSignature, SigningKey, claims_of, key
 from proxy.authz.jwt_locations import HeadEdit, TokenLocation
 from proxy.authz.key_refresh import KeyRefreshes, KeyWait, UnknownKey
 from proxy.authz.request import Request
-from proxy.message.headers import Field, HeaderNames, Headers, headers_of
+from proxy.message.headers import Field, HeaderNames, Headers, folded, headers_of
 from proxy.message.local_reply import JWT_MISSING, JWT_REJECTED, LocalReply
 from raftstate.model.jwt import JwtRequirement, ProviderUse, SidecarJwtProvider
 
@@ -183,7 +183,7 @@ class _Provider:
 
     def made(self) -> set[bytes]:
         """Return the names of the claim headers, with ``_`` replaced by ``-``."""
-        return {name.encode() for name in self.given.forwarding.header_names}
+        return {folded(name.encode()) for name in self.given.forwarding.header_names}
 
 
 def _time(claims: dict[str, Any], name: str, default: float) -> float:

@@ -15,7 +15,7 @@ from proxy.filters.context import FilterContext
 from proxy.http.errors import BadRequest
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
-from proxy.message.headers import HeaderNames, Headers, headers_of
+from proxy.message.headers import HeaderNames, Headers, folded, headers_of
 from proxy.message.local_reply import LocalReply
 from proxy.router.ingress_client import IngressClient
 
@@ -77,12 +77,12 @@ class ForwardedHeadersFilter(Filter):
 def _with_trusted_headers(client: IngressClient, received: Headers) -> Headers:
     """Return the gateway's forwarding headers, followed by those that it accepts from a trusted proxy.
 
-    Names with underscores are left out: a proxy that overwrites a header may still forward that variant.
+    Names with ``_`` or ``.`` are left out: a proxy that overwrites a header may still forward that variant.
     """
     forwarded = [
         (name, value)
         for name, value in received.fields()
-        if _FROM_PROXY.includes(name) and not _NEVER_FROM_PROXY.includes(name) and b"_" not in name
+        if _FROM_PROXY.includes(name) and not _NEVER_FROM_PROXY.includes(name) and folded(name) == name
     ]
     if not forwarded:
         return client.forwarding_headers

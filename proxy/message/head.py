@@ -9,8 +9,8 @@ from proxy.message.headers import NO_HEADERS, Headers
 CLIENT_CERT: Final = b"x-forwarded-client-cert"
 CALLER_RETRIES: Final = b"x-lictor-caller-retries"
 """Asks the destination's sidecar to pass on the app's resets, because the caller counts and retries them."""
-NOT_WITH_UNDERSCORES: Final = frozenset((b"content-length", b"transfer-encoding", CLIENT_CERT))
-"""CGI-like apps read ``_`` as ``-``, so the codecs drop such spellings: they could forge identity or framing."""
+ONLY_WITH_HYPHENS: Final = frozenset((b"content-length", b"transfer-encoding", CLIENT_CERT))
+"""CGI-like apps read ``_`` and ``.`` as ``-``. The codecs drop such spellings, which forge identity or framing."""
 _METHOD_NAMES: Final = {
     name.encode(): name for name in ("GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE", "CONNECT")
 }

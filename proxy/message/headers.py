@@ -19,7 +19,7 @@ _NOT_COLON: Final = octet_set(bytes(range(256)).replace(b":", b""))
 
 
 def folded(name: bytes) -> bytes:
-    """Return a header name as CGI-like apps compare it: in lower case, with ``-`` for ``_``."""
+    """Return a header name as CGI-like apps compare it: in lower case, with ``-`` for ``_`` and (in PHP) ``.``."""
     return name.translate(FOLD)
 
 

@@ -19,8 +19,8 @@ SPACE: Final = 0x20
 COLON: Final = 0x3A
 LOWER: Final = bytes(range(256)).lower()
 """Translates to lower case."""
-FOLD: Final = LOWER.replace(b"_", b"-")
-"""Translates to lower case, with ``-`` for ``_``."""
+FOLD: Final = LOWER.replace(b"_", b"-").replace(b".", b"-")
+"""Translates to lower case, with ``-`` for ``_`` and ``.``."""
 ALPHANUMERIC: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 
 _EACH_01: Final = 0x0101010101010101

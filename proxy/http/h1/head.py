@@ -14,8 +14,8 @@ from typing import Final
 
 from proxy.http.date import date_line
 from proxy.http.errors import BadRequest, BadResponse
-from proxy.message.head import CLIENT_CERT, NOT_WITH_UNDERSCORES, RequestHead, ResponseHead
-from proxy.message.headers import NO_HEADERS, Field, Headers
+from proxy.message.head import CLIENT_CERT, ONLY_WITH_HYPHENS, RequestHead, ResponseHead
+from proxy.message.headers import NO_HEADERS, Field, Headers, folded
 
 PLAIN: Final = 0
 DROP: Final = 1
@@ -75,7 +75,7 @@ def _kind_of(name: bytes) -> int:
     if kind < 0:
         lower = name.lower()
         kind = KINDS.get(lower, PLAIN)
-        if b"_" in lower and lower.replace(b"_", b"-") in NOT_WITH_UNDERSCORES:
+        if lower not in ONLY_WITH_HYPHENS and folded(lower) in ONLY_WITH_HYPHENS:
             kind = DROP
         if len(_kinds_by_spelling) < 4096 and len(name) <= 64:
             _kinds_by_spelling[name] = kind
@@ -338,8 +338,4 @@ def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Http
 
 def trailer_lines(raw: Sequence[Field]) -> bytes:
     """Return the trailers that may be forwarded (RFC 9110, section 6.5.1), each with its CRLF."""
-    return b"".join(
-        b"%b: %b\r\n" % (name, value)
-        for name, value in raw
-        if name.lower().replace(b"_", b"-") not in _NOT_IN_TRAILERS
-    )
+    return b"".join(b"%b: %b\r\n" % (name, value) for name, value in raw if folded(name) not in _NOT_IN_TRAILERS)

@@ -10,7 +10,7 @@ from itertools import product
 from typing import Any, Final, NamedTuple
 
 from proxy.http.h2.errors import StreamError, malformed
-from proxy.message.head import CLIENT_CERT, NOT_WITH_UNDERSCORES, RequestHead
+from proxy.message.head import CLIENT_CERT, ONLY_WITH_HYPHENS, RequestHead
 from proxy.message.headers import Field
 from proxy.message.octets import COLON, CR, LF, SPACE, octet_set, printable_end, span_end
 
@@ -36,9 +36,9 @@ HOST: Final = 6
 CONNECTION_SPECIFIC: Final = 7
 
 
-def _with_underscores(name: bytes) -> list[bytes]:
+def _other_spellings(name: bytes) -> list[bytes]:
     """Return every other spelling of a name that a CGI-like app reads as that name."""
-    choices = [b"-_" if octet == ord("-") else bytes([octet]) for octet in name]
+    choices = [b"-_." if octet == ord("-") else bytes([octet]) for octet in name]
     return [bytes(spelling) for spelling in product(*choices)][1:]
 
 
@@ -47,7 +47,7 @@ KINDS: Final[dict[bytes, int]] = {
     b"connection": CONNECTION_SPECIFIC, b"proxy-connection": CONNECTION_SPECIFIC, b"keep-alive": CONNECTION_SPECIFIC,
     b"transfer-encoding": CONNECTION_SPECIFIC, b"upgrade": CONNECTION_SPECIFIC, b"http2-settings": DROPPED,
     CLIENT_CERT: DROPPED,
-    **{spelling: DROPPED for name in NOT_WITH_UNDERSCORES for spelling in _with_underscores(name)},
+    **{spelling: DROPPED for name in ONLY_WITH_HYPHENS for spelling in _other_spellings(name)},
 }  # fmt: skip
 """The kinds of the regular fields that are not PLAIN. The dropped ones could forge identity or framing."""
 
