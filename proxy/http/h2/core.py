@@ -75,6 +75,8 @@ REFUSALS_MAX: Final = 1000
 """Streams refused for exceeding our limit before the connection ends with ENHANCE_YOUR_CALM."""
 INFORMATIONAL_MAX: Final = 100
 """Informational responses allowed for one request; no flow-control window limits them."""
+_WAKE_UP_PAYLOAD: Final = b"finished"
+"""Payload of PINGs whose acknowledgement is ignored."""
 
 
 class Http2Core(FrameSender):
@@ -251,6 +253,9 @@ class Http2Core(FrameSender):
         stream.end_received = True
         if stream.end_sent:
             del self._streams[stream.id]
+            if not self._client:
+                # curl 7.88 notices that it has the whole response only when a frame arrives after its upload.
+                self._frame(PING, 0, 0, _WAKE_UP_PAYLOAD)
 
     def _on_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if not stream_id:

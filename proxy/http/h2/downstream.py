@@ -232,8 +232,8 @@ class Http2Connection(StreamRelay):
 
     def _client_reset(self, event: StreamReset) -> None:
         exchange = self._exchanges.get(event.stream_id)
-        if exchange is None and not event.text:
-            return  # it has its response
+        if exchange is None and (not event.text or event.stream_id in self._responded_early):
+            return  # it has its response, after which curl ends an upload short of its Content-Length
         if event.text:
             self._manager.burst_log.warning(f"a request of {self.client.name} is refused: {event.text}")
         if exchange is not None:

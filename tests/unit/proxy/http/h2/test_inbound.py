@@ -10,6 +10,7 @@ import h2.connection
 import h2.errors
 import h2.events
 import h2.settings
+import pytest
 from hpack import NeverIndexedHeaderTuple
 from hyperframe.frame import PingFrame
 from hypothesis import given, settings
@@ -158,6 +159,33 @@ async def test_a_client_may_end_or_reset_a_request_after_its_early_answer() -> N
         assert len(s.client.of(h2.events.ResponseReceived)) == 250
         assert not s.client.of(h2.events.StreamReset)
         assert not s.client.aborted, "these are no floods of resets"
+
+
+@pytest.mark.parametrize("trailers", [False, True])
+async def test_a_request_that_ends_after_its_response_is_followed_by_a_frame(trailers: bool) -> None:
+    async with setting() as s:
+        stream_id = s.request(end=False)
+        await s.step()
+        s.apps[0].conn.send_headers(stream_id, [(":status", "200")], end_stream=True)
+        await s.step()
+        assert not s.client.of(h2.events.PingReceived)
+        if trailers:
+            s.client.conn.send_headers(stream_id, [("x-sum", "1")], end_stream=True)
+        else:
+            s.client.conn.send_data(stream_id, b"the rest", end_stream=True)
+        await s.step()
+        assert len(s.client.of(h2.events.PingReceived)) == 1, "curl 7.88 would wait forever"
+
+
+async def test_an_upload_that_is_abandoned_after_its_response_is_not_reported(caplog) -> None:
+    async with setting() as s:
+        stream_id = s.request("/a", ("content-length", "100"), end=False)
+        await s.step()
+        s.apps[0].conn.send_headers(stream_id, [(":status", "401")], end_stream=True)
+        await s.step()
+        s.client.conn.end_stream(stream_id)
+        await s.step()
+        assert "malformed" not in caplog.text
 
 
 async def test_what_came_as_never_to_be_indexed_is_sent_on_as_such_both_ways() -> None:
