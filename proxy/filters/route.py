@@ -12,6 +12,7 @@ from proxy.authz.request import AMBIGUITY_ADVICE, AmbiguousPath, normal_path, pl
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
+from proxy.matching.method_override import overriding_methods
 from proxy.message.local_reply import BAD_REQUEST, METHOD_OVERRIDE_DENIED, LocalReply
 from proxy.router.router import Router
 from proxy.router.routes import Routing
@@ -24,6 +25,11 @@ _EVADES: Final = LocalReply(
 )
 _OVERRIDE: Final = LocalReply(
     403, METHOD_OVERRIDE_DENIED, "the route does not allow the method that the request's method-override header names"
+)
+_HEAD_AS_GET: Final = LocalReply(
+    403,
+    METHOD_OVERRIDE_DENIED,
+    "the rule for GET has access restrictions that the rule for HEAD lacks: add a match for HEAD to the rule for GET",
 )
 
 
@@ -47,7 +53,7 @@ class RouteFilter(Filter):
         if routing.guarded and route.service and routing.evades_guard(exchange, route):
             return _EVADES
         if routing.by_method and route.service and not routing.allows_overrides(exchange, route):
-            return _OVERRIDE
+            return _OVERRIDE if overriding_methods(exchange.method_name, exchange.headers) else _HEAD_AS_GET
         return None
 
 

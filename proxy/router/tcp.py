@@ -160,7 +160,7 @@ class TcpCall:
         router, connections = self._calls.router, self._calls.connections
         connections.add(self)
         if self._calls.client_addresses is not None and (problem := self.address_problem()):
-            asyncio.get_running_loop().call_soon(self._fail, "denied", problem)
+            asyncio.get_running_loop().call_soon(self._deny, problem)
             return
         reason, limit = router.unavailable(), self._cluster.options.connections_max
         if not reason and len(connections) > limit:
@@ -313,6 +313,12 @@ class TcpCall:
                 app.resume_reading()
 
     # Ends
+
+    def _deny(self, text: str) -> None:
+        if self._unaccepted:
+            self.reason = text
+            self._calls.router.telemetry.client_denied(text)
+            self.cut(text)
 
     def _fail(self, cause: str, text: str) -> None:
         if self._unaccepted:

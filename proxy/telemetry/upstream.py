@@ -44,6 +44,11 @@ class UpstreamTelemetry:
         self._log.warning(f"{cause} {text}", f"upstream {self._name}: closed the app's connection: {text}")
         self._connections.add(cause, observations.CONNECTION, text, self.stats.total, time.time())
 
+    def client_denied(self, text: str) -> None:
+        """Count and log a connection that a listener's address lists rejected, which is no failure of the mesh."""
+        self._metrics.count("lictor_refused_total", direction="outbound", reason="denied")
+        self._log.warning("client denied", f"listener {self._name} rejected a connection: {text}")
+
     def handshake_failed(self, cause: str, text: str) -> None:
         """Record a failed TLS handshake with an ingress client."""
         if cause not in ("closed", "timeout"):  # as after the TCP health check of a load balancer

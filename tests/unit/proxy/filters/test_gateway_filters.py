@@ -19,10 +19,11 @@ from proxy.filters.compression import accepts_gzip
 from proxy.filters.grpc_web import TextResponse
 from proxy.message.headers import headers_of
 from proxy.net.address_lists import AddressLists
+from proxy.telemetry.failures import FailureLog
 from raftstate.chain.flat_plan import flat_plan
 from raftstate.model.gateway_filters import ClientAddresses
 from raftstate.model.sidecar import GatewayListener
-from tests.support.gateways import PARENTS, Gateway, gateway, listener_plan
+from tests.support.gateways import PARENTS, Gateway, gateway, listener_plan, listener_upstream
 from tests.support.ports import free_ports
 from tests.support.sidecars import Member, Mesh
 
@@ -121,6 +122,23 @@ async def test_a_listener_has_address_lists_of_its_own(protocol: str, denied: in
             await edge.member.push(upstreams=(spec,))
             assert (await edge.curl("/"))[0] == status
             assert "cannot enforce" in flat_plan(plan).error
+        telemetry = edge.member.sidecar.upstreams.by_name["web"].router.telemetry
+        assert not telemetry.refusals.report(), "a rejected client is not a failure of the service"
+        assert not list(telemetry.failures(FailureLog(), 0))
+
+
+@pytest.mark.parametrize("guard", [{"ClientAddresses": {"Deny": ["10.0.0.1"]}}, {"ForwardAuth": {"Service": "auth"}}])
+async def test_head_beside_a_restricted_get_rule_is_rejected_with_advice(guard: dict[str, Any]) -> None:
+    async with serving(guard) as edge:
+        endpoints = {one.service: one for targets in edge.spec.targets.values() for one in targets}
+        entries = route(guard)
+        entries["http-route", "api"]["Rules"][0]["Matches"][0]["Method"] = "GET"
+        await edge.member.push(upstreams=(listener_upstream(edge.port, entries, endpoints),))
+        assert (await fetch(edge, "--http1.1", "/", "-I"))[0] == 403
+        # A response to HEAD has no body, but a gRPC status has the message too.
+        grpc_head = ("-I", "-H", "Content-Type: application/grpc")
+        _, headers, _ = await fetch(edge, "--http2-prior-knowledge", "/", *grpc_head)
+        assert "add a match for HEAD" in headers["grpc-message"]
 
 
 @both_versions
