@@ -16,7 +16,7 @@ from node.mesh import credentials, older
 from node.mesh.older import Entries, unapplied_settings
 from node.mesh.pairs import errors_per_s, failing_per_s, failure_reason, refusal_of, refusals_per_s
 from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id, token_error, token_reason
-from node.mesh.why import CLOCK_REMEDY, limit_remedy, tests_remedy
+from node.mesh.why import CLOCK_REMEDY, EGRESS_REMEDY, limit_remedy, tests_remedy
 from raftstate.chain.certificate_status import REMEDY, CertificateStatus
 from raftstate.model.catalog import (
     ALL_GATEWAYS,
@@ -481,14 +481,11 @@ def _external(mesh: Mesh) -> Iterator[Problem]:
             if text:
                 gateways.setdefault((item["Service"], text, level), set()).add(sidecar["Instance"])
     for (service, text, level), names in gateways.items():
-        remedy = (
-            "check the external service and its settings in the terminating-gateway entry; see docs/tasks/egress.md"
-        )
         yield Problem(
             "outside",
             level,
             f"external service {service} (reported by {named(sorted(names))}): {text}",
-            remedy,
+            EGRESS_REMEDY,
             service,
         )
 

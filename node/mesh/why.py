@@ -330,7 +330,10 @@ _CERTIFICATE = frozenset(
         "peer-rejects-us",
     )
 )
-_EGRESS_REMEDY = "check the service's settings in the terminating-gateway entry; see docs/tasks/egress.md"
+EGRESS_REMEDY = (
+    "check the external service, its settings in the terminating-gateway entry, and any -forward-proxy "
+    "flags; see docs/tasks/egress.md"
+)
 _PORT = frozenset(("refused", "timeout", "closed", "lost", "plain-text", "tls", "tls-version", "wrong-identity"))
 
 
@@ -358,7 +361,7 @@ def _probe_reason(facts: Facts, one: Party, tried: ProbeResult) -> Reason:
         return Reason(
             "outside",
             f"the gateway {one.named} cannot reach {(facts.routed_to or (facts.destination,))[0]}: {tried.text}",
-            _EGRESS_REMEDY,
+            EGRESS_REMEDY,
         )
     if tried.cause == "app-down":
         return Reason(
@@ -368,7 +371,7 @@ def _probe_reason(facts: Facts, one: Party, tried: ProbeResult) -> Reason:
             f"{(facts.routed_to or (facts.destination,))[0]}",
         )
     if tried.cause == "unusable-answer" and facts.is_outside:
-        return Reason("outside", f"{facts.destination} is reachable, but {tried.text}", _EGRESS_REMEDY)
+        return Reason("outside", f"{facts.destination} is reachable, but {tried.text}", EGRESS_REMEDY)
     if tried.cause == "unusable-answer":
         service = (facts.routed_to or (facts.destination,))[0]
         return Reason(

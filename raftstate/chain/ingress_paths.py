@@ -40,6 +40,8 @@ class IngressPath(Wire, frozen=True):
     """Further conditions on requests: a method, headers or query parameters."""
     missing: tuple[str, ...] = ()
     """Certificates that the listener refers to but that do not exist."""
+    auth_service: str = ""
+    """The service that the rule's ``ForwardAuth`` asks, if any."""
 
 
 def gateways(entries: Entries) -> list[str]:
@@ -128,6 +130,7 @@ def _rule_paths(path: IngressPath, rule: Rule, to: Container[str] | None) -> Ite
     matches = rule.matches or (RouteMatch(),)
     listed = matches if len(services) <= 1 or len(matches) * len(services) <= PATHS_MAX else matches[:1]
     others = _others(len(matches) - len(listed), "matches")
+    auth = rule.filters.forward_auth if rule.filters is not None else None
     for match in listed:
         for service in services:
             yield msgspec.structs.replace(
@@ -135,6 +138,7 @@ def _rule_paths(path: IngressPath, rule: Rule, to: Container[str] | None) -> Ite
                 service=service,
                 path=_path(match),
                 only=_joined(_only(match), others, rule.name and f"rule {rule.name}"),
+                auth_service=auth.service if auth is not None else "",
             )
 
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Mapping
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from node.access.needs import Need, intention_need
 from node.diagnosis.objects import FAILING, LISTENER, ObjectState, object_id
@@ -20,6 +21,7 @@ from node.mesh.parties import Reason
 from node.mesh.why import CAUSES, NOTHING
 from node.queries.gateways import certificate_statuses_of, entries_of
 from raftstate.acl import READ
+from raftstate.acl.rules import INTENTION
 from raftstate.chain.certificate_status import REMEDY, CertificateStatus, named_by_listeners
 from raftstate.chain.gateway_status import Entries
 from raftstate.chain.ingress_paths import IngressPath
@@ -35,7 +37,8 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     permit(request, Need("service", READ, service), intention_need(service, READ))
     entries = await entries_of(ctx.unfiltered)
     paths = [path for path in await ingress_routes_to(ctx, service, entries) if ctx.may_read("service", path.gateway)]
-    pairs = list(dict.fromkeys((path.gateway, path.service) for path in paths))
+    paths = [_without_hidden_auth(ctx, path) for path in paths]
+    pairs = list(dict.fromkeys((one.gateway, to) for one in paths for to in (one.service, one.auth_service) if to))
     found = await asyncio.gather(
         *(explained(ctx, (gateway, ""), (to, ""), None, tokens=False) for gateway, to in pairs)
     )
@@ -50,9 +53,24 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     states = {item.id: item for item in (await report_of(ctx)).objects} if paths else {}
     rows = []
     for path in paths:
-        reason = certificates[path.gateway, path.listener] or reasons[path.gateway, path.service]
+        reason = certificates[path.gateway, path.listener] or _of_services(path, reasons)
         rows.append(_row(path, (_entrance(path, states) if reason.cause == NOTHING else None) or reason))
     return json_response(rows)
+
+
+def _without_hidden_auth(ctx: Context, path: IngressPath) -> IngressPath:
+    """Omit the authentication service unless the token may read it and its intentions."""
+    if not path.auth_service or all(ctx.may_read(kind, path.auth_service) for kind in ("service", INTENTION)):
+        return path
+    return replace(path, auth_service="")
+
+
+def _of_services(path: IngressPath, reasons: Mapping[tuple[str, str], Reason]) -> Reason:
+    """Return the problem with a path's service or, if requests can reach that, with its authentication service."""
+    own, auth = reasons[path.gateway, path.service], reasons.get((path.gateway, path.auth_service))
+    if auth is None or auth.cause == NOTHING or own.cause not in (NOTHING, "errors"):
+        return own
+    return replace(auth, text=f"the authentication service {path.auth_service} is failing: {auth.text}")
 
 
 def _entrance(path: IngressPath, states: Mapping[str, ObjectState]) -> Reason | None:

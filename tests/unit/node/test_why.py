@@ -128,7 +128,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "outside",
         {"callees": _tried("app-down", "db.example:5432: its certificate has expired"), "is_outside": True},
         "the gateway api-1 on n2 cannot reach api: db.example:5432: its certificate has expired",
-        "docs/tasks/egress.md",
+        "-forward-proxy flags; see docs/tasks/egress.md",
     ),
 ]
 

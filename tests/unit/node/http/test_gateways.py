@@ -10,7 +10,9 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from node.mesh.why import CAUSES
+from node.http.endpoints import ingress
+from node.mesh.parties import Reason
+from node.mesh.why import CAUSES, NOTHING
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import serving
 
@@ -129,6 +131,29 @@ async def test_why_advises_no_route_to_a_service_that_a_gateway_only_mirrors_to_
         for entry in (route("web", Rules=rules), *entries):
             await node.put("/v1/config", entry)
         assert "has no route to next" not in await explanation()
+
+
+async def test_a_route_is_blocked_by_its_authentication_service(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def explained(ctx: Any, source: Any, to: tuple[str, str], *_: Any, **__: Any) -> tuple[None, Reason]:
+        return None, Reason("denied", "login denies edge", "") if to[0] == "login" else Reason(NOTHING, "", "")
+
+    monkeypatch.setattr(ingress, "explained", explained)
+    shop = {"Services": [{"Name": "shop"}]}
+    admin = {"Matches": [{"Path": {"Match": "prefix", "Value": "/admin"}}], **shop}
+    rules = [shop, {**admin, "Filters": {"ForwardAuth": {"Service": "login"}}}]
+    gateway = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 8080}]}
+    async with guarded(tmp_path) as node:
+        for entry in (gateway, route("web", Rules=rules)):
+            assert (await ask(node, "PUT", "/v1/config", ROOT, json=entry))[0] == 200
+        public, protected = json.loads((await ask(node, "GET", "/v1/mesh/outside/shop", ROOT))[1])
+        assert (public["Cause"], protected["Cause"]) == (NOTHING, "denied")
+        assert protected["Text"] == "the authentication service login is failing: login denies edge"
+        readable = [f'service "{name}" {{ policy = "read" }}' for name in ("edge", "shop")]
+        token = await token_with(node.backend, "\n".join(readable))
+        status, text, _ = await ask(node, "GET", "/v1/mesh/outside/shop", token)
+        assert (status, len(json.loads(text)), "login" in text) == (200, 2, False)
 
 
 async def test_a_token_is_told_of_gateways_and_services_that_it_may_read(tmp_path: Path) -> None:
