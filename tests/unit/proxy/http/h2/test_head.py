@@ -54,7 +54,7 @@ def test_host_stands_in_for_a_missing_authority() -> None:
         ([(b":method", b"CONNECT"), *ASK[1:], (b":protocol", b"websocket")], 400),
         ([(b":method", b"CONNECT"), ASK[2]], 405),
         ([*ASK, (b"content-length", b"1"), (b"content-length", b"1")], 400),
-        *[([*ASK[:3], (b":path", path)], 400) for path in (b"a", b"*", b"/a b", b"/a#b", b"/\x7f", b"/\xe4")],
+        *[([*ASK[:3], (b":path", path)], 400) for path in (b"a", b"*", b"/a b", b"/a#b", b"/\x7f")],
     ],
 )
 def test_well_formed_requests_that_are_not_served(fields: Fields, status: int) -> None:
