@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from typing import ClassVar
 
 import msgspec
 
@@ -38,6 +39,8 @@ class ExternalAccount(Wire, frozen=True):
 
 class AcmeEntry(StatusEntry, frozen=True):
     """``acme-certificate``"""
+
+    field_levels: ClassVar[Mapping[str, int]] = {"dns": 2}
 
     hosts: tuple[str, ...] = ()
     email: str = ""
