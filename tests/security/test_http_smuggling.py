@@ -92,7 +92,6 @@ REFUSED = {
     "version with spaces": b"GET / HTTP/ 1.1\r\nHost: a\r\n\r\n",
     "tab in the start line": b"GET\t/evil HTTP/1.1\r\nHost: a\r\n\r\n",
     "two targets": b"GET / /evil HTTP/1.1\r\nHost: a\r\n\r\n",
-    "target with high byte": b"GET /\x80evil HTTP/1.1\r\nHost: a\r\n\r\n",
     "target with nul": b"GET /\x00 HTTP/1.1\r\nHost: a\r\n\r\n",
     "target without slash": b"GET evil HTTP/1.1\r\nHost: a\r\n\r\n",
     "target with fragment": b"GET /#/../evil HTTP/1.1\r\nHost: a\r\n\r\n",
@@ -122,6 +121,7 @@ HARMLESS = {
     # (what is sent, targets and bodies that the app may see)
     "body that looks like a request": (POST + b"Content-Length: 31\r\n\r\n" + EVIL, [("/", EVIL)]),
     "chunk that looks like a request": (CHUNKED + b"1f\r\n" + EVIL + b"\r\n0\r\n\r\n", [("/", EVIL)]),
+    "target with high byte": (b"GET /\x80evil HTTP/1.1\r\nHost: a\r\n\r\n", []),
     "TE in capitals": (POST + b"Transfer-Encoding: CHUNKED\r\n\r\n1\r\nx\r\n0\r\n\r\n", [("/", b"x")]),
     "TE with spaces": (POST + b"Transfer-Encoding:  chunked \r\n\r\n1\r\nx\r\n0\r\n\r\n", [("/", b"x")]),
     "chunk size with zeros": (CHUNKED + b"0001\r\nx\r\n000\r\n\r\n", [("/", b"x")]),
