@@ -124,7 +124,7 @@ def main() -> None:
             try:
                 with contextlib.suppress(KeyboardInterrupt):
                     address = f"127.0.0.1:{http}"
-                    RetryingApi(address, patience_s=READY_S).get("/v1/agent/services")
+                    RetryingApi(address, retry_for_s=READY_S).get("/v1/agent/services")
                     asyncio.run(measure(address, psutil.Process(process.pid), options))
             finally:
                 process.terminate()

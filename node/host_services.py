@@ -33,7 +33,7 @@ from node.installation import envoy_install_command
 from node.reload import Changes
 from node.tasks import Tasks
 from node.tls.https import grpc_context, grpc_key_pair, https_context, https_key_pair
-from node.tls.node_warnings import Condition
+from node.tls.node_warnings import NodeWarnings
 from node.version import LICTOR_VERSION
 from node.xds.envoy_health_checks import Checks
 from node.xds.lazy_listener import Inner, LazyXdsListener
@@ -56,17 +56,17 @@ class HostServices:
         *,
         on_stop: Callable[[str], None],
         on_reload: Callable[[], Awaitable[Changes]],
-        condition: Condition | None = None,
+        node_warnings: NodeWarnings | None = None,
         certificate: Certificate | None = None,
         configured_scripts: frozenset[tuple[str, ...]] = frozenset(),
     ) -> None:
-        """``condition``: the state of the node's certificate and clock. ``certificate``: see `Renaming`.
+        """``node_warnings``: the state of the node's certificate and clock. ``certificate``: see `Renaming`.
 
         ``configured_scripts`` is explained in `AgentOptions`.
         """
         self.config, self.node, self.backend = config, node, backend
         self._on_stop, self._on_reload = on_stop, on_reload
-        self._condition, self._tasks = condition, Tasks("host services")
+        self._node_warnings, self._tasks = node_warnings, Tasks("host services")
         self.agent = LocalAgent(
             backend,
             AgentOptions(
@@ -111,18 +111,18 @@ class HostServices:
         self._undo.append(self._tasks.close)
         if self.access is not None:
             self._tasks.spawn(self._warn_of_tokens(agent, self.access))
-        if self._condition is not None:
-            agent.certificate_expires_at = self._condition.certificate_expires_at
-            self._tasks.spawn(self._warn(agent, self._condition))
+        if self._node_warnings is not None:
+            agent.certificate_expires_at = self._node_warnings.certificate_expires_at
+            self._tasks.spawn(self._warn(agent, self._node_warnings))
         await self._serve_http(backend, agent, self.access)
         await self._serve_dns(backend, agent, self.access)
         await self._serve_xds(agent, self.access)
 
     @staticmethod
-    async def _warn(agent: LocalAgent, condition: Condition) -> None:
+    async def _warn(agent: LocalAgent, node_warnings: NodeWarnings) -> None:
         """Report the node's warnings as health checks."""
         while True:
-            for name, text in condition.warnings().items():
+            for name, text in node_warnings.warnings().items():
                 agent.set_node_warning(name, text)
             options = agent.options
             agent.set_node_warning("disk", await asyncio.to_thread(warning_of, options.node, options.data_dir))

@@ -145,7 +145,7 @@ class NodeProcess:
             backend,
             on_stop=self._on_stop,
             on_reload=self.reload,
-            condition=self.member.condition,
+            node_warnings=self.member.node_warnings,
             certificate=client.certificate if not node.is_server else None,
             configured_scripts=await self._configured_scripts(),
         )

@@ -179,9 +179,9 @@ def _conflicts(args: Args, supervisor: Supervisor) -> Iterator[str]:
     """Yield the conflicts between an existing cluster and the flags."""
     servers = len(supervisor.config.servers())
     clients = len(supervisor.names) - servers
-    for flag, existing in (("servers", servers), ("clients", clients)):
-        if args.given(flag) and args.number(flag) != existing:
-            yield f"describes {existing} {flag}, not {args.number(flag)}"
+    for flag, count in (("servers", servers), ("clients", clients)):
+        if args.given(flag) and args.number(flag) != count:
+            yield f"describes {count} {flag}, not {args.number(flag)}"
     if args.on("ipv6") and not any(":" in node.http_address for node in supervisor.config.nodes.values()):
         yield "describes a cluster on IPv4"
     offset = args.value("port-offset") if args.given("port-offset") else None

@@ -150,7 +150,7 @@ def descendants(pid_file: Path) -> list[Process]:
 
 
 def kill_all(processes: Sequence[Process]) -> None:
-    """Kill processes at once (SIGKILL), and wait until they are gone."""
+    """Kill processes immediately (SIGKILL), and wait until they are gone."""
     for process in processes:
         process.send(signal.SIGKILL)
     for process in processes:

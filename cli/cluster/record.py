@@ -18,7 +18,7 @@ class Record(msgspec.Struct, frozen=True):
     created: tuple[str, ...] = ()
     """The paths that did not exist before. ``down -remove`` deletes only these."""
     workloads: tuple[Workload, ...] = ()
-    """As they were when the user last named the file: no other command runs anything that was added since."""
+    """The workloads as of the last ``up -config``. Other commands never run any that were added to the file since."""
 
 
 def read_record(path: Path) -> Record | None:

@@ -170,7 +170,7 @@ class Supervisor:
         return stop_all({name: self.layout.pid(name) for name in names}, timeout_s)
 
     def kill(self, *names: str) -> None:
-        """Kill processes and their children at once, as a power failure would. Raises when one is not running."""
+        """Kill processes and their children immediately, as a power failure would. Raises when one is not running."""
         kill_all([process for name in names for process in self._family(name)])
 
     def pause(self, name: str) -> None:

@@ -68,20 +68,22 @@ def _names(args: Args) -> tuple[str, str, ProxyService | None]:
 
 def _service(api: Api, args: Args, name: str, instance: str, entry: ProxyService | None) -> tuple[str, int, bool]:
     """Return the service's name, the app's port, and whether it was registered because of ``-register``."""
-    there = registered(api, instance)
-    if there is not None:
-        where = f"the agent has {instance} registered as {there['Service']} on port {there['Port']}"
-        if there.get("Kind"):
-            raise CliError(f"{where}, and it is a {there['Kind']}; -service-id must name the app's own instance")
-        if name and there["Service"] != name:
+    registration = registered(api, instance)
+    if registration is not None:
+        where = f"the agent has {instance} registered as {registration['Service']} on port {registration['Port']}"
+        if registration.get("Kind"):
+            raise CliError(
+                f"{where}, and it is a {registration['Kind']}; -service-id must name the app's own instance"
+            )
+        if name and registration["Service"] != name:
             raise CliError(f"{where}, but the command specifies the name {name}. Deregister it, or correct the name")
-        if entry is not None and there["Port"] != entry.port:
+        if entry is not None and registration["Port"] != entry.port:
             raise CliError(
                 f"{where}, but {args.text('proxy')} specifies port {entry.port}. Correct one of them, or: lictor "
                 f"services deregister -id {instance}"
             )
         left_behind = args.on("register") and _has_check(api, instance, APP_CHECK, SIDECAR_CHECK)
-        return str(there["Service"]), int(there["Port"]), left_behind
+        return str(registration["Service"]), int(registration["Port"]), left_behind
     if not args.on("register"):
         raise CliError(
             f"the agent has no service {instance}. Register it first (lictor services register -name NAME -port PORT"
@@ -197,7 +199,7 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
 def connect(args: Args) -> int:
     """Run the sidecar of one service instance."""
     api = RetryingApi.waiting(Api.of(args), args)
-    typed_upstreams = parse_upstreams(args.text("upstreams"))
+    flag_upstreams = parse_upstreams(args.text("upstreams"))
     metrics_address = _metrics_address(args.text("metrics-addr"))
     serving = replace(serving_options(args, "lictor connect"), metrics_address=metrics_address)
     row: dict[str, Any] | None
@@ -206,15 +208,15 @@ def connect(args: Args) -> int:
         entry = as_proxy_service(row)
         name, instance, app_port, registered_here = entry.name, args.text("sidecar-for"), entry.port, False
         workers, upstreams = _workers(args, entry), merge(entry.upstreams)
-        startup, stays = startup_of(api, name, instance), True
+        startup, stays_registered = startup_of(api, name, instance), True
     else:
         name, instance, from_file = _names(args)
         entry = from_file or ProxyService(name)
-        workers, upstreams = _workers(args, entry), merge(entry.upstreams, typed_upstreams)
+        workers, upstreams = _workers(args, entry), merge(entry.upstreams, flag_upstreams)
         name, app_port, registered_here = _service(api, args, name, instance, from_file)
         row, startup = sidecar_of(api, instance), startup_of(api, name, instance)
-        stays = row is not None and startup.declared
-        if row is not None and stays:
+        stays_registered = row is not None and startup.declared
+        if row is not None and stays_registered:
             keeps_upstreams = not (upstreams or args.given("upstreams"))
             declared = as_proxy_service(row, with_upstreams=keeps_upstreams)
             upstreams = merge(declared.upstreams, upstreams)
@@ -240,7 +242,7 @@ def connect(args: Args) -> int:
         protocol=entry.protocol,
         app_address=entry.app_address,
         config=entry.config,
-        registered=kept(row) if row is not None and stays else None,
+        registered=kept(row) if row is not None and stays_registered else None,
         ports=PortChoice(startup.reserved_ports, ports_of(row)),
         public=public_address(entry.config, host, public_port, node_address),
         upstreams=upstreams,
@@ -248,7 +250,7 @@ def connect(args: Args) -> int:
         drain_s=args.seconds("drain", 5.0),
         workers=workers,
         command=tuple(args.rest),
-        wait_s=api.patience_s,
+        wait_s=api.retry_for_s,
         deregister_app=registered_here and bool(args.rest),
         has_ttl_check=needs_ttl_check,
     )
@@ -264,13 +266,13 @@ def connect(args: Args) -> int:
 def env(args: Args) -> None:
     """Print the environment variables with an app's upstream addresses."""
     instance = args.text("service-id")
-    there = registered(Api.of(args), f"{instance}-sidecar-proxy")
-    if there is None:
+    registration = registered(Api.of(args), f"{instance}-sidecar-proxy")
+    if registration is None:
         raise CliError(
             f"no sidecar of {instance} is registered with this agent. Start it: lictor connect -service-id …"
         )
 
-    upstreams = (there.get("Proxy") or {}).get("Upstreams") or ()
+    upstreams = (registration.get("Proxy") or {}).get("Upstreams") or ()
     addresses = {
         str(one.get("UpstreamName") or one["DestinationName"]): address_for_app(
             one.get("LocalBindAddress") or LOOPBACK, int(one["LocalBindPort"])

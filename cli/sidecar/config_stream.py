@@ -23,7 +23,7 @@ from cli.sidecar.traffic_reports import TrafficReports
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.reason_codes import REASON_HEADER, STREAM_HELD, TOKEN_UNVERIFIED, reason_code
 from raftstate.model.sidecar import SidecarAck, SidecarUpdate
-from raftstate.model.sidecar_changes import Expander
+from raftstate.model.sidecar_changes import DeltaDecoder
 from raftstate.model.wire import to_json
 
 PID_HEADER = "X-Lictor-Pid"
@@ -98,7 +98,7 @@ class UpdateStream:
         """Whether the agent knows the instances that calls went to before this stream."""
         self._upstreams_known = False
         """Whether the agent has sent the upstreams on this stream."""
-        self._expander = Expander()
+        self._delta_decoder = DeltaDecoder()
         self._draining = False
         self._version = 0
         """The version of the last applied update."""
@@ -196,13 +196,13 @@ class UpdateStream:
 
         Raises msgspec.DecodeError, or ValueError if a delta does not apply to the previous state.
         """
-        update = self._expander.expand(self._decoder.decode(line))
+        update = self._delta_decoder.apply_delta(self._decoder.decode(line))
         if update.upstreams is not None:
             self._former.follow(update.upstreams)
         return update
 
     def _look_on(self) -> None:
-        """Report at once when calls begin to fail."""
+        """Report immediately when calls begin to fail."""
         if self._look is not None:
             self._look.cancel()
         if self._traffic.is_watched:

@@ -43,8 +43,8 @@ def expose(args: Args) -> None:
         raise CliError(f"{INGRESS_GATEWAY.name} {gateway} was changed concurrently: try again")
     say(f'Successfully updated config entry for ingress service "{gateway}"')
     pair = {"source": gateway, "destination": service}
-    there = api.get("/v1/connect/intentions/exact", pair, allow_404=True)
-    if there.status != 404 and there.json().get("Action") != "deny":  # it allows, or has permissions
+    existing = api.get("/v1/connect/intentions/exact", pair, allow_404=True)
+    if existing.status != 404 and existing.json().get("Action") != "deny":  # it allows, or has permissions
         say(f'Intention already exists for "{gateway}" -> "{service}"')
         return
     rows = api.get("/v1/connect/intentions/match", {"by": "destination", "name": service}).json()[service]

@@ -119,15 +119,15 @@ def run_gateway(
 
     api = RetryingApi.waiting(Api.of(args), args)
     serving = serving_options(args, "lictor gateway")
-    there = registered(api, instance)
-    if there is not None and there.get("Kind") not in ALL_GATEWAYS:
+    registration = registered(api, instance)
+    if registration is not None and registration.get("Kind") not in ALL_GATEWAYS:
         raise CliError(f"{instance} is already registered as another service: give the gateway another -id")
     if not registers:
-        if there is None:
+        if registration is None:
             raise CliError(f"the agent has no gateway {instance}: register it first, or add -register")
-        name = str(there["Service"])
+        name = str(registration["Service"])
     startup = startup_of(api, name, instance)
-    kind = kind or _kind_of(api, name, startup.gateway_kind or (there or {}).get("Kind", ""))
+    kind = kind or _kind_of(api, name, startup.gateway_kind or (registration or {}).get("Kind", ""))
     if kind != KIND_TERMINATING_GATEWAY:
         args.refuse(FORWARD_PROXY_FLAGS, f"only for terminating gateways, and {name} is of kind {kind}")
     elif (forward_proxy := forward_proxy_of(args)) is not None:
@@ -136,8 +136,12 @@ def run_gateway(
     if registers:
         definition: dict[str, Any] = {"Name": name, "ID": instance, "Kind": kind}
         given = {key: value for key, value in (("Address", address.host), ("Port", address.port)) if value}
-        before = {key: there[key] for key in ("Address", "Port") if there is not None and there.get(key)}
-        api.put("/v1/agent/service/register", {**kept(there or {}), **before, **definition, **given})
+        before = {
+            key: registration[key]
+            for key in ("Address", "Port")
+            if registration is not None and registration.get(key)
+        }
+        api.put("/v1/agent/service/register", {**kept(registration or {}), **before, **definition, **given})
         say(f"Registered gateway: {name} ({instance})")
     register_check(api, instance, deregister_after)
     config: dict[str, Any] = {"bind_address": address.bind_host} if address.bind_host else {}
@@ -161,7 +165,7 @@ def run_gateway(
         serving=serving,
         workers=args.number("workers", 1),
         drain_s=args.seconds("drain", 5.0),
-        wait_s=api.patience_s,
+        wait_s=api.retry_for_s,
         deregister_app=registers,
         gateway=kind,
         has_ttl_check=True,

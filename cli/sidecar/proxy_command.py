@@ -62,15 +62,15 @@ def proxy(connect: Callable[[Args], int], args: Args) -> int:
     if not args.given("service"):
         raise UsageError("lictor connect proxy: give -service NAME or -sidecar-for ID")
     api, entry = Api.of(args), entry_of(args)
-    there = registered(RetryingApi.waiting(api, args), entry["name"])
-    if there is not None:
-        entry.setdefault("port", there["Port"])
+    registration = registered(RetryingApi.waiting(api, args), entry["name"])
+    if registration is not None:
+        entry.setdefault("port", registration["Port"])
     with tempfile.NamedTemporaryFile("w", prefix="lictor-proxy-", suffix=".json") as file:
         file.write(json.dumps({"services": [entry]}))
         file.flush()
         try:
             return connect(Args({**shared, "proxy": file.name, "register": True}, [], []))
         finally:
-            if there is None:
+            if registration is None:
                 with suppress(CliError):
                     api.put(f"/v1/agent/service/deregister/{quote(entry['name'])}")

@@ -202,13 +202,13 @@ def choose(services: tuple[ProxyService, ...], name: str, instance: str, path: s
     ]
     if len(matching) == 1:
         return matching[0]
-    there = ", ".join(f"{one.name}{f' ({one.id})' if one.id else ''}" for one in services)
+    available = ", ".join(f"{one.name}{f' ({one.id})' if one.id else ''}" for one in services)
     wanted = " ".join([*([f"-name {name}"] if name else []), *([f"-service-id {instance}"] if instance else [])])
     if matching:
         raise UsageError(
-            f"{path} has several services that match {wanted or 'the flags'}: {there}. Give -name or an id"
+            f"{path} has several services that match {wanted or 'the flags'}: {available}. Give -name or an id"
         )
     raise UsageError(
-        f"{path} conflicts with the flags: it describes {there}, but the flags specify {wanted}. Use this service's "
-        "file, or omit -proxy"
+        f"{path} conflicts with the flags: it describes {available}, but the flags specify {wanted}. Use this "
+        "service's file, or omit -proxy"
     )

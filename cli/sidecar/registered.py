@@ -16,8 +16,8 @@ from cli.sidecar.upstreams import UpstreamSpec
 from raftstate.model.address import LOOPBACK, is_loopback
 from raftstate.model.catalog import SIDECAR_SUFFIX
 
-KEPT = ("Tags", "Meta", "Weights", "Locality")
-"""Fields of a registration that do not concern the sidecar and are kept."""
+PRESERVED_FIELDS = ("Tags", "Meta", "Weights", "Locality")
+"""Registration fields that the sidecar does not use, but preserves when it registers again."""
 
 
 def as_proxy_service(row: Mapping[str, Any], *, with_upstreams: bool = True) -> ProxyService:
@@ -42,7 +42,7 @@ def as_proxy_service(row: Mapping[str, Any], *, with_upstreams: bool = True) -> 
 
 def kept(row: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields that the sidecar's own registration keeps."""
-    return {key: row[key] for key in KEPT if row.get(key)}
+    return {key: row[key] for key in PRESERVED_FIELDS if row.get(key)}
 
 
 def _upstream(where: str, row: Mapping[str, Any]) -> UpstreamSpec:

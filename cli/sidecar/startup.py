@@ -31,21 +31,21 @@ def is_temporary(error: CliError) -> bool:
 
 @dataclass
 class RetryingApi(Api):
-    """Repeats a request for ``patience_s`` while the agent or the servers are down. For idempotent requests only."""
+    """Repeats a request for ``retry_for_s`` while the agent or the servers are down. For idempotent requests only."""
 
-    patience_s: float = math.inf
+    retry_for_s: float = math.inf
 
     @classmethod
     def waiting(cls, api: Api, args: Args) -> RetryingApi:
         """Return a client like ``api`` that waits for the ``-wait`` time, by default indefinitely."""
-        patience_s = args.seconds("wait", math.inf)
+        retry_for_s = args.seconds("wait", math.inf)
         settings = {one.name: getattr(api, one.name) for one in fields(Api)}
-        return cls(**settings | {"wait_s": min(patience_s, ATTEMPT_S)}, patience_s=patience_s)
+        return cls(**settings | {"wait_s": min(retry_for_s, ATTEMPT_S)}, retry_for_s=retry_for_s)
 
     def _request_with_retries(
         self, request: Request, accepted: tuple[int, ...], *, once: bool = False, held_s: float = 0.0
     ) -> Response:
-        deadline, pause_s, reported = time.monotonic() + self.patience_s, FIRST_PAUSE_S, set[type]()
+        deadline, pause_s, reported = time.monotonic() + self.retry_for_s, FIRST_PAUSE_S, set[type]()
         while True:
             try:
                 return super()._request_with_retries(request, accepted, once=once, held_s=held_s)
@@ -88,7 +88,7 @@ def startup_of(api: Api, service: str, instance: str) -> Startup:
 def briefly(api: Api) -> Api:
     """Return a client that gives up on the servers soon."""
     brief = replace(api, wait_s=min(api.wait_s, BRIEF_S))
-    return replace(brief, patience_s=0.0) if isinstance(brief, RetryingApi) else brief
+    return replace(brief, retry_for_s=0.0) if isinstance(brief, RetryingApi) else brief
 
 
 def note_cached(what: str) -> None:

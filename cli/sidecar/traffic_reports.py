@@ -134,7 +134,7 @@ def _failed(known: Iterable[CallerCounts]) -> int:
 
 
 def _accepted(counts: CallerCounts, watch: Watch) -> CallerCounts:
-    """Return the counts without the fields that the agent would reject because it is of an older release."""
+    """Return the counts without the fields that the agent would reject because it runs an older release."""
     if not watch.reason_codes:
         counts = msgspec.structs.replace(
             counts, failure_reason=_NOTHING.failure_reason, refusal_cause=_NOTHING.refusal_cause

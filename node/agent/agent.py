@@ -78,7 +78,7 @@ class LocalAgent:
         self.mesh_reports = MeshReports(backend, self.local, self.leaves, self.streams.traffic, self.streams.probes)
         self.started_at = time.time()
         self.certificate_expires_at: Callable[[], float] | None = None
-        """Returns when the node's certificate expires, seconds since the epoch."""
+        """Returns when the node's certificate expires, in seconds since the epoch."""
         self.node_id = ""
         self._tasks = Tasks("agent")
 

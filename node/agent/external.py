@@ -87,12 +87,12 @@ class _Running:
 
     def is_due(self, now: float) -> bool:
         """Whether the latest result should be written to the catalog."""
-        held, result = self.assigned.check, self.result
-        if result is None or self.writing or (held.status, held.output) == (result.status, result.output):
+        current, result = self.assigned.check, self.result
+        if result is None or self.writing or (current.status, current.output) == (result.status, result.output):
             return False
-        if not held.status and result.status == CRITICAL:
+        if not current.status and result.status == CRITICAL:
             return False  # many firewalls drop pings, so a host that has never replied may be healthy
-        return held.status != result.status or now - self.written_at > OUTPUT_EVERY_S
+        return current.status != result.status or now - self.written_at > OUTPUT_EVERY_S
 
 
 class ExternalChecker:
@@ -118,8 +118,8 @@ class ExternalChecker:
 
     async def _fetch(self) -> None:
         try:
-            answer = await ask(self._backend, AskAssignedChecks(self._options.node)) if self._announced else {}
-            share = msgspec.convert(answer, AssignedChecks)
+            response = await ask(self._backend, AskAssignedChecks(self._options.node)) if self._announced else {}
+            share = msgspec.convert(response, AssignedChecks)
         except NodeError as error:
             log.info("cannot fetch the assigned external checks: %s; retrying after the next heartbeat", error)
             return
@@ -136,9 +136,9 @@ class ExternalChecker:
         for key in self._running.keys() - wanted.keys():
             self._end(key)
         for key, assigned in wanted.items():
-            held = self._running.get(key)
-            if held is not None and _settings_of(held.assigned) == _settings_of(assigned):
-                held.assigned = assigned
+            current = self._running.get(key)
+            if current is not None and _settings_of(current.assigned) == _settings_of(assigned):
+                current.assigned = assigned
                 self._write_soon(key)
             else:
                 self._end(key)
@@ -199,8 +199,8 @@ class ExternalChecker:
         assert result is not None
         node, check_id = key
         try:
-            tell = TellResult(node, check_id, result.status, result.output, by=self._options.node)
-            written = await ask(self._backend, tell)
+            report = TellResult(node, check_id, result.status, result.output, by=self._options.node)
+            written = await ask(self._backend, report)
         except NodeError as error:
             log.info("node %s: cannot write the result of check %s, will retry: %s", node, check_id, error)
         if written:

@@ -110,7 +110,7 @@ class GatewayCertificates:
 
     def _mesh_certificate(self) -> tuple[ListenerCertificate] | None:
         leaf = self._own.leaf
-        if leaf is None or not self._own.names_hosts:
+        if leaf is None or not self._own.covers_hosts:
             return None
         return (ListenerCertificate(leaf.cert_pem, leaf.private_key_pem, of_mesh=True),)
 

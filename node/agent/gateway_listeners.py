@@ -54,13 +54,13 @@ class GatewayListeners:
         options: AgentOptions,
         held: HeldViews,
         certificates: GatewayCertificates,
-        name_hosts: Callable[[frozenset[str]], None],
+        require_hosts: Callable[[frozenset[str]], None],
     ) -> None:
         """``source`` is the gateway's identity and ``address`` the bind address of its listeners; empty for all.
 
-        ``name_hosts`` requests a leaf certificate that also covers the given hosts.
+        ``require_hosts`` requests a leaf certificate that also covers the given hosts.
         """
-        self._name_hosts = name_hosts
+        self._name_hosts = require_hosts
         self._certificates, self._challenges = certificates, GatewayChallenges(held)
         self._source, self._address, self._options, self._held = source, address, options, held
         self._entry: View = held.hold("config.get", {"kind": API_GATEWAY.name, "name": source.service})

@@ -60,7 +60,7 @@ class LeafEntry(Observable):
         """Why there is no leaf (yet), or why it could not be renewed."""
         self.hosts: frozenset[str] = frozenset()
         """Additional SANs that the leaf needs, for clients outside the mesh."""
-        self.named: frozenset[str] = frozenset()
+        self.leaf_hosts: frozenset[str] = frozenset()
         """The additional SANs of the current leaf."""
         self.holders = 0
         self.used_at = 0.0
@@ -69,9 +69,9 @@ class LeafEntry(Observable):
         """Set when the leaf must be checked again."""
 
     @property
-    def names_hosts(self) -> bool:
+    def covers_hosts(self) -> bool:
         """Whether there is a leaf that covers all of ``hosts``."""
-        return self.leaf is not None and self.hosts <= self.named
+        return self.leaf is not None and self.hosts <= self.leaf_hosts
 
     async def wait(self, min_index: int, timeout_s: float) -> Leaf:
         """Return the leaf once its index exceeds ``min_index``, or the current one after the timeout.
@@ -79,10 +79,10 @@ class LeafEntry(Observable):
         Raises :class:`node.errors.NodeError` if there is none.
         """
 
-        def decided() -> bool:
+        def is_settled() -> bool:
             return isinstance(self.error, Refused) if self.leaf is None else self.leaf.modify_index > min_index
 
-        await self.until(decided, timeout_s)
+        await self.until(is_settled, timeout_s)
         if self.leaf is None:
             raise self.error or NodeError("no leaf certificate yet: No cluster leader; retry in a moment")
         return self.leaf
@@ -104,7 +104,7 @@ class LeafManager:
         self._entries: dict[tuple[str, str], LeafEntry] = {}
         self._views = HeldViews(views, self._roots_changed)
         self._roots: View
-        """Held from `start` on."""
+        """Set by `start`."""
         self._tasks = Tasks("leaves")
 
     async def start(self) -> None:
@@ -137,16 +137,16 @@ class LeafManager:
                     service,
                 )
             found = self._entries[key] = LeafEntry(service, instance)
-            self._tasks.spawn(self._keep(found))
+            self._tasks.spawn(self._keep_renewed(found))
         found.used_at = asyncio.get_running_loop().time()
         found.token = caller_token.get() or found.token
         return found
 
-    def name_hosts(self, entry: LeafEntry, hosts: frozenset[str]) -> None:
+    def require_hosts(self, entry: LeafEntry, hosts: frozenset[str]) -> None:
         """Request a leaf that also covers these hosts, unless the current one does."""
         if entry.hosts != hosts:
             entry.hosts = hosts
-            if not entry.names_hosts:
+            if not entry.covers_hosts:
                 entry.due.set()
 
     def known(self, service: str, instance: str = "") -> Leaf | None:
@@ -161,7 +161,7 @@ class LeafManager:
     def _idle(self, entry: LeafEntry) -> bool:
         return not entry.holders and asyncio.get_running_loop().time() - entry.used_at > IDLE_S
 
-    async def _keep(self, entry: LeafEntry) -> None:
+    async def _keep_renewed(self, entry: LeafEntry) -> None:
         """Request the leaf and renew it, until it has not been used for a long time."""
         pause_s = RETRY_MIN_S
         while not self._idle(entry):
@@ -183,10 +183,10 @@ class LeafManager:
         if entry.leaf is None:  # retried while signing fails: the file may have been unreadable earlier
             saved = await asyncio.to_thread(self._load, (entry.service, entry.instance))
             if saved is not None and self._is_current(saved):
-                entry.leaf, entry.named = saved, _keys().hosts_of(saved.cert_pem)
+                entry.leaf, entry.leaf_hosts = saved, _keys().hosts_of(saved.cert_pem)
                 entry.notify()
         leaf = entry.leaf
-        if leaf is None or not (entry.names_hosts and self._is_current(leaf) and self._renew_in_s(leaf) > 0):
+        if leaf is None or not (entry.covers_hosts and self._is_current(leaf) and self._renew_in_s(leaf) > 0):
             try:
                 leaf = await self._renew(entry)
             except NodeError as error:
@@ -204,7 +204,7 @@ class LeafManager:
             )
             return None
         # If hosts are missing, the signing server has not seen the gateway's entry yet.
-        return leaf if entry.names_hosts else None
+        return leaf if entry.covers_hosts else None
 
     async def _renew(self, entry: LeafEntry) -> Leaf:
         trust_domain = await self._trust_domain()
@@ -222,7 +222,7 @@ class LeafManager:
         except OSError as error:
             # The file is needed only after a restart: a full disk must not prevent a renewal.
             log.warning("cannot save the leaf certificate of %s %s: %s", entry.service, entry.instance, error)
-        entry.leaf, entry.named, entry.error = leaf, keys.hosts_of(chain), None
+        entry.leaf, entry.leaf_hosts, entry.error = leaf, keys.hosts_of(chain), None
         entry.notify()
         return leaf
 
@@ -261,8 +261,8 @@ class LeafManager:
         begin, end = _time(leaf.valid_after), _time(leaf.valid_before)
         life_s = (end - begin).total_seconds()
         # Derived from the serial number, so that each call for one leaf returns the same time.
-        share = random.Random(leaf.serial_number).uniform(-RENEW_JITTER, RENEW_JITTER)
-        due = begin + datetime.timedelta(seconds=life_s * (RENEW_AT + share))
+        jitter = random.Random(leaf.serial_number).uniform(-RENEW_JITTER, RENEW_JITTER)
+        due = begin + datetime.timedelta(seconds=life_s * (RENEW_AT + jitter))
         return (due - utc_now()).total_seconds()
 
 

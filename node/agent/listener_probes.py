@@ -15,7 +15,7 @@ _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
 async def probe_listener(bind_address: str, port: int) -> ProbeResult:
-    """Open a connection and reset it at once, so that no request is made. An empty cause means success."""
+    """Open a connection and reset it immediately, so that no request is made. An empty cause means success."""
     host = {"": LOOPBACK, "0.0.0.0": LOOPBACK, "::": "::1"}.get(bind_address, bind_address)
     address = host_port(host, port)
     if not is_ip(host):

@@ -46,7 +46,7 @@ class AgentOptions:
     sidecar_grace_s: float = 10.0
     """How long a sidecar has to reconnect after the agent starts, before its check becomes critical."""
     cache_after_s: float = 3.0
-    """How long after its start the agent waits for a leader before sidecars start from the cache on disk."""
+    """How long a starting agent waits for a leader before it configures sidecars from its disk cache."""
     cache_keep_s: float = 60.0
     """How long a deregistered sidecar stays in that cache, counted while the cluster has a leader."""
     sidecar_port_min: int = 21000

@@ -48,7 +48,7 @@ from raftstate.model.sidecar import (
     Watch,
     settings_of,
 )
-from raftstate.model.sidecar_changes import Accepts, Shortener
+from raftstate.model.sidecar_changes import Accepts, DeltaEncoder
 
 ENVOY_HOLDER = "of Envoy"
 """Stands in for the process ID in messages about an Envoy's stream."""
@@ -110,7 +110,7 @@ class SidecarFeed:
         """Whether the sidecar runs an older release."""
         self.accepts = Accepts.NONE
         """Which incremental updates the sidecar accepts instead of whole sections."""
-        self._shortener = Shortener()
+        self._delta_encoder = DeltaEncoder()
         self._shares: tuple[LimitShare, ...] = ()
         """The sidecar's shares of shared rate limits."""
         self._probe_requests: list[ProbeRequest] = []
@@ -304,7 +304,7 @@ class SidecarFeed:
                     self._options,
                     self._held,
                     certificates,
-                    lambda hosts: self._leaves.name_hosts(leaf, hosts),
+                    lambda hosts: self._leaves.require_hosts(leaf, hosts),
                 )
             deadline = asyncio.get_running_loop().time() + FIRST_LINE_WAIT_S
             while not self._closed:
@@ -327,7 +327,7 @@ class SidecarFeed:
                 }
                 if changed:
                     self._sent.update(changed)
-                    yield self._shortener.shorten(self._update(changed), self.accepts)
+                    yield self._delta_encoder.encode_delta(self._update(changed), self.accepts)
                     continue
                 if self._probe_requests:
                     probes, self._probe_requests = tuple(self._probe_requests), []

@@ -96,7 +96,7 @@ class UpstreamFeed:
     def configuration(self, defaults: dict[str, Any] | None, *, flat: bool = False) -> SidecarUpstream | None:
         """Return the configuration; None while the plan or the instances are not known.
 
-        ``defaults``: the ``service-defaults`` of the sidecar's own service. ``flat``: the sidecar is of release 0.3.0
+        ``defaults``: the ``service-defaults`` of the sidecar's own service. ``flat``: the sidecar runs release 0.3.0
         or older, and reads no ``Plan.http_routes``.
         """
         upstream = self._upstream

@@ -1,7 +1,7 @@
 """Resolves an upstream ``NAME[=SERVICE][:PORT]`` to a service. Pure.
 
 The result is the service SERVICE or NAME. If that does not exist, it is the only service registered on PORT that the
-source may reach. Zero or several candidates are an error that lists them. The port of the sidecar's own app resolves
+source may reach. Any other number of candidates is an error. The port of the sidecar's own app resolves
 to that app.
 """
 
@@ -34,7 +34,7 @@ def resolve(
     on_port: Iterable[ServiceInstance],
     policy: Policy,
 ) -> Resolution:
-    """Resolve one upstream of ``source``'s sidecar, whose app listens on ``local_port`` (0: on none).
+    """Resolve one upstream of ``source``'s sidecar, whose app listens on ``local_port`` (0 if it has no port).
 
     ``services`` are the names in the catalog, ``on_port`` the instances registered on the upstream's port.
     """

@@ -251,7 +251,7 @@ class RpcBackend:
                 body = encode(
                     SubscribeRequest(name, dict(params or {}), index, "" if self.link.sends_tokens() else None)
                 )
-                async with aclosing(cast(Any, connection.stream(protocol.SUBSCRIBE, body, resumed=True))) as items:
+                async with aclosing(cast(Any, connection.stream(protocol.SUBSCRIBE, body, resumable=True))) as items:
                     async for item in items:
                         failures = 0
                         event = ViewEvent.unpack(item)

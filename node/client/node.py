@@ -17,7 +17,7 @@ from node.simulated_partitions import FaultFilter
 from node.tasks import Tasks
 from node.tls import contexts as node_tls
 from node.tls.clock import HostClock
-from node.tls.node_warnings import Condition
+from node.tls.node_warnings import NodeWarnings
 from node.tls.renewal import CertificateRenewal
 
 log = logging.getLogger("lictor.client")
@@ -50,7 +50,7 @@ class ClientNode:
             self._use_new,
             spread_s=config.liveness.node_ttl_s,
         )
-        self.condition = Condition(self.renewal, self.clock)
+        self.node_warnings = NodeWarnings(self.renewal, self.clock)
         self.link.trust = lambda: self.renewal.version
         self.link.on_reply = self._replied
         self.on_assigned_checks: Callable[[str], None] = lambda version: None

@@ -38,12 +38,12 @@ async def require_http(ctx: Context, *changes: Any) -> None:
     entries = {(entry["Kind"], entry["Name"]): entry for entry in stored}
     rows = (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention])
     l7_services = {row.id: row.destination_service or row.destination_name for row in rows if _is_l7(row)}
-    before, existing = violations(entries, l7_services.values()), {WILDCARD, *l7_services.values()}
+    before, l7_names = violations(entries, l7_services.values()), {WILDCARD, *l7_services.values()}
     for change in changes:
         await _apply(ctx, change, entries, l7_services)
     new = violations(entries, l7_services.values()) - before
     for change in filter(_has_l7_rules, changes):
-        if change.name not in existing and not _protocol(entries, change.name):
+        if change.name not in l7_names and not _protocol(entries, change.name):
             new.add(_no_requests(change.name, "tcp"))
     if new:
         raise BadRequest(min(new))

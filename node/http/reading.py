@@ -158,9 +158,9 @@ async def near_location(ctx: Context, options: ReadOptions) -> Location | None:
     return await location_near(ctx.backend, options.near, ctx.agent.node_row(), "") if options.near else None
 
 
-def nearest(rows: list[T], here: Location | None, existing: Callable[[T], Location]) -> list[T]:
+def nearest(rows: list[T], here: Location | None, locate: Callable[[T], Location]) -> list[T]:
     """Apply ``?near=`` as a stable sort: that node's rows first, then its zone, its region, and the rest."""
-    return rows if here is None else sorted(rows, key=lambda row: distance(here, existing(row)))
+    return rows if here is None else sorted(rows, key=lambda row: distance(here, locate(row)))
 
 
 def with_meta(rows: list[Any], options: ReadOptions, meta_of: Callable[[Any], dict[str, str]]) -> list[Any]:

@@ -74,7 +74,7 @@ class PairTraffic(_Row, frozen=True):
     failed_by: str = ""
     """A description of the most recent failure."""
     failure_reason: str = ""
-    """Its reason code; empty if the proxy is of a release before 0.4.0."""
+    """Its reason code; empty if the proxy runs a release before 0.4.0."""
     refusal_cause: RefusalCause = NO_CAUSE
 
 

@@ -40,11 +40,11 @@ def location_of_instance(row: InstanceHealth) -> Location:
     return location_of(row.node.node, row.node.meta, row.service.locality)
 
 
-def distance(here: Location, existing: Location) -> int:
+def distance(here: Location, other: Location) -> int:
     """Return one of :data:`SAME_NODE`, :data:`SAME_ZONE`, :data:`SAME_REGION`, :data:`ELSEWHERE`."""
-    if here.node == existing.node:
+    if here.node == other.node:
         return SAME_NODE
-    apart = here.region and existing.region and here.region != existing.region
-    if here.zone and here.zone == existing.zone and not apart:  # two regions may have zones with the same name
+    apart = here.region and other.region and here.region != other.region
+    if here.zone and here.zone == other.zone and not apart:  # two regions may have zones with the same name
         return SAME_ZONE
-    return SAME_REGION if here.region and here.region == existing.region else ELSEWHERE
+    return SAME_REGION if here.region and here.region == other.region else ELSEWHERE

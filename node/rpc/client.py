@@ -30,9 +30,9 @@ from raftstate.model.address import host_port
 STREAM_ITEMS_MAX = 1024
 """Items of one stream that may be buffered; a slower reader loses the stream and must subscribe again."""
 BUSY_ALERT = "TLSV1_ALERT_INTERNAL_ERROR"
-"""OpenSSL's name of `proxy.net.hello.ALERT_BUSY`."""
+"""OpenSSL's name for `proxy.net.hello.ALERT_BUSY`."""
 OTHER_CLUSTER_ALERT = "TLSV1_UNRECOGNIZED_NAME"
-"""OpenSSL's name of `proxy.net.hello.ALERT_OTHER_CLUSTER`."""
+"""OpenSSL's name for `proxy.net.hello.ALERT_OTHER_CLUSTER`."""
 UPLOAD_PIECE_BYTES = 256 * 1024
 
 OnResponse = Callable[[bytes | NodeError], None]
@@ -42,8 +42,8 @@ OnResponse = Callable[[bytes | NodeError], None]
 class _Stream:
     """The buffered items of a stream; None or an exception ends it."""
 
-    def __init__(self, *, resumed: bool) -> None:
-        self.resumed = resumed
+    def __init__(self, *, resumable: bool) -> None:
+        self.resumable = resumable
         self.items: asyncio.Queue[bytes | BaseException | None] = asyncio.Queue()
 
 
@@ -63,21 +63,21 @@ class ClientConnection(FrameConnection):
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
         self._callbacks: dict[int, tuple[OnResponse, asyncio.TimerHandle]] = {}
         self._streams: dict[int, _Stream] = {}
-        self._leaving = False
+        self._draining = False
 
     def leave(self) -> None:
         """Stop accepting calls, and close the connection once those in flight have finished.
 
         Streams that can be resumed on another connection end immediately, with Unreachable.
         """
-        self._leaving = True
+        self._draining = True
         for stream in self._streams.values():
-            if stream.resumed:
+            if stream.resumable:
                 stream.items.put_nowait(Unreachable(f"leaving {self.peer.node}"))
         self._close_if_drained()
 
     def _close_if_drained(self) -> None:
-        if self._leaving and not (self._waiting or self._callbacks or self._streams):
+        if self._draining and not (self._waiting or self._callbacks or self._streams):
             self.close()
 
     async def call(self, method: str, body: bytes, timeout_s: float) -> bytes:
@@ -105,14 +105,14 @@ class ClientConnection(FrameConnection):
             self._waiting.pop(number, None)
             self._close_if_drained()
 
-    def begin(self, method: str, body: bytes, timeout_s: float, on_answer: OnResponse) -> None:
-        """Start a call without waiting: ``on_answer`` is called once, later, with the result or error of `call`.
+    def begin(self, method: str, body: bytes, timeout_s: float, on_response: OnResponse) -> None:
+        """Start a call without waiting: ``on_response`` is called once, later, with the result or error of `call`.
 
-        ``on_answer`` must not raise. Raises Unreachable or BadRequest if nothing was sent.
+        ``on_response`` must not raise. Raises Unreachable or BadRequest if nothing was sent.
         """
         number = self._open(method, body)
         timer = self._loop.call_later(timeout_s, self._time_out, number, method, timeout_s)
-        self._callbacks[number] = on_answer, timer
+        self._callbacks[number] = on_response, timer
         self.send(Request(number, method, _millis(timeout_s), body))
 
     def _time_out(self, number: int, method: str, timeout_s: float) -> None:
@@ -120,18 +120,18 @@ class ClientConnection(FrameConnection):
         self._call_back(number, TimedOut(f"{self.peer.node} did not respond to {method} within {timeout_s:g} s"))
 
     def _call_back(self, number: int, outcome: bytes | NodeError) -> None:
-        on_answer, timer = self._callbacks.pop(number)
+        on_response, timer = self._callbacks.pop(number)
         timer.cancel()
-        on_answer(outcome)
+        on_response(outcome)
         self._close_if_drained()
 
-    async def stream(self, method: str, body: bytes, *, resumed: bool = False) -> AsyncIterator[bytes]:
+    async def stream(self, method: str, body: bytes, *, resumable: bool = False) -> AsyncIterator[bytes]:
         """Yield the items of a stream; closing the generator cancels the call.
 
-        ``resumed``: the reader resumes it on another connection if this one ends.
+        ``resumable``: the reader resumes it on another connection if this one ends.
         """
         number = self._open(method, body)
-        stream = self._streams[number] = _Stream(resumed=resumed)
+        stream = self._streams[number] = _Stream(resumable=resumable)
         ended = False
         try:
             self.send(Request(number, method, 0, body))
@@ -176,7 +176,7 @@ class ClientConnection(FrameConnection):
             self._close_if_drained()
 
     def _open(self, method: str, body: bytes) -> int:
-        if self.closed or self._leaving:
+        if self.closed or self._draining:
             raise Unreachable(f"the connection to {self.peer.node} is closed")
         if len(body) > REQUEST_BYTES_MAX - 1024:
             raise BadRequest(f"the request ({method}) is too large at {len(body)} bytes: split it")

@@ -43,7 +43,7 @@ class FeatureLevel:
     ) -> None:
         """``apply`` and ``operator`` are the methods of the server's backend."""
         self._replica, self._peers, self._apply, self._operator = replica, peers, apply, operator
-        self._newest = False
+        self._at_own_level = False
         """Whether the cluster has reached this server's level. The level never decreases."""
 
     @property
@@ -59,10 +59,10 @@ class FeatureLevel:
 
     def lacking(self, command: Command | msgspec.Raw) -> Needed | None:
         """Return what a command needs, if the cluster has not reached that level."""
-        if self._newest:
+        if self._at_own_level:
             return None
         reached = self.reached
-        self._newest = reached >= LEVEL
+        self._at_own_level = reached >= LEVEL
         needed = needed_by_encoded(command) if isinstance(command, msgspec.Raw) else needed_by(command)
         return needed if needed.level > reached else None
 
@@ -132,10 +132,10 @@ class FeatureLevel:
                     log.debug("server: the feature level stays at %d: %s", self.reached, error)
             await asyncio.sleep(CHECK_S * random.uniform(0.5, 1.5))
 
-    async def reach(self, asked: ReachLevel) -> int:
+    async def reach(self, request: ReachLevel) -> int:
         """Raise the level now if the other servers support it, and return this server's own. Raises Refused."""
-        if self.reached < asked.level and (behind := _describe_older_servers(await self._raise(), asked.level)):
-            raise too_new(asked.by, behind)
+        if self.reached < request.level and (behind := _describe_older_servers(await self._raise(), request.level)):
+            raise too_new(request.by, behind)
         return LEVEL
 
     async def _raise(self) -> dict[str, int | None]:
@@ -150,7 +150,7 @@ class FeatureLevel:
 
     # -- supported levels ------------------------------------------------------------------------------------------
 
-    async def known(self, asked: AskLevel) -> int:
+    async def known(self, request: AskLevel) -> int:
         """Return the level that this server supports."""
         return LEVEL
 
@@ -172,10 +172,10 @@ class FeatureLevel:
             return None
 
 
-def _describe_older_servers(answers: dict[str, int | None], level: int) -> list[str]:
+def _describe_older_servers(levels: dict[str, int | None], level: int) -> list[str]:
     """Describe the servers that do not support a level."""
     return [
-        f"{server} {'does not answer' if known is None else 'runs an older release'}"
-        for server, known in sorted(answers.items())
+        f"{server} {'does not respond' if known is None else 'runs an older release'}"
+        for server, known in sorted(levels.items())
         if known is None or known < level
     ]

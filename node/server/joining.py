@@ -92,7 +92,7 @@ async def join_if_unknown(
     replica: Replica,
     peers: PeerConnections,
     *,
-    patience_s: float = LEADER_WAIT_S,
+    leader_wait_s: float = LEADER_WAIT_S,
 ) -> None:
     """Return once this server has heard from a leader.
 
@@ -100,10 +100,10 @@ async def join_if_unknown(
     """
     while True:
         try:
-            await replica.membership.wait_leader(patience_s)
+            await replica.membership.wait_leader(leader_wait_s)
             return
         except RaftError:
-            patience_s = LEADER_WAIT_S
+            leader_wait_s = LEADER_WAIT_S
         for other in random.sample(others, len(others)):
             try:
                 connection = await peers.get(other.name, other.rpc_endpoint)

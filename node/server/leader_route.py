@@ -69,57 +69,59 @@ class LeaderRoute:
 
     async def run(
         self,
-        here: RunLocally[T],
-        existing: Forward[T],
+        run_locally: RunLocally[T],
+        forward: Forward[T],
         *,
         timeout_s: float,
         write: bool,
         forwarded: bool = False,
-        begun: bool = False,
+        maybe_sent: bool = False,
     ) -> T:
         """Retry the request until it succeeds or times out.
 
         `forwarded`: the request was already forwarded, so this server handles it or reports that it is not the
-        leader. `begun`: an earlier attempt may have reached the log. If any attempt of a `write` may have reached the
-        log, a final failure becomes UnknownOutcome.
+        leader. `maybe_sent`: an earlier attempt may have reached the log. If any attempt of a `write` may have
+        reached the log, a final failure becomes UnknownOutcome.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
-        open_outcome = begun
+        outcome_unknown = maybe_sent
         busy = failures = 0
-        hopeless_at = loop.time() + NO_QUORUM_WAIT_S
+        quorum_check_at = loop.time() + NO_QUORUM_WAIT_S
         while (left_s := deadline - loop.time()) > 0:
             self._changed.clear()
             try:
                 if forwarded and not self._replica.is_leader:
                     raise NoLeader(leader=self._replica.leader)
-                return await self._attempt(here, existing, left_s)
+                return await self._attempt(run_locally, forward, left_s)
             except (RaftError, NodeError) as error:
                 failure = translate(error) if isinstance(error, RaftError) else error
             if isinstance(failure, Busy):
                 busy += 1
                 if busy >= BUSY_TRIES:
-                    raise UnknownOutcome() if open_outcome else failure
+                    raise UnknownOutcome() if outcome_unknown else failure
             elif isinstance(failure, (UnknownOutcome, TimedOut, Unreachable)):
-                open_outcome = open_outcome or write
+                outcome_unknown = outcome_unknown or write
             elif isinstance(failure, Stopped):
                 if self._replica.failure is not None:
-                    raise UnknownOutcome() if open_outcome else failure
+                    raise UnknownOutcome() if outcome_unknown else failure
             elif not isinstance(failure, NoLeader):
                 raise failure
             if forwarded:
                 raise failure
-            if loop.time() >= hopeless_at and (lost := self.lost_quorum()):
-                raise UnknownOutcome() if open_outcome else NoLeader(f"No cluster leader: {lost}", lost_quorum=True)
+            if loop.time() >= quorum_check_at and (lost := self.lost_quorum()):
+                raise (
+                    UnknownOutcome() if outcome_unknown else NoLeader(f"No cluster leader: {lost}", lost_quorum=True)
+                )
             failures += 1
             await self._pause(failures, deadline - loop.time())
         reason = self._replica.waits_for
-        raise UnknownOutcome() if open_outcome else NoLeader(f"No cluster leader: {reason}" if reason else "")
+        raise UnknownOutcome() if outcome_unknown else NoLeader(f"No cluster leader: {reason}" if reason else "")
 
-    async def _attempt(self, here: RunLocally[T], existing: Forward[T], left_s: float) -> T:
+    async def _attempt(self, run_locally: RunLocally[T], forward: Forward[T], left_s: float) -> T:
         """Run the request locally or forward it to the leader. Raises NoLeader if nothing was sent."""
         if self._replica.is_leader:
-            return await here(left_s)
+            return await run_locally(left_s)
         leader = self._replica.leader
         if leader is None or (address := self.address_of(leader)) is None:
             raise NoLeader(leader=leader)
@@ -127,7 +129,7 @@ class LeaderRoute:
             connection = await self._peers.get(leader, address)
         except Unreachable as error:
             raise NoLeader(str(error), leader=leader) from None
-        return await existing(connection, left_s)
+        return await forward(connection, left_s)
 
     def connection_now(self) -> ClientConnection | None:
         """Return the open connection to the leader, if the leader is known and is another server."""

@@ -13,10 +13,10 @@ import datetime
 import hmac
 import json
 import logging
-import secrets as random
 import time
 import uuid
 from collections.abc import Mapping
+from secrets import token_urlsafe
 from typing import Any
 
 import msgspec
@@ -82,7 +82,7 @@ class Logins:
 
     async def login(self, request: Login) -> NewToken:
         """Exchange another system's token for an ACL token. Raises Refused (403)."""
-        _bounded(request.meta)
+        _check_meta(request.meta)
         method = await self._method(request.method)
         if method.type == OIDC:
             raise Refused(
@@ -94,9 +94,9 @@ class Logins:
 
     async def url(self, request: LoginUrl) -> str:
         """Return the provider's URL for a browser login."""
-        _bounded(request.meta)
+        _check_meta(request.meta)
         method = await self._method(request.method)
-        nonce, verifier = random.token_urlsafe(24), random.token_urlsafe(48)
+        nonce, verifier = token_urlsafe(24), token_urlsafe(48)
         until = time.time() + STATE_S
         state = _State(
             method.name, request.redirect_uri, nonce, verifier, request.client_nonce, until, dict(request.meta)
@@ -136,7 +136,7 @@ class Logins:
         (await self._backend.apply(c.DeleteToken(row.accessor_id))).unwrap()
         return True
 
-    # -- parts -----------------------------------------------------------------------------------------------------
+    # -- helpers ---------------------------------------------------------------------------------------------------
 
     async def _method(self, name: str, http_status: int = 403) -> AuthMethod:
         found = await self._backend.query("acl.auth_method", {"name": name})
@@ -165,14 +165,14 @@ class Logins:
             log.info("acl: rejected a login with auth method %s: no binding rule matches", method.name)
             raise Refused("Permission denied: no binding rule of the auth method matches", http_status=403)
         accessor_id, secret = str(uuid.uuid4()), str(uuid.uuid4())
-        ends = ""
+        expires = ""
         if method.max_token_ttl_s:
             at = utc_now() + datetime.timedelta(seconds=method.max_token_ttl_s)
-            ends = at.isoformat().replace("+00:00", "Z")
+            expires = at.isoformat().replace("+00:00", "Z")
         row = Token(
             accessor_id,
             hash_of(secret),
-            expiration_time=ends,
+            expiration_time=expires,
             description=f"{description}: {json.dumps(dict(meta), sort_keys=True)}" if meta else description,
             policies=tuple(bound.policies),
             roles=tuple(bound.roles),
@@ -199,6 +199,6 @@ class Logins:
         )
 
 
-def _bounded(meta: dict[str, str]) -> None:
+def _check_meta(meta: dict[str, str]) -> None:
     if len(meta) > META_PAIRS_MAX:
         raise BadRequest(f"Meta has more than {META_PAIRS_MAX} pairs")

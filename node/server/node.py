@@ -65,7 +65,7 @@ from node.tls.contexts import (
     server_context,
 )
 from node.tls.expiry import read_certificates
-from node.tls.node_warnings import Condition
+from node.tls.node_warnings import NodeWarnings
 from node.tls.renewal import CertificateRenewal
 from node.verbs import (
     AskLevel,
@@ -196,7 +196,7 @@ class ServerNode:
         self.external = self._make_external(verbs)
         self.rpc.external = self.external.version
         self.rpc.clock.node = node.name
-        self.condition = Condition(self.renewal, self.rpc.clock)
+        self.node_warnings = NodeWarnings(self.renewal, self.rpc.clock)
         self.listener = self._make_listener()
         self.rpc.crowded = lambda: self.listener.crowded
         try:

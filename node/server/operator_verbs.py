@@ -101,10 +101,10 @@ class OperatorVerbs:
         if request.verb == v.RotateRoot.verb:
             params.setdefault("request_id", uuid.uuid4().hex)
 
-        async def here(left_s: float) -> bytes:
+        async def run_locally(left_s: float) -> bytes:
             return to_msgpack(await verb(params))
 
-        async def there(leader: ClientConnection, left_s: float) -> bytes:
+        async def to_leader(leader: ClientConnection, left_s: float) -> bytes:
             forward = encode(msgspec.structs.replace(request, params=params, forwarded=True))
             try:
                 return await leader.call(protocol.OPERATOR, forward, left_s)
@@ -113,8 +113,8 @@ class OperatorVerbs:
                 raise
 
         return await self._route.run(
-            here,
-            there,
+            run_locally,
+            to_leader,
             timeout_s=ADD_TIMEOUT_S if request.verb == v.AddPeer.verb else OPERATOR_TIMEOUT_S,
             write=request.verb not in READING,
             forwarded=request.forwarded,

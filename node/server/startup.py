@@ -182,7 +182,7 @@ class RaftStartup:
             await asyncio.to_thread(self._marker.left)
         await self._replica.start()
         # The leader does not contact a server that is not a member.
-        await join_if_unknown(self._node, self._others, self._replica, self._peers, patience_s=0.0)
+        await join_if_unknown(self._node, self._others, self._replica, self._peers, leader_wait_s=0.0)
         await wait_vote(self._node, self._others, self._replica, self._peers)
         log.warning("server: %s has caught up with the cluster and is now a voter", self._node.name)
 

@@ -106,20 +106,22 @@ class ServerWrites:
         await self._require_level(command)
         return await self._apply(command, request_id or self._new_request_id(), timeout_s)
 
-    async def _apply(self, command: Command, request_id: str, timeout_s: float, *, begun: bool = False) -> Applied:
+    async def _apply(
+        self, command: Command, request_id: str, timeout_s: float, *, maybe_sent: bool = False
+    ) -> Applied:
         try:
             raw = msgspec.Raw(to_msgpack(command))
         except (TypeError, OverflowError) as error:
             raise BadRequest(f"the command cannot be encoded: {error}") from None
         request = ApplyRequest(request_id, raw)
 
-        async def here(left_s: float) -> Applied:
+        async def run_locally(left_s: float) -> Applied:
             return _owned(await self._apply_locally(request, left_s))
 
-        async def there(leader: ClientConnection, left_s: float) -> Applied:
+        async def forward(leader: ClientConnection, left_s: float) -> Applied:
             return as_applied(decode(await self._forward(request, leader, left_s), ApplyReply))
 
-        applied = await self._route.run(here, there, timeout_s=timeout_s, write=True, begun=begun)
+        applied = await self._route.run(run_locally, forward, timeout_s=timeout_s, write=True, maybe_sent=maybe_sent)
         self._note(command, applied.index)
         return applied
 
@@ -189,7 +191,7 @@ class ServerWrites:
     def _finish_in_background(
         self, command: Command, request_id: str, deadline: float, on_applied: OnApplied
     ) -> None:
-        attempt = partial(self._apply, command, request_id, begun=True)
+        attempt = partial(self._apply, command, request_id, maybe_sent=True)
         self._tasks.spawn(self._finish(attempt, deadline, on_applied))
 
     async def _finish(
@@ -217,7 +219,9 @@ class ServerWrites:
             elif request.forwarded:
                 on_applied(translate(error))  # the server that forwarded it looks for the next leader
             else:
-                self._tasks.spawn(self._finish(partial(self.apply_raw, request, begun=True), deadline, on_applied))
+                self._tasks.spawn(
+                    self._finish(partial(self.apply_raw, request, maybe_sent=True), deadline, on_applied)
+                )
 
         try:
             self._replica.submit(
@@ -227,21 +231,21 @@ class ServerWrites:
             return False
         return True
 
-    async def apply_raw(self, request: ApplyRequest, timeout_s: float, *, begun: bool = False) -> bytes:
+    async def apply_raw(self, request: ApplyRequest, timeout_s: float, *, maybe_sent: bool = False) -> bytes:
         """Write a command that is already encoded; return an encoded ApplyReply.
 
-        `begun`: an earlier attempt may have reached the log.
+        `maybe_sent`: an earlier attempt may have reached the log.
         """
         await self._require_level(request.command)
 
-        async def here(left_s: float) -> bytes:
+        async def run_locally(left_s: float) -> bytes:
             return encode(await self._apply_locally(request, left_s))
 
-        async def there(leader: ClientConnection, left_s: float) -> bytes:
+        async def forward(leader: ClientConnection, left_s: float) -> bytes:
             return await self._forward(request, leader, left_s)
 
         return await self._route.run(
-            here, there, timeout_s=timeout_s, write=True, forwarded=request.forwarded, begun=begun
+            run_locally, forward, timeout_s=timeout_s, write=True, forwarded=request.forwarded, maybe_sent=maybe_sent
         )
 
     async def _apply_locally(self, request: ApplyRequest, left_s: float) -> ApplyReply:

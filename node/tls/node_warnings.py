@@ -6,7 +6,7 @@ from node.tls.clock import HostClock
 from node.tls.renewal import CertificateRenewal
 
 
-class Condition:
+class NodeWarnings:
     """Combines the certificate's and the clock's warnings."""
 
     def __init__(self, renewal: CertificateRenewal, clock: HostClock) -> None:
@@ -17,5 +17,5 @@ class Condition:
         return {"certificate": self._renewal.warning, "clock": self._clock.warning}
 
     def certificate_expires_at(self) -> float:
-        """Return when the node's certificate expires, seconds since the epoch."""
+        """Return when the node's certificate expires, in seconds since the epoch."""
         return self._renewal.expires_at.timestamp()

@@ -179,7 +179,7 @@ class CheckConnection(asyncio.Protocol):
         self._checks.closed(self)
 
     def abort(self) -> None:
-        """Close the connection at once."""
+        """Close the connection immediately."""
         self._release()
         self._checks.connections.discard(self)
         self._transport.abort()

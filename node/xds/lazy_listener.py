@@ -19,7 +19,7 @@ from node.tasks import Tasks
 from node.xds.envoy_health_checks import Checks
 from proxy.channels.socket_channel import SocketChannel, as_protocol, dial
 from proxy.logs.limited_log import LimitedLog
-from proxy.net.channel import Early, join
+from proxy.net.channel import EarlyBuffer, join
 
 log = logging.getLogger("lictor.xds")
 
@@ -125,7 +125,7 @@ class _End(SocketChannel):
     def __init__(self, listener: LazyXdsListener) -> None:
         super().__init__()
         self._listener = listener
-        self.peer = self.early = Early(self)
+        self.peer = self.early = EarlyBuffer(self)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)

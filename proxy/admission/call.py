@@ -15,7 +15,7 @@ from proxy.clusters.app_channel import AppChannel
 from proxy.errors import StreamClosed
 from proxy.mux import frames
 from proxy.mux.core import MuxStream
-from proxy.net.channel import Channel, Early, join
+from proxy.net.channel import Channel, EarlyBuffer, join
 from proxy.router.app_client import AppClient
 from proxy.telemetry.metrics import PairStats
 from raftstate.model.identity import Identity
@@ -80,10 +80,10 @@ class Call:
         self.http = service.authorizer.needs_http(self.decision)
         app = self._connecting = AppChannel(self.stats, service.apps, self)
         if self.http:
-            app.peer, self.downstream.peer = Early(app), Early(self.downstream)
+            app.peer, self.downstream.peer = EarlyBuffer(app), EarlyBuffer(self.downstream)
         else:
             # Until the app accepts, data for it is buffered in its transport, and it sends nothing.
-            app.passing = service.traffic.passive_counter(self.identity)
+            app.http_counter = service.traffic.passive_counter(self.identity)
             join(app, self.downstream)
         self._live.connecting[self] = monotonic() + service.connect_timeout_s
         service.cluster.connect(app)
@@ -109,8 +109,8 @@ class Call:
 
     def _serve_http(self, app: AppChannel) -> None:
         service, early, app_early = self._service, self.downstream.peer, app.peer
-        assert isinstance(early, Early)
-        assert isinstance(app_early, Early)
+        assert isinstance(early, EarlyBuffer)
+        assert isinstance(app_early, EarlyBuffer)
         counters = service.traffic.requests_of(self.identity)
         client = AppClient(self.downstream, counters, self.identity, self._reconnect, self.end)
         client.certificate_sha256, client.on_bad_response = self.certificate_sha256, service.traffic.bad_response

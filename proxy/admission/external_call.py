@@ -10,7 +10,7 @@ from proxy.admission.service import AppService
 from proxy.authz import Decision
 from proxy.errors import ConnectFailed
 from proxy.mux.core import MuxStream
-from proxy.net.channel import Early
+from proxy.net.channel import EarlyBuffer
 from proxy.router.external import EgressClient
 from raftstate.model.identity import Identity
 
@@ -41,11 +41,11 @@ class ExternalHttpCall(Call):
         if http.cluster.is_connected():
             self._accept(http)
         else:
-            early = Early(self._stream)
+            early = EarlyBuffer(self._stream)
             self._stream.peer = early
             self._preconnecting = self._service.tasks.spawn(self._preconnect(http, early))
 
-    async def _preconnect(self, http: ExternalHttp, early: Early) -> None:
+    async def _preconnect(self, http: ExternalHttp, early: EarlyBuffer) -> None:
         try:
             await http.cluster.preconnect()
         except ConnectFailed as error:

@@ -9,7 +9,7 @@ from proxy.http.h1.downstream import Http1Connection
 from proxy.http.h2.protocol_detector import ProtocolDetector
 from proxy.http.manager import ConnectionManager, DownstreamConnection
 from proxy.http.options import HttpOptions
-from proxy.net.channel import Channel, Early
+from proxy.net.channel import Channel, EarlyBuffer
 from proxy.router.app_client import AppClient
 from proxy.router.h1_app import AppHttp1Connection
 from proxy.router.h2_app import AppHttp2Connection
@@ -35,7 +35,7 @@ class AppHttp:
             for connection in list(self.manager.connections):
                 _leave_old_app(connection)
 
-    def serve(self, client: AppClient, app: Channel, app_early: Early) -> None:
+    def serve(self, client: AppClient, app: Channel, app_early: EarlyBuffer) -> None:
         """Serve a client. ``app`` is an existing connection to the app, and ``app_early`` is its current peer."""
         address = self._app_address
 

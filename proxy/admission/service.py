@@ -168,8 +168,8 @@ class AppService:
         abandoned: dict[str, int] = {}
         since = time.monotonic() - ABANDONED_S  # some callers half-close right after sending a request
         for app in self.apps:
-            if app.passing is not None and (count := app.unanswered(since)):
-                abandoned[app.passing.source] = abandoned.get(app.passing.source, 0) + count
+            if app.http_counter is not None and (count := app.unanswered(since)):
+                abandoned[app.http_counter.source] = abandoned.get(app.http_counter.source, 0) + count
         if self.http_if_used is not None:
             for source in self.http_if_used.abandoned(since):
                 abandoned[source] = abandoned.get(source, 0) + 1

@@ -266,7 +266,7 @@ def _compile(intention: Intention) -> _Rule:
 
     return _Rule(
         connection=connection,
-        l4=request(False, "denied: its permissions need an HTTP request to decide on"),
+        l4=request(False, "denied: its permissions apply only to HTTP requests"),
         permissions=permissions,
         allowed=request(True, "a permission allows the request"),
         denied=request(False, "a permission denies the request"),

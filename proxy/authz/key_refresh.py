@@ -42,7 +42,7 @@ class KeyRefreshes:
         return self._versions.get(provider)
 
     def wait_for(self, keys: Sequence[UnknownKey]) -> KeyWait | None:
-        """Return what a request with these unknown keys waits for; None if it is rejected at once."""
+        """Return what a request with these unknown keys waits for; None if it is rejected immediately."""
         now = self._clock()
         awaited = [key for key in keys if key[0] in self._versions and self._absent_until.get(key, 0.0) <= now]
         return KeyWait(self, awaited) if awaited and len(self.listeners) < WAITING_MAX else None

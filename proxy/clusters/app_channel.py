@@ -33,7 +33,7 @@ class AppChannel(SocketChannel):
     ) -> None:
         """``owner``, or ``waiter``, gets the outcome of connecting."""
         super().__init__()
-        self.passing: PassiveHttpCounter | None = None
+        self.http_counter: PassiveHttpCounter | None = None
         """Counts the requests of a relayed call, as long as it may carry HTTP."""
         self._stats = stats
         self._opened = opened
@@ -58,23 +58,23 @@ class AppChannel(SocketChannel):
         self._release()
 
     def data_received(self, data: bytes) -> None:
-        if self.passing is not None and not self.passing.answer(data):
-            self.passing = None
+        if self.http_counter is not None and not self.http_counter.answer(data):
+            self.http_counter = None
         super().data_received(data)
 
     def write(self, data: Data) -> None:
-        if self.passing is not None and not self.passing.request(data):
-            self.passing = None
+        if self.http_counter is not None and not self.http_counter.request(data):
+            self.http_counter = None
         super().write(data)
 
     def unanswered(self, since: float) -> int:
         """Return the number of requests from before ``since`` that have no response and whose caller has closed."""
-        passing = self.passing
-        return passing.waiting(since) if passing is not None and self._eof_out else 0
+        http_counter = self.http_counter
+        return http_counter.waiting(since) if http_counter is not None and self._eof_out else 0
 
     def on_closed(self) -> None:
-        if self.passing is not None:
-            self.passing.ended()
+        if self.http_counter is not None:
+            self.http_counter.ended()
         self._opened.discard(self)
         self._stats.bytes_in += self.received
         self._stats.bytes_out += self.sent

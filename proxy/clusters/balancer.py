@@ -211,7 +211,7 @@ class Balancer:
         """Return the instance with this key."""
         return self.instances.get(key)
 
-    def why_none(self) -> str:
+    def unavailable_reason(self) -> str:
         """Return why no instance is picked, where none was tried."""
         return "no instance is healthy" if self.instances else "there is no instance"
 

@@ -15,7 +15,7 @@ from raftstate.model.address import LOOPBACK
 
 
 class ServiceCluster(Protocol):
-    """Where the calls go that were admitted from the mesh."""
+    """The destination of calls admitted from the mesh."""
 
     @property
     def in_mesh(self) -> bool:
@@ -28,7 +28,7 @@ class ServiceCluster(Protocol):
         """Start connecting; ``channel`` gets the outcome."""
 
     async def probe(self) -> None:
-        """Return if the service accepts connections. Raises OSError with the reason if not."""
+        """Check that the service accepts connections. Raises OSError with the reason if not."""
 
     def diagnose(self, responses: Mapping[tuple[str, int, str], int]) -> str:
         """Return the likely misconfiguration, given one caller's responses by method, status and origin."""
@@ -69,11 +69,11 @@ class LocalAppCluster:
             self._tasks.spawn(_resolve_and_connect(transport, host, port))
 
     async def probe(self) -> None:
-        """Return if the app accepts connections; it does not see this one. Raises OSError."""
+        """Check that the app accepts connections, without it seeing the probe. Raises OSError."""
         await try_port(*self._address())
 
     def diagnose(self, responses: Mapping[tuple[str, int, str], int]) -> str:
-        """Return nothing: requests reach the app unchanged, so its statuses imply no misconfiguration."""
+        """Return an empty string: requests reach the app unchanged, so its statuses imply no misconfiguration."""
         return ""
 
 

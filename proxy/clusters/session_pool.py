@@ -376,7 +376,7 @@ class SessionPool:
         self._retire_all(reason)
 
     def close(self) -> None:
-        """Close everything at once."""
+        """Close everything immediately."""
         self._peers.clear()
         self._resumable.clear()
         for session in list(self._live):

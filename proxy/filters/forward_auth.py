@@ -48,7 +48,7 @@ class ForwardAuthFilter(Filter):
         settings = exchange.route.forward_auth if exchange.route is not None else None
         if settings is None:
             return None
-        # The service may have rules for paths and methods, and must not read them differently from the app.
+        # The service may have rules for paths and methods, and must not parse them differently from the app.
         if _PARENT_SEGMENT.search(unquote_to_bytes(unquote_to_bytes(exchange.target.partition(b"?")[0]))):
             return _AMBIGUOUS_PATH
         if any(exchange.headers.values_folded(name) for name in OVERRIDE_HEADERS):
@@ -86,7 +86,7 @@ def _url_of(exchange: Exchange) -> bytes:
 
 
 def _auth_request_headers(exchange: Exchange) -> Headers:
-    """Return the client's headers, with a description of the request that only the gateway can have made."""
+    """Return the client's headers, plus headers that describe the request and cannot be spoofed."""
     address = exchange.client_address.encode()
     description = [
         (b"x-forwarded-method", exchange.method),

@@ -15,7 +15,7 @@ from raftstate.model.plan import Redirect
 def location(to: Redirect, scheme: bytes, host: bytes, target: bytes) -> str:
     """Return the URL that a request is redirected to.
 
-    ``host`` is the request's, with its port if it has one. A change of scheme leads to that scheme's default port,
+    ``host`` is the request's, with its port if it has one. A change of scheme selects that scheme's default port,
     unless the redirect names one.
     """
     name, port = _split_port(host.decode("latin-1"))

@@ -50,7 +50,7 @@ class DownstreamConnection(Protocol):
         """Close after the requests in flight or, if there are none, after the next one."""
 
     def cut(self, error: Exception | None = None) -> None:
-        """Drop the connection at once."""
+        """Drop the connection immediately."""
 
 
 class ConnectionManager:

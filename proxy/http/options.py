@@ -71,9 +71,9 @@ class OutboundOptions:
     safe."""
     attempts_max: int = 3
     requests_max: int = 10_000
-    """Requests in flight; further ones get a 503 at once."""
+    """Requests in flight; further ones get a 503 immediately."""
     pending_max: int = 1_000
-    """Requests that wait for a connection; further ones get a 503 at once."""
+    """Requests that wait for a connection; further ones get a 503 immediately."""
     connections_max: int = 20_000
     """Connections in use to instances; further requests wait for one. HTTP/1.1 needs one for each request in flight.
     HTTP/2 shares them, and may always have one to each instance."""

@@ -63,7 +63,7 @@ class Filter:
         """Observe the outcome: the response is complete, was cut, or has switched protocols."""
 
     def on_close(self, exchange: Exchange) -> None:
-        """Release what the request holds. Follows :meth:`on_end` at once, or when an upgraded connection ends."""
+        """Release what the request holds. Follows :meth:`on_end` immediately, or when an upgraded connection ends."""
 
 
 class Pipeline:

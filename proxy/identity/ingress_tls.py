@@ -229,11 +229,9 @@ class IngressCertificates:
         self._loaded = {
             certificate: self._loaded[certificate] for certificate in tls.certificates if certificate in self._loaded
         }
-        self._shown = list(self._loaded.values())
-        self._places = {
-            name: at for at, rendered in reversed(list(enumerate(self._shown))) for name in rendered.names
-        }
-        self._alternatives = _alternatives(self._shown)
+        self._served = list(self._loaded.values())
+        self._places = {name: at for at, served in reversed(list(enumerate(self._served))) for name in served.names}
+        self._alternatives = _alternatives(self._served)
         self._combined: dict[tuple[_Loaded, ...], ssl.SSLContext] = {}
         self._selector.certificates = self
 
@@ -241,8 +239,8 @@ class IngressCertificates:
         """Encrypt session tickets with these keys. Earlier tickets are no longer accepted."""
         if keys != self._ticket_keys:
             self._ticket_keys = keys
-            for rendered in self._shown:
-                share_tickets(rendered.context, keys)
+            for served in self._served:
+                share_tickets(served.context, keys)
 
     def _still_valid(self, after: IngressCertificates) -> dict[ListenerCertificate, _Loaded]:
         """Return the loaded certificates that ``after`` would load the same way."""
@@ -251,35 +249,31 @@ class IngressCertificates:
         if settings[0] != settings[1] or _ca_file(self._tls) in written:
             return {}
         return {
-            item: rendered
-            for item, rendered in self._loaded.items()
+            item: served
+            for item, served in self._loaded.items()
             if not (item.from_files and (item.certificate in written or item.private_key in written))
         }
 
     @property
     def context(self) -> ssl.SSLContext | None:
         """The context for the next handshake; None when there is no certificate."""
-        return self._shown[0].context if self._shown else None
+        return self._served[0].context if self._served else None
 
     @property
     def expiries(self) -> list[tuple[str, float]]:
         """A name and the Unix expiry time of each certificate, except those that the agent renews."""
-        return [
-            (min(rendered.names, default=""), rendered.not_after_s)
-            for rendered in self._shown
-            if not rendered.of_mesh
-        ]
+        return [(min(served.names, default=""), served.not_after_s) for served in self._served if not served.of_mesh]
 
     @property
     def lifetimes(self) -> list[tuple[str, float]]:
         """Like `expiries`, with the length of each validity period in seconds."""
-        return [(min(shown.names, default=""), shown.life_s) for shown in self._shown if not shown.of_mesh]
+        return [(min(shown.names, default=""), shown.life_s) for shown in self._served if not shown.of_mesh]
 
     def files(self) -> list[CertificateFile]:
         """Return the state of the certificates that are read from files."""
         loaded = [
-            CertificateFile(item.certificate, tuple(sorted(rendered.names)), rendered.not_after_s)
-            for item, rendered in self._loaded.items()
+            CertificateFile(item.certificate, tuple(sorted(served.names)), served.not_after_s)
+            for item, served in self._loaded.items()
             if item.from_files
         ]
         return loaded + [CertificateFile(path, error=error) for path, error in self._file_errors.items()]
@@ -291,14 +285,14 @@ class IngressCertificates:
 
     def choose(self, connection: Any, name: str | None) -> None:
         """Select a connection's certificate by its SNI."""
-        if (name and select_challenge(connection, name)) or not self._shown:
+        if (name and select_challenge(connection, name)) or not self._served:
             return
         index = 0
         connection.server_name = host_name(name or "")
         if name:
             index = self.index_for(connection.server_name)
             connection.chosen = self, index
-        connection.context = self._context_for(connection.server_name, self._shown[index])
+        connection.context = self._context_for(connection.server_name, self._served[index])
 
     def _context_for(self, name: str, first: _Loaded) -> ssl.SSLContext:
         """Return a context with a name's certificates of all key types. OpenSSL picks one for the client."""
@@ -341,11 +335,11 @@ class IngressCertificates:
     def warnings(self, now: float) -> list[str]:
         """Describe the certificates that cannot be served or that expire soon. ``now`` is Unix time."""
         ending = [
-            f"the certificate for {min(rendered.names, default='?')} "
-            f"{'expires' if now < rendered.not_after_s else 'expired'} on "
-            f"{datetime.fromtimestamp(rendered.not_after_s, UTC):%Y-%m-%d %H:%M} UTC"
-            for rendered in self._shown
-            if now >= rendered.soon_s
+            f"the certificate for {min(served.names, default='?')} "
+            f"{'expires' if now < served.not_after_s else 'expired'} on "
+            f"{datetime.fromtimestamp(served.not_after_s, UTC):%Y-%m-%d %H:%M} UTC"
+            for served in self._served
+            if now >= served.soon_s
         ]
         return [*dict.fromkeys(self._awaited or self.problems), *ending]
 

@@ -144,7 +144,7 @@ class ExposedPaths:
             listener.drain()
 
     async def close(self) -> None:
-        """Close everything at once."""
+        """Close everything immediately."""
         self.drain()
         for listener in self._listeners.values():
             await listener.http.close()

@@ -241,7 +241,7 @@ class MeshListener:
         return not self._handshakes and all(session.core.goaway_acknowledged for session in self.sessions)
 
     def close(self) -> None:
-        """Close everything at once."""
+        """Close everything immediately."""
         self._closed = True
         self.port.close()
         for session in list(self.sessions):

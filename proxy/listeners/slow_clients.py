@@ -40,7 +40,7 @@ class SlowClients:
         connection.on_close = self._forget
 
     def _forget(self, connection: HttpAppConnection) -> None:
-        """Release a closed connection at once: it holds its TLS state and buffers."""
+        """Release a closed connection immediately: it holds its TLS state and buffers."""
         self._silent.pop(connection, None)
         self._watched.pop(connection, None)
 

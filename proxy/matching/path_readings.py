@@ -1,4 +1,4 @@
-"""The paths that apps may take a request's path for. Pure.
+"""The *readings* of a request's path: the different ways in which apps may interpret it. Pure.
 
 Apps differ in whether they drop ``;parameters``, treat a backslash as a slash, merge slashes and remove dot segments,
 and in whether they do so before or after they decode escapes. Some keep an escaped slash inside its segment, some

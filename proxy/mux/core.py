@@ -341,7 +341,7 @@ class MuxCore:
                 waiting[stream] = None
 
     def open(self, service: str, peer: Channel, owner: StreamOwner) -> MuxStream:
-        """Open a stream (dialing side). Data may be written at once; it is lost if the stream is refused."""
+        """Open a stream (dialing side). Data may be written immediately; it is lost if the stream is refused."""
         self._last_id += 2
         stream = MuxStream(self, self._last_id, service, peer, owner)
         self.streams[stream.id] = stream

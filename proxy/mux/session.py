@@ -169,7 +169,7 @@ class MuxSession(TransportProtocol):
         self.core.go_away(code, text, take_crossing)
 
     def kill(self, error: Exception, code: int = frames.CANCELLED) -> None:
-        """End the connection and all its streams at once."""
+        """End the connection and all its streams immediately."""
         if self.closed:
             return
         self._error = error

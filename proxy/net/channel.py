@@ -70,7 +70,7 @@ class _NoPeer:
 
 
 NO_PEER: Channel = _NoPeer()
-"""The peer of a channel that has none yet, or no longer."""
+"""The peer of a channel that is not joined to another."""
 
 
 def join(a: Channel, b: Channel) -> None:
@@ -79,22 +79,22 @@ def join(a: Channel, b: Channel) -> None:
     b.peer = a
 
 
-class Early:
+class EarlyBuffer:
     """Temporary peer of a channel: it stores what arrives until the real peer is known."""
 
-    __slots__ = ("_chunks", "_ended", "_error", "_held", "_lost", "peer")
+    __slots__ = ("_buffered", "_chunks", "_ended", "_error", "_lost", "peer")
 
     def __init__(self, channel: Channel) -> None:
         self.peer: Channel = channel
         self._chunks: list[Data] = []
-        self._held = 0
+        self._buffered = 0
         self._ended = self._lost = False
         self._error: Exception | None = None
 
     def write(self, data: Data) -> None:
         self._chunks.append(data)
-        self._held += len(data)
-        if self._held > READ_LIMIT_BYTES:
+        self._buffered += len(data)
+        if self._buffered > READ_LIMIT_BYTES:
             self.peer.pause_reading()
 
     def write_eof(self) -> None:
@@ -111,7 +111,7 @@ class Early:
 
     def release(self, to: Channel) -> None:
         """Forward the buffered data to the channel's real peer, even if that asks to pause: the amount is bounded."""
-        paused = self._held > READ_LIMIT_BYTES
+        paused = self._buffered > READ_LIMIT_BYTES
         if paused:
             self.peer.resume_reading()
         chunks, self._chunks = self._chunks, []
@@ -124,8 +124,7 @@ class Early:
         self.done()
 
     def done(self) -> None:
-        """Release the channel, which has its real peer now; the reference cycle would wait for the garbage
-        collector."""
+        """Drop the reference to the channel, so that no reference cycle is left for the garbage collector."""
         self.peer = NO_PEER
 
 
@@ -133,12 +132,12 @@ class ChannelStream:
     """A full-duplex byte stream on a channel: the channel's peer, which stores what arrives until it is read."""
 
     __slots__ = (
+        "_buffered",
         "_chunks",
         "_drained",
         "_eof_in",
         "_eof_out",
         "_error",
-        "_held",
         "_reading_paused",
         "_waiter",
         "peer",
@@ -147,7 +146,7 @@ class ChannelStream:
     def __init__(self, channel: Channel) -> None:
         self.peer: Channel = channel
         self._chunks: deque[Data] = deque()
-        self._held = 0
+        self._buffered = 0
         self._eof_in = self._eof_out = False
         self._error: Exception | None = None
         self._reading_paused = False
@@ -158,7 +157,7 @@ class ChannelStream:
     async def read(self, max_bytes: int = 65536) -> bytes:
         """Return what has arrived (at least one byte), or ``b""`` at the end of the peer's data.
 
-        Raises :class:`~proxy.errors.StreamClosed` when the stream was reset or cut.
+        Raises :class:`~proxy.errors.StreamClosed` when the stream was reset or aborted.
         """
         while not self._chunks:
             if self._error is not None:
@@ -177,8 +176,8 @@ class ChannelStream:
             view = memoryview(chunk)
             self._chunks.appendleft(view[max_bytes:])
             chunk = view[:max_bytes]
-        self._held -= len(chunk)
-        if self._reading_paused and self._held <= READ_LIMIT_BYTES // 2:
+        self._buffered -= len(chunk)
+        if self._reading_paused and self._buffered <= READ_LIMIT_BYTES // 2:
             self._reading_paused = False
             self.peer.resume_reading()
         return chunk if isinstance(chunk, bytes) else bytes(chunk)
@@ -204,22 +203,22 @@ class ChannelStream:
             self.peer.write_eof()
 
     def abort(self) -> None:
-        """Drop both directions at once; the peer sees a reset. Idempotent."""
+        """Drop both directions immediately; the peer sees a reset. Idempotent."""
         if not self.closed:
             self._fail(StreamClosed("stream was aborted on this side"))
             self.peer.abort()
 
     @property
     def closed(self) -> bool:
-        """True once both directions have ended, or the stream was aborted, reset or cut."""
+        """True once both directions have ended, or the stream was aborted or reset."""
         return self._error is not None or (self._eof_in and self._eof_out)
 
     # Called by the channel through _Inlet
 
     def _receive(self, data: Data) -> None:
         self._chunks.append(data)
-        self._held += len(data)
-        if self._held > READ_LIMIT_BYTES and not self._reading_paused:
+        self._buffered += len(data)
+        if self._buffered > READ_LIMIT_BYTES and not self._reading_paused:
             self._reading_paused = True
             self.peer.pause_reading()
         self._wake()
@@ -232,12 +231,12 @@ class ChannelStream:
         if self._error is None:
             self._error = error or StreamClosed("stream was reset")
             self._chunks.clear()
-            self._held = 0
+            self._buffered = 0
             self._wake()
-            self._flowing(True)
+            self._set_writable(True)
 
-    def _flowing(self, flowing: bool) -> None:
-        if not flowing:
+    def _set_writable(self, writable: bool) -> None:
+        if not writable:
             if self._drained is None:
                 self._drained = asyncio.get_running_loop().create_future()
         elif self._drained is not None:
@@ -269,7 +268,7 @@ class _Inlet:
         self._stream._fail(error)
 
     def pause_reading(self) -> None:
-        self._stream._flowing(False)
+        self._stream._set_writable(False)
 
     def resume_reading(self) -> None:
-        self._stream._flowing(True)
+        self._stream._set_writable(True)

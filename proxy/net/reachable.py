@@ -19,7 +19,7 @@ _LINGER_RESET = struct.pack("ii", 1, 0)
 
 
 async def try_port(host: str, port: int) -> None:
-    """Return if the port accepts connections; otherwise raise OSError with the reason. Has no timeout."""
+    """Check that the port accepts connections. Raises OSError with the reason; has no timeout."""
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except ValueError as error:  # user input: empty or overlong labels, for example

@@ -121,7 +121,7 @@ class Upstreams:
             upstream.retire()
 
     def close(self) -> None:
-        """Close all connections at once. Idempotent."""
+        """Close all connections immediately. Idempotent."""
         for upstream in self._all():
             _cut_all(upstream, "the sidecar is stopping")
 

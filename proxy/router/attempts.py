@@ -151,7 +151,7 @@ class Attempts:
 
     def no_instance(self) -> LocalReply:
         """Return the reply after :meth:`pick` found no instance."""
-        return self._unavailable(self._failure or self._picker.why_none())
+        return self._unavailable(self._failure or self._picker.unavailable_reason())
 
     def wait_for_connection(self) -> LocalReply | None:
         """Count the request as pending until it is :meth:`connected` or the attempt ends, or reject it."""

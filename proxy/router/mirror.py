@@ -128,7 +128,7 @@ class _MirrorClient:
         self._end(complete=False)
 
     def pause_reading(self) -> None:
-        """Do nothing: the request is small, and sent at once."""
+        """Do nothing: the request is small, and sent immediately."""
 
     def resume_reading(self) -> None:
         """Do nothing, as above."""

@@ -45,7 +45,7 @@ class InstancePicker(Protocol):
         """Return the instance with this key, if calls may go there."""
         ...
 
-    def why_none(self) -> str:
+    def unavailable_reason(self) -> str:
         """Return why no instance is picked, where none was tried."""
         ...
 
@@ -80,7 +80,7 @@ class Destination:
         """Return the instance with this key, if calls may go there."""
         return next((found for balancer in self.balancers if (found := balancer.find(key)) is not None), None)
 
-    def why_none(self) -> str:
+    def unavailable_reason(self) -> str:
         """Return why no instance is picked, where none was tried."""
         any_there = any(balancer.instances for balancer in self.balancers)
         return f"{self.named} has no {'healthy ' if any_there else ''}instance"

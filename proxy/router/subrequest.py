@@ -73,7 +73,7 @@ class Subrequest:
         self.finish("its response is incomplete")
 
     def pause_reading(self) -> None:
-        """Do nothing: the request is sent at once."""
+        """Do nothing: the request is sent immediately."""
 
     def resume_reading(self) -> None:
         """Do nothing, as above."""

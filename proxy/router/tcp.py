@@ -195,7 +195,9 @@ class TcpCall:
             self.stream_flow(full=False)  # the last attempt's stream was full, not the next one's
         instance = self._picker.pick(now, self._tried, self._hash)
         if instance is None:
-            self._fail("exhausted" if cluster.keys else "unavailable", self.reason or self._picker.why_none())
+            self._fail(
+                "exhausted" if cluster.keys else "unavailable", self.reason or self._picker.unavailable_reason()
+            )
             return
         if self._attempts:
             if self._attempts >= MAX_ATTEMPTS or not (free or cluster.retries.take(now)):

@@ -175,7 +175,7 @@ class Proxy:
         self._drain.app_runs = False
 
     async def close(self) -> None:
-        """Close everything at once. Idempotent."""
+        """Close everything immediately. Idempotent."""
         context = self.context
         self._drain.started = self._inbound.draining = True
         context.ports.close()

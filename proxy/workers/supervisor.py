@@ -29,7 +29,7 @@ from proxy.workers.reports import WorkerReports
 from proxy.workers.sockets import WorkerSockets
 from raftstate.model.request_limits import Demand
 from raftstate.model.sidecar import SidecarUpdate
-from raftstate.model.sidecar_changes import Shortener
+from raftstate.model.sidecar_changes import DeltaEncoder
 from raftstate.model.traffic import Tap
 
 log = logging.getLogger("lictor.proxy")
@@ -54,15 +54,15 @@ class WorkerGroup:
         self.pool = WorkerPool(workers, options, self._worker_sockets, self._tasks)
         self.reports = WorkerReports(self.pool)
         self._admin: AdminServer | None = None
-        self._whole = SidecarUpdate(version=0)
-        self._shortener = Shortener()
+        self._full_config = SidecarUpdate(version=0)
         """All sections as last received, for workers that start later."""
-        self._number = 0
+        self._delta_encoder = DeltaEncoder()
+        self._sequence = 0
         """Sequence number of the last update that was sent to the workers."""
         self._configured = asyncio.Event()
         """Set once there is a configuration to start workers with."""
         self._taps: tuple[Tap, ...] = ()
-        self._take: OnCall = lambda call: None
+        self._on_call: OnCall = lambda call: None
         self._unknown_keys: set[str] = set()
         self._on_unknown_key: Callable[[], None] = lambda: None
         self._running = False
@@ -108,7 +108,7 @@ class WorkerGroup:
 
     def _configure(self, worker: WorkerProcess) -> None:
         """Bring a new worker up to date."""
-        worker.link.send(Configure(self._number, self._whole))
+        worker.link.send(Configure(self._sequence, self._full_config))
         self._observe(worker)
 
     # Configuration
@@ -118,16 +118,16 @@ class WorkerGroup:
         self._options.ticket_secret.advance(time.time())  # also with heartbeats, so that no old secret is kept
         first = not self._configured.is_set()
         sections = {name: value for name in update.__struct_fields__ if (value := getattr(update, name)) is not None}
-        self._whole = msgspec.structs.replace(self._whole, **sections)
+        self._full_config = msgspec.structs.replace(self._full_config, **sections)
         self.config.apply(update)
         if len(sections) == 1 and not first:
             return  # a heartbeat
-        self._number += 1
+        self._sequence += 1
         if update.upstreams is not None:
             self._worker_sockets.close_unused(update.upstreams)
-        self.pool.broadcast(Configure(self._number, self._shortener.shorten(update)))
+        self.pool.broadcast(Configure(self._sequence, self._delta_encoder.encode_delta(update)))
         if not first:
-            await self._await_applied(self._number)
+            await self._await_applied(self._sequence)
         elif not self.sockets.inherited or (self.config.ready and self.config.upstreams_known):
             self._configured.set()
             await self._await_ready()
@@ -164,7 +164,7 @@ class WorkerGroup:
         self._drain_task = asyncio.create_task(self.drain(timeout_s, replaced=replaced))
 
     async def drain(self, timeout_s: float, *, app_runs: bool = False, replaced: bool = False) -> None:
-        """Drain every worker, as :meth:`Proxy.drain`."""
+        """Drain every worker, like :meth:`Proxy.drain`."""
         self.pool.stopping = True
         log.info("draining: calls in flight have %g s to finish", timeout_s)
         self.pool.broadcast(Drain(timeout_s, app_runs, replaced))
@@ -179,7 +179,7 @@ class WorkerGroup:
         self.pool.broadcast(AppEnded())
 
     async def close(self) -> None:
-        """Close everything at once. Idempotent."""
+        """Close everything immediately. Idempotent."""
         self.pool.stopping = True
         self._worker_sockets.close()
         if self._admin is not None:
@@ -223,12 +223,12 @@ class WorkerGroup:
 
     def tap(self, taps: Sequence[Tap], take: OnCall) -> None:
         """Pass the inbound calls that match one of ``taps`` to ``take``, replacing earlier taps."""
-        self._taps, self._take = tuple(taps), take
+        self._taps, self._on_call = tuple(taps), take
         for worker in self.pool.workers.values():
             self._observe(worker)
 
     def _observe(self, worker: WorkerProcess) -> None:
-        worker.on_call, worker.on_unknown_keys = self._take, self._note_unknown_keys
+        worker.on_call, worker.on_unknown_keys = self._on_call, self._note_unknown_keys
         worker.link.send(Observe(self._taps))
 
     def reopen_log(self) -> None:

@@ -37,7 +37,7 @@ from proxy.workers.ipc import (
     UnknownKeys,
 )
 from raftstate.model.sidecar import SidecarUpdate
-from raftstate.model.sidecar_changes import Expander
+from raftstate.model.sidecar_changes import DeltaDecoder
 
 log = logging.getLogger("lictor.proxy")
 
@@ -52,7 +52,7 @@ class Worker:
             socket.socket(fileno=begin.public_fd),
             {name: socket.socket(fileno=fd) for name, fd in begin.upstream_fds.items()},
         )
-        self._expander = Expander()
+        self._delta_decoder = DeltaDecoder()
 
     async def run(self) -> None:
         """Serve until drained, or until the parent has ended. Raises :class:`ProxyError` for invalid messages."""
@@ -63,7 +63,7 @@ class Worker:
         if not isinstance(first, Configure):
             return
         # Before the listeners open: the app's first call must not find an upstream without instances.
-        await proxy.apply(self._expander.expand(first.update))
+        await proxy.apply(self._delta_decoder.apply_delta(first.update))
         running = asyncio.ensure_future(proxy.run(_nothing()))
         following = asyncio.ensure_future(self._follow())
         await asyncio.sleep(0)  # it serves from now on
@@ -81,7 +81,7 @@ class Worker:
     async def _follow(self) -> None:
         while (message := await self._link.receive()) is not None:
             if isinstance(message, Configure):
-                await self._proxy.apply(self._expander.expand(message.update))
+                await self._proxy.apply(self._delta_decoder.apply_delta(message.update))
                 self._link.send(Applied(message.number))
             elif isinstance(message, Drain):
                 self._proxy.start_drain(message.timeout_s, app_runs=message.app_runs, replaced=message.replaced)

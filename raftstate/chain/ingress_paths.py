@@ -27,13 +27,13 @@ class IngressPath(Wire, frozen=True):
     listener: str
     port: int
     protocol: str
-    """``http``, ``https``, ``tcp``, or ``tls`` in front of TCP."""
+    """``http``, ``https``, ``tcp``, or ``tls`` for TCP over TLS."""
     service: str
     """The service that the route names. Its own entries may route the request further."""
     route: str
     """The entry, such as ``http-route shop``."""
     host: str = ""
-    """Empty: any."""
+    """Empty matches any host."""
     path: str = ""
     """``/x`` for an exact match, ``/x*`` for a prefix, ``~PATTERN`` for a regex; empty for TCP."""
     only: str = ""
@@ -54,22 +54,22 @@ def ingress_paths(
 ) -> Iterator[IngressPath]:
     """Yield the ingress paths of all gateways.
 
-    ``services``: those of the mesh, for wildcard listeners. ``to``: yield only the paths to these services.
+    ``services``: all mesh services, for wildcard listeners. ``to``: yield only the paths to these services.
     """
     for gateway in gateways(entries):
-        own, of = entries, ""
+        own, route_label = entries, ""
         if (API_GATEWAY.name, gateway) not in entries:
-            older = entries[INGRESS, gateway]
-            own = translated(gateway, older, lambda *key: entries.get(key), services)
-            own[INGRESS, gateway] = older  # the certificate of its listeners
-            of = f"{INGRESS} {gateway}"
+            ingress_entry = entries[INGRESS, gateway]
+            own = translated(gateway, ingress_entry, lambda *key: entries.get(key), services)
+            own[INGRESS, gateway] = ingress_entry  # the certificate of its listeners
+            route_label = f"{INGRESS} {gateway}"
         attached = AttachedRoutes(gateway, listing_of(own))
         for listener in msgspec.convert(own[API_GATEWAY.name, gateway], GatewayEntry).listeners:
             for path in _listener_paths(gateway, listener, own, attached, to):
-                yield msgspec.structs.replace(path, route=of or path.route)
+                yield msgspec.structs.replace(path, route=route_label or path.route)
 
 
-def side_services(gateway: str, entries: Entries) -> set[str]:
+def filter_services(gateway: str, entries: Entries) -> set[str]:
     """Return the services that the filters of a gateway's routes call: mirrors and forward authentication."""
     found: set[str] = set()
     attached = AttachedRoutes(gateway, listing_of(entries))
@@ -90,15 +90,15 @@ def _called_by_filters(rule: Rule) -> Iterator[str]:
 def _listener_paths(
     gateway: str, listener: Listener, entries: Entries, attached: AttachedRoutes, to: Container[str] | None
 ) -> Iterator[IngressPath]:
-    named = listener.tls.certificates if listener.tls is not None else ()
-    missing = tuple(f"{item.kind} {item.name}" for item in named if (item.kind, item.name) not in entries)[
+    certificates = listener.tls.certificates if listener.tls is not None else ()
+    missing = tuple(f"{item.kind} {item.name}" for item in certificates if (item.kind, item.name) not in entries)[
         :MISSING_MAX
     ]
     plain = listener.protocol
-    protocol = plain if not named else "https" if plain == "http" else "tls"
+    protocol = plain if not certificates else "https" if plain == "http" else "tls"
     for name, route in attached.at(listener):
-        called = f"{ROUTES[plain].name} {name}"
-        path = IngressPath(gateway, listener.name, listener.port, protocol, "", called, missing=missing)
+        route_label = f"{ROUTES[plain].name} {name}"
+        path = IngressPath(gateway, listener.name, listener.port, protocol, "", route_label, missing=missing)
         if isinstance(route, TcpRouteEntry):
             yield from (
                 msgspec.structs.replace(path, service=service.name)

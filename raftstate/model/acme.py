@@ -37,7 +37,7 @@ class AcmeCertificate(Row, frozen=True):
     problem: str = ""
     """Why the last order failed or has not been placed; empty if there is no error."""
     failures: int = 0
-    """Orders that have failed since the last certificate."""
+    """Orders that have failed since the last successful one."""
     retry_at: str = ""
     """When to retry, unless the entry changes first."""
     tried_index: int = 0

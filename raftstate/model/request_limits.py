@@ -47,7 +47,7 @@ class RequestLimits(Wire, frozen=True, omit_defaults=True):
     shared: bool = False
     """Whether all instances share one limit, or each has its own."""
     entry: tuple[str, ...] = ()
-    """The entry's kind and name; empty if the agent is of a release before 0.4.0."""
+    """The entry's kind and name; empty if the agent runs a release before 0.4.0."""
 
 
 class Demand(Wire, frozen=True):

@@ -34,32 +34,32 @@ S = TypeVar("S")
 Upstreams = tuple[SidecarUpstream, ...]
 
 
-def _agree(before: Sequence[T], after: Sequence[T]) -> int:
+def _common_prefix(before: Sequence[T], after: Sequence[T]) -> int:
     """Return the length of the common prefix, comparing by identity."""
     return next(compress(count(), map(is_not, before, after)), min(len(before), len(after)))
 
 
 def difference(before: Sequence[T], after: Sequence[T]) -> list[tuple[int, int, Sequence[T]]]:
     """Return (old position, number of items removed, items inserted) for each change."""
-    start = _agree(before, after)
+    start = _common_prefix(before, after)
     left, right = before[start:], after[start:]
-    same = _agree(left[::-1], right[::-1])
+    same = _common_prefix(left[::-1], right[::-1])
     left, right = left[: len(left) - same], right[: len(right) - same]
     if not left or not right:
         return [(start, len(left), right)] if left or right else []
-    places = dict(zip(map(id, left), count(), strict=False))
+    positions = dict(zip(map(id, left), count(), strict=False))
     found: list[tuple[int, int, Sequence[T]]] = []
     at = 0
     put: list[T] = []
     for item in right:
-        place = places.get(id(item), -1)
-        if place < at:
+        position = positions.get(id(item), -1)
+        if position < at:
             put.append(item)
             continue
-        if place > at or put:
-            found.append((start + at, place - at, put))
+        if position > at or put:
+            found.append((start + at, position - at, put))
             put = []
-        at = place + 1
+        at = position + 1
     if at < len(left) or put:
         found.append((start + at, len(left) - at, put))
     return found
@@ -97,44 +97,44 @@ class Accepts(IntEnum):
     """Also those of plans, certificates and external services."""
 
 
-class Shortener:
+class DeltaEncoder:
     """The sending end of a stream: replaces sections by what changed since it last sent them."""
 
     def __init__(self) -> None:
         self._upstreams: Upstreams | None = None
-        self._outside: dict[str, ExternalService] | None = None
+        self._external: dict[str, ExternalService] | None = None
 
-    def shorten(self, update: SidecarUpdate, accepts: Accepts = Accepts.ALL) -> SidecarUpdate:
+    def encode_delta(self, update: SidecarUpdate, accepts: Accepts = Accepts.ALL) -> SidecarUpdate:
         """Return the line to send for an update."""
         if update.upstreams is not None and accepts >= Accepts.INSTANCES:
             before, self._upstreams = self._upstreams, update.upstreams
             if before is not None and (changes := changes_of(before, update.upstreams, accepts)) is not None:
                 update = replace(update, upstreams=None, changes=changes)
         if update.outside is not None and accepts >= Accepts.ALL:
-            existing, self._outside = self._outside, _by_name(update.outside)
+            existing, self._external = self._external, _by_name(update.outside)
             if existing is not None:
-                update = replace(update, outside=None, outside_changes=changed_items(existing, self._outside))
+                update = replace(update, outside=None, outside_changes=changed_items(existing, self._external))
         return update
 
 
-class Expander:
+class DeltaDecoder:
     """The receiving end of a stream: restores whole sections, in which unchanged parts are the same objects."""
 
     def __init__(self) -> None:
         self._upstreams: Upstreams = ()
-        self._outside: dict[str, ExternalService] = {}
+        self._external: dict[str, ExternalService] = {}
 
-    def expand(self, line: SidecarUpdate) -> SidecarUpdate:
+    def apply_delta(self, line: SidecarUpdate) -> SidecarUpdate:
         """Return the update in a line. Raises ValueError for changes that do not fit what was sent before."""
         if line.changes is not None:
             line = replace(line, upstreams=with_changes(self._upstreams, line.changes), changes=None)
         if line.upstreams is not None:
             self._upstreams = line.upstreams
         if line.outside is not None:
-            self._outside = _by_name(line.outside)
+            self._external = _by_name(line.outside)
         elif line.outside_changes is not None:
-            existing = self._outside = with_items(self._outside, line.outside_changes)
-            line = replace(line, outside=tuple(map(existing.__getitem__, sorted(existing))), outside_changes=None)
+            services = self._external = with_items(self._external, line.outside_changes)
+            line = replace(line, outside=tuple(map(services.__getitem__, sorted(services))), outside_changes=None)
         return line
 
 

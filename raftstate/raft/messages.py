@@ -112,7 +112,7 @@ class SnapshotReply(_Message, frozen=True, tag=10):
 
 
 class TimeoutNow(_Message, frozen=True, tag=11):
-    """Leadership transfer: campaign at once."""
+    """Leadership transfer: campaign immediately."""
 
 
 Message = (

@@ -59,7 +59,7 @@ class Reads:
         return ready
 
     def lease_start(self) -> float | None:
-        """A moment after which a quorum has followed this leader; None before the first confirmed round."""
+        """Return when the newest round that a quorum confirmed began; None before the first one."""
         return self._began[0][1] if self._confirmed else None
 
     def fail(self) -> list[ReadDone]:

@@ -98,7 +98,7 @@ class Replica:
             entries=snapshot_entries,
             bytes_=snapshot_bytes,
             clock=clock,
-            on_made=self._poke,
+            on_written=self._poke,
             on_replaced=self._state_replaced,
         )
         self._one_restore = backup.OneRestore(self._abandon_restore)

@@ -18,7 +18,7 @@ from raftstate.state.machine import StateMachine
 from raftstate.state.retire import retire
 from raftstate.state.store import Store
 
-SLICE_S, REST_S = 0.002, 0.001
+SLICE_S, PAUSE_S = 0.002, 0.001
 """How long writing a snapshot may block the loop, and how long it then pauses."""
 
 _SNAPSHOTS = timing(
@@ -41,10 +41,10 @@ class SnapshotMaker:
         self.bytes = 0
         """State written so far."""
         term = core.term_at(self.index)
-        assert term is not None, "the log keeps what is applied and not in a snapshot yet"
+        assert term is not None, "the log keeps applied entries until a snapshot covers them"
         self._core = core
-        self._open = machine.snapshot()
-        self._chunks = iter(self._open)
+        self._snapshot = machine.snapshot()
+        self._chunks = iter(self._snapshot)
         members = members_dict(core.members_at(self.index))
         self._writer = store.begin(self.index, term, members, core.cluster_ids.at(self.index))
 
@@ -52,7 +52,7 @@ class SnapshotMaker:
         """Write one chunk; return whether there may be more."""
         chunk = next(self._chunks, None)
         if chunk is None:
-            self._open.close()
+            self._snapshot.close()
             return False
         self._writer.write(chunk)
         self.bytes += len(chunk)
@@ -68,7 +68,7 @@ class SnapshotMaker:
 
     def abort(self) -> None:
         """Drop what was written."""
-        self._open.close()
+        self._snapshot.close()
         self._writer.abort()
 
 
@@ -87,7 +87,7 @@ class SnapshotWork:
         entries: int,
         bytes_: int,
         clock: Callable[[], float],
-        on_made: Callable[[], None],
+        on_written: Callable[[], None],
         on_replaced: Callable[[Any], None],
     ) -> None:
         self.index = 0
@@ -96,7 +96,7 @@ class SnapshotWork:
         """Bytes of commands applied since then; the replica counts them."""
         self._machine, self._store, self._clock = machine, store, clock
         self._entries, self._bytes = entries, bytes_
-        self._on_made, self._on_replaced = on_made, on_replaced
+        self._on_written, self._on_replaced = on_written, on_replaced
         self._size = 0
         self._restored = False
         """Whether a backup was restored since the newest snapshot, so that the log contains all of it."""
@@ -109,13 +109,13 @@ class SnapshotWork:
         """
         meta = await asyncio.to_thread(self._store.latest, first_entry)
         if meta is not None:
-            fresh = self._machine.restorer()
-            await asyncio.to_thread(_feed, fresh, self._store.open(meta))
-            fresh.finish()
+            restorer = self._machine.restorer()
+            await asyncio.to_thread(_feed, restorer, self._store.open(meta))
+            restorer.finish()
             self.index = meta.index
         elif first_entry:
             raise JournalDamaged(
-                "the journal", 0, f"it begins at index {first_entry}, and no snapshot reaches that far"
+                "the journal", 0, f"it begins at index {first_entry}, and no snapshot covers the entries before it"
             )
 
     def due(self, core: RaftCore) -> Coroutine[Any, Any, None] | None:
@@ -151,11 +151,11 @@ class SnapshotWork:
         self.logged = 0
         maker = SnapshotMaker(core, self._machine, self._store)
         try:
-            turn_until = self._clock() + SLICE_S
+            slice_end = self._clock() + SLICE_S
             while maker.step():
-                if self._clock() >= turn_until:
-                    await asyncio.sleep(REST_S)
-                    turn_until = self._clock() + SLICE_S
+                if self._clock() >= slice_end:
+                    await asyncio.sleep(PAUSE_S)
+                    slice_end = self._clock() + SLICE_S
             await asyncio.to_thread(maker.commit)
         except BaseException:
             maker.abort()
@@ -164,7 +164,7 @@ class SnapshotWork:
             self._making = False
         maker.finish()
         self.index, self._size = max(self.index, maker.index), maker.bytes
-        self._on_made()
+        self._on_written()
         if self._restored:
             self._restored = False
             await asyncio.to_thread(release_freed_memory)
@@ -174,36 +174,36 @@ class SnapshotWork:
             with _SNAPSHOTS.labels("install").measure():
                 await asyncio.to_thread(install.writer.commit)
                 meta = await asyncio.to_thread(self._store.latest, install.index)
-                fresh = self._machine.restorer()
-                await asyncio.to_thread(_feed, fresh, self._store.open(meta))
+                restorer = self._machine.restorer()
+                await asyncio.to_thread(_feed, restorer, self._store.open(meta))
         finally:
             self._installing = False
         # Stale reads have seen the old state until now. There must be no await from here on.
-        replaced = fresh.finish()
+        replaced = restorer.finish()
         core.installed()
         self.index = install.index
         self._on_replaced(replaced)
 
 
-def _feed(fresh: Restoring, chunks: Iterable[bytes]) -> None:
+def _feed(restorer: Restoring, chunks: Iterable[bytes]) -> None:
     """Read a snapshot into a new state, in a thread. The GC is paused, or it would traverse the state repeatedly."""
-    collected = gc.isenabled()
+    was_enabled = gc.isenabled()
     gc.disable()
     try:
         for chunk in chunks:
-            fresh.feed(chunk)
-        fresh.check()
+            restorer.feed(chunk)
+        restorer.check()
     finally:
         # Freeze before the GC resumes. Otherwise all new rows are young, and scanning them would stall the loop.
         gc.freeze()
-        if collected:
+        if was_enabled:
             gc.enable()
 
 
 async def free_state(replaced: Any) -> None:
     """Free a replaced state off the loop, because a large one takes time."""
     if isinstance(replaced, Store):
-        existing = [replaced]
+        holder = [replaced]
         del replaced
-        await asyncio.to_thread(lambda: retire(existing.pop()))
+        await asyncio.to_thread(lambda: retire(holder.pop()))
         await asyncio.to_thread(release_freed_memory)

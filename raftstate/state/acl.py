@@ -105,7 +105,7 @@ def _store_token(step: Step, token: Token) -> None:
         return
     tokens.put(row.accessor_id, row)
     if old is not None and old.secret_hash != row.secret_hash:
-        step.bury("token-secret", old.secret_hash)
+        step.touch_deleted("token-secret", old.secret_hash)
     step.touch(*ACL)
     step.touch("tokens")
     step.touch("token", row.accessor_id)
@@ -123,8 +123,8 @@ def delete(step: Step, command: DeleteToken) -> bool:
         return False
     step.touch(*ACL)
     step.touch("tokens")
-    step.bury("token", row.accessor_id)
-    step.bury("token-secret", row.secret_hash)
+    step.touch_deleted("token", row.accessor_id)
+    step.touch_deleted("token-secret", row.secret_hash)
     return True
 
 

@@ -1,4 +1,4 @@
-"""Commands and queries of ACME certificates and accounts. Only servers write them and read their keys."""
+"""Commands and queries for ACME certificates and accounts. Only servers write them and read their keys."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftstate.state.store import Store
 from raftstate.state.table import Table, in_order
 
 CERTIFICATES = ("public-certificates",)
-"""Touched by every change of a certificate."""
+"""The watch key that every certificate change triggers."""
 ID_MAX = 4096
 
 

@@ -246,11 +246,11 @@ def touch_service(step: Step, row: ServiceInstance) -> None:
     services = step.store.services
     step.mark(row.service in services.by_name, "service", row.service)
     if row.service not in services.by_name:
-        step.bury("health", row.service)
+        step.touch_deleted("health", row.service)
     if destination := destination_of(row):
         step.mark(destination in services.by_destination, "connect", destination)
         if destination not in services.by_destination:
-            step.bury("connect-health", destination)
+            step.touch_deleted("connect-health", destination)
     if row.kind == KIND_TYPICAL and row.port:
         step.mark(row.port in services.by_port, "port", str(row.port))
 
@@ -347,4 +347,4 @@ def remove_node(step: Step, name: str) -> None:
         remove_check(step, check)
     store.nodes.remove(name)
     step.touch("nodes")
-    step.bury("node", name)
+    step.touch_deleted("node", name)

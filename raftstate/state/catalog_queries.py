@@ -48,7 +48,7 @@ def services(store: Store, node_meta: Mapping[str, str] | None = None) -> Answer
         if index != found_at:
             tags = store.services.tags
             known = {name: sorted(tags.get(name, ())) for name in sorted(store.services.by_name)}
-            # Thousands of names take milliseconds to list, and most changes change none of them.
+            # Cached: listing thousands of names takes milliseconds, and most writes do not affect the list.
             store.services.listing = found_at, known
         return Answer(max(found_at, 1), known, (("services",),))
     found: dict[str, set[str]] = {}
@@ -91,7 +91,7 @@ def node_name(store: Store, id: str) -> Answer:
 
 
 def node_rows(store: Store, node: str) -> Answer:
-    """Like `node`, for watchers: the node and each instance are separate rows, so changes can be sent alone."""
+    """Like `node`, for watchers: the node and each instance are separate rows, so changes can be sent as deltas."""
     row = store.nodes.rows.get(node)
     value = [] if row is None else [row, *_in_order(store.services.by_node.get(node))]
     return store.answer(value, ("node", node))
@@ -108,7 +108,7 @@ def services_by_address(store: Store, address: str) -> Answer:
 
 
 def health_service(store: Store, service: str, tags: Iterable[str] = (), passing: bool = False) -> Answer:
-    """Instances of a service with their nodes and checks; with ``passing`` only those all of whose checks pass."""
+    """Instances of a service with their nodes and checks; ``passing`` keeps only the healthy ones."""
     names = store.services.spellings.of(service)
     rows = _tagged(_named(store.services.by_name, names), tags)
     return _health(store, rows, passing, *_keys(("service", "health"), names))

@@ -137,7 +137,7 @@ def remove(step: Step, row: Intention) -> None:
     intentions, key = step.store.intentions, intention_key(row)
     intentions.remove(key)
     step.touch("intentions")
-    step.bury("intention", row.id)
+    step.touch_deleted("intention", row.id)
     for watch in intention_watch_keys(key):
         step.mark(watch in intentions.by_watch, *watch)
 

@@ -59,7 +59,7 @@ class Entries(Table[str, KVEntry]):
 
 
 class _OrderedCursor(TableCursor[str, KVEntry]):
-    """Iterates incrementally in key order, because listing a million keys at once would stall the loop.
+    """Iterates incrementally in key order, because listing a million keys in one step would stall the loop.
 
     Changes to keys that were already visited are ignored. Keys that are removed before their turn are yielded at the
     end.

@@ -42,7 +42,7 @@ def rename_node(step: Step, command: RenameNode) -> bool:
         step.touch("session", session.id)
     step.touch("nodes")
     step.touch("node", new)
-    step.bury("node", old)
+    step.touch_deleted("node", old)
     for service in services:
         touch_service(step, replace(service, node=new))
     if services:
@@ -50,9 +50,9 @@ def rename_node(step: Step, command: RenameNode) -> bool:
     for check in checks:
         touch_check(step, replace(check, node=new))
     if checks:
-        step.bury("node-checks", old)
+        step.touch_deleted("node-checks", old)
     if sessions:
         step.touch("sessions")
         step.touch("node-sessions", new)
-        step.bury("node-sessions", old)
+        step.touch_deleted("node-sessions", old)
     return True

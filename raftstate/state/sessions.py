@@ -66,7 +66,7 @@ def destroy(step: Step, command: SessionDestroy) -> bool:
 
 
 def renew(step: Step, command: SessionRenew) -> Any:
-    """Return the session, if it is there; the leader that proposed this restarts the TTL."""
+    """Return the session, if it exists; the leader that proposed this restarts the TTL."""
     session = step.store.sessions.rows.get(command.id)
     return None if session is None else plain(session)
 
@@ -75,7 +75,7 @@ def end(step: Step, session: Session) -> None:
     """Remove a session and release or delete what it holds."""
     store = step.store
     store.sessions.remove(session.id)
-    step.bury("session", session.id)
+    step.touch_deleted("session", session.id)
     step.touch("sessions")
     step.mark(session.node in store.sessions.by_node, "node-sessions", session.node)
     end_with_session(step, session.id)
@@ -113,7 +113,7 @@ def _drop_past_delays(store: Store) -> None:
 
 
 def info(store: Store, id: str) -> Answer:
-    """The session in a list of one; an empty list when there is none."""
+    """A list with the session, or an empty list if it does not exist."""
     row = store.sessions.rows.get(id)
     return store.answer([] if row is None else [row], ("session", id))
 

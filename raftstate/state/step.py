@@ -34,8 +34,8 @@ class Step:
         """Mark a watch key as changed by this command."""
         self.marks[key] = self.index
 
-    def bury(self, *key: str) -> None:
-        """Like `touch`, for a key that has no rows left."""
+    def touch_deleted(self, *key: str) -> None:
+        """Like `touch`, for a key whose last row was deleted."""
         self.marks[key] = -self.index
 
     def mark(self, left: bool, *key: str) -> None:
@@ -81,7 +81,7 @@ class Step:
         for item in watch:
             self.touch(*item)
         if buried:
-            self.bury(*buried)
+            self.touch_deleted(*buried)
         return True
 
 

@@ -68,7 +68,7 @@ class Host:
 
     def configure(self, app_port: int) -> None:
         """Register and allow everything."""
-        put = RetryingApi(self.address, token=MANAGEMENT, patience_s=PATIENCE_S).put
+        put = RetryingApi(self.address, token=MANAGEMENT, retry_for_s=PATIENCE_S).put
         put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})
         for name in PROXIES:
             self.new_token(name)
@@ -221,7 +221,7 @@ def test_proxies_first_then_the_agent_and_no_server(host: Host) -> None:
 
     host.start("server")
     pair = {"source": "web", "destination": "api"}
-    RetryingApi(host.address, token=MANAGEMENT, patience_s=PATIENCE_S).write(
+    RetryingApi(host.address, token=MANAGEMENT, retry_for_s=PATIENCE_S).write(
         "DELETE", "/v1/connect/intentions/exact", None, pair
     )
     host.serves("edge-api", "web-ext", "shop-api")

@@ -81,7 +81,7 @@ async def test_a_server_that_does_not_answer_keeps_new_writes_out(
         await running.stop_server(gone)
         older.names.clear()
         leader = await running.leader()
-        with pytest.raises(Refused, match=f"{gone} does not answer"):
+        with pytest.raises(Refused, match=f"{gone} does not respond"):
             await leader.backend.apply(c.KVSet("new", b"", flags=7))
         await leader.backend.operator("raft.remove_peer", {"id": gone})
         (await leader.backend.apply(c.KVSet("new", b"", flags=7))).unwrap()

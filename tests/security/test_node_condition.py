@@ -35,7 +35,7 @@ async def test_an_approaching_expiry_is_shown_everywhere_and_takes_no_service_ou
             client.backend,
             on_stop=lambda why: None,
             on_reload=AsyncMock(),
-            condition=client.condition,
+            node_warnings=client.node_warnings,
         )
         await services.start()
         try:
@@ -85,7 +85,7 @@ async def test_an_agent_compares_its_clock_with_the_servers(tmp_path: Path, monk
     ahead = SimpleNamespace(time=lambda: time.time() + 400)
     monkeypatch.setattr("node.client.server_link.time", ahead)
     async with cluster(tmp_path, servers=1, clients=1) as made:
-        condition = made.clients["client-1"].condition
+        condition = made.clients["client-1"].node_warnings
         await eventually(lambda: condition.warnings()["clock"] != "")
         assert "the clock of client-1 is 400 s ahead of the servers'" in condition.warnings()["clock"]
 

@@ -14,7 +14,7 @@ from node.reads.views import canonical, difference
 
 FOLDER = "views"
 CHANGE_OFTEN = ("health.", "catalog.")
-"""Queries for instances. Their files may lag by seconds; all others are written at once."""
+"""Queries for instances. Their files may lag by seconds; all others are written immediately."""
 
 
 class CertificateKey(msgspec.Struct, frozen=True):

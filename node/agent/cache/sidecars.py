@@ -155,7 +155,7 @@ class SidecarCache:
             await asyncio.sleep(RESTORING_POLL_S)
 
     async def _sweep(self) -> None:
-        """Forget deregistered sidecars. A restart deregisters too, so not at once, and not without a leader."""
+        """Forget deregistered sidecars. A restart deregisters too, so not immediately, and not without a leader."""
         keep_s = self._options.cache_keep_s
         while True:
             await asyncio.sleep(keep_s / SWEEPS)

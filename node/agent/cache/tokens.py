@@ -1,6 +1,6 @@
 """The ACL token of each sidecar: watched for as long as the sidecar is cached, and its permissions saved on disk.
 
-With them a restarted agent can authorize the sidecar without servers. Only the hash of the secret is saved.
+The saved permissions let a restarted agent authorize the sidecar without servers. Only the secret's hash is saved.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class SidecarTokens:
         self._files.put(FOLDER, sidecar_id, None)
 
     def error(self, sidecar_id: str, hashed: str) -> str:
-        """Return why a sidecar's token was rejected, to the holder of that token; else an empty string."""
+        """Return why a sidecar's token was rejected, or an empty string if ``hashed`` is not that token's hash."""
         token = self._tokens.get(sidecar_id)
         return self._errors.get(sidecar_id, "") if token is not None and token.secret_hash == hashed else ""
 
@@ -114,12 +114,12 @@ class SidecarTokens:
             if not token.is_default or token.secret_hash == access.hash_for(""):
                 break
             self._update(sidecar_id, secret_hash=access.hash_for(""))  # the agent's default token was rotated
-        self._errors[sidecar_id] = f"{_named(token)} {reason}"
+        self._errors[sidecar_id] = f"{_describe(token)} {reason}"
         self._on_rejected(sidecar_id, self._errors[sidecar_id])
 
 
-def _named(token: TokenFile) -> str:
+def _describe(token: TokenFile) -> str:
     if token.accessor_id == ANONYMOUS_ID:
         return "it has no ACL token, and the anonymous token"
-    whose = "the agent's default ACL token" if token.is_default else "its ACL token"
-    return f"{whose} (accessor ID {token.accessor_id})"
+    label = "the agent's default ACL token" if token.is_default else "its ACL token"
+    return f"{label} (accessor ID {token.accessor_id})"

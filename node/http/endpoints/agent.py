@@ -37,11 +37,11 @@ SERF_PORT = 8301
 NO_LEADER = "this agent knows of no leader, so the status of the other nodes may be stale"
 
 
-async def try_verb(ctx: Context, asked: Verb[A]) -> A | None:
+async def try_verb(ctx: Context, verb: Verb[A]) -> A | None:
     """Run an RPC verb with a short timeout. Return None if it fails or times out."""
     with suppress(NodeError, TimeoutError):
         async with asyncio.timeout(SHORT_WAIT_S):
-            return await ask(ctx.backend, asked)
+            return await ask(ctx.backend, verb)
     return None
 
 
@@ -218,8 +218,8 @@ async def reload(ctx: Context, request: web.Request) -> web.StreamResponse:
     """
     changes = await ctx.options.on_reload() if ctx.options.on_reload is not None else Changes((), ())
     ctx.agent.sync.compare_now()
-    named = {"X-Lictor-Applied": changes.applied, "X-Lictor-Need-Restart": changes.need_restart}
-    return empty({header: ", ".join(keys) for header, keys in named.items()})
+    changed_keys = {"X-Lictor-Applied": changes.applied, "X-Lictor-Need-Restart": changes.need_restart}
+    return empty({header: ", ".join(keys) for header, keys in changed_keys.items()})
 
 
 @routes.add("PUT", "/v1/agent/leave")

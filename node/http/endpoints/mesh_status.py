@@ -168,7 +168,7 @@ async def _external(ctx: Context) -> list[ExternalNode]:
 
 
 async def _exposed_keys(ctx: Context) -> list[ExposedKey]:
-    """Return the private keys that were stored in plain text; none if the server is of an older release."""
+    """Return the private keys that were stored in plain text; none if the server runs an older release."""
     try:
         return (await ctx.unfiltered.query("config.exposed_keys", mode="stale")).decode(list[ExposedKey])
     except BadRequest:

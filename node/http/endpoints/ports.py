@@ -55,4 +55,4 @@ async def _try(ctx: Context, node: str, callees: list[tuple[str, str, str]]) -> 
     try:
         return msgspec.convert(await ctx.backend.operator(TRY, {"request": to_msgpack(request)}), TrialReply)
     except NodeError:
-        return TrialReply()  # the server is of an older release, or has just gone down
+        return TrialReply()  # the server runs an older release, or has just gone down

@@ -40,7 +40,7 @@ from proxy.message.head import RequestView
 from proxy.message.headers import NO_HEADERS
 from raftstate.acl import READ
 from raftstate.chain.destination import stored_destination
-from raftstate.chain.ingress_paths import side_services
+from raftstate.chain.ingress_paths import filter_services
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS
 from raftstate.model.catalog import (
     GATEWAYS,
@@ -254,7 +254,7 @@ class _FactCollector:
             if item["Service"] in services
         }
         older = set(older_sidecars(traffic["Sidecars"])) if facts.verdict.needs_token else set()
-        unavailable = "its sidecar is of an older release, which cannot verify JWTs"
+        unavailable = "its sidecar runs an older release, which cannot verify JWTs"
         callees = [
             msgspec.structs.replace(
                 callee,
@@ -328,7 +328,7 @@ class _FactCollector:
         if not [kind for kind in GATEWAYS if (await ask("config.get", {"kind": kind, "name": source})).value]:
             return False, False
         entries = await entries_of(self._ctx.unfiltered)
-        if destination in side_services(source, entries) or await self._mirrors(destination):
+        if destination in filter_services(source, entries) or await self._mirrors(destination):
             return True, True
         paths = await ingress_routes_to(self._ctx, destination, entries)
         return True, any(path.gateway == source for path in paths)

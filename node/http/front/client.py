@@ -46,7 +46,7 @@ class Client(Protocol):
         """Close the connection after what was written has been sent."""
 
     def abort(self) -> None:
-        """Close the connection at once."""
+        """Close the connection immediately."""
 
     def cancel(self) -> None:
         """Cancel the current request and close the connection."""

@@ -1,9 +1,11 @@
 """Caches responses to repeated stale reads for as long as their rows are unchanged.
 
 A handler records (`node.http.body.note`) which query it ran and which rows it found. The body depends only on the
-head and those rows, so a later request with the same head runs just the query, and gets the cached body if the rows
-are the same. Only non-blocking `?stale` reads are recorded. With ACLs, a response also depends on the token's
-permissions, so it is cached with a function that checks whether they have changed.
+request line, the headers and those rows, so an identical request runs just the query, and gets the cached body if the
+rows are the same.
+
+Only non-blocking `?stale` reads are recorded. With ACLs, a response also depends on the token's permissions, so it
+is cached with a function that checks whether they have changed.
 """
 
 from __future__ import annotations
@@ -32,10 +34,10 @@ StaleRead = Callable[[str, Mapping[str, Any]], QueryResult | None]
 """A stale read that returns None where it would have to wait."""
 
 
-class Memo:
+class CachedResponse:
     """A cached response, with the query and the rows that it was built from."""
 
-    __slots__ = ("body", "context", "name", "params", "raw", "repeated", "still_authorized", "tail")
+    __slots__ = ("body", "context", "counter", "name", "params", "raw", "still_authorized", "tail")
 
     def __init__(
         self,
@@ -43,19 +45,19 @@ class Memo:
         params: Mapping[str, Any],
         raw: Any,
         body: bytes,
-        repeated: Counter,
+        counter: Counter,
         still_authorized: Callable[[], bool] | None = None,
-        marks: str = "",
+        extra_headers: str = "",
     ) -> None:
         self.name, self.params, self.raw, self.body, self.still_authorized = name, params, raw, body, still_authorized
-        self.repeated = repeated
+        self.counter = counter
         """The response counter of this route."""
         self.context = None if still_authorized is None else copy_context()
         """The request's context, including its token, in which the query is run again."""
-        self.tail = f"{marks}Content-Type: {JSON_TYPE}\r\nContent-Length: {len(body)}\r\nDate: "
+        self.tail = f"{extra_headers}Content-Type: {JSON_TYPE}\r\nContent-Length: {len(body)}\r\nDate: "
 
 
-MARKS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Policy", "Content-Encoding", "Vary")
+CACHED_HEADERS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Policy", "Content-Encoding", "Vary")
 """Headers that show how ACLs or compression changed a response."""
 
 
@@ -65,20 +67,22 @@ def store(head: Head, body: Body, response: web.Response, *, guarded: bool) -> N
     if body.recorded_query is None or (guarded and body.still_authorized is None):
         return
     if response.status == 200 and isinstance(built, bytes) and len(built) <= BODY_BYTES_MAX:
-        marks = "".join([f"{name}: {response.headers[name]}\r\n" for name in MARKS if name in response.headers])
-        head.memo = Memo(
+        extra_headers = "".join(
+            [f"{name}: {response.headers[name]}\r\n" for name in CACHED_HEADERS if name in response.headers]
+        )
+        head.memo = CachedResponse(
             *body.recorded_query,
             built,
             response_counter(head.method, head.match, "200"),
             body.still_authorized,
-            marks,
+            extra_headers,
         )
 
 
 _SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
 
 
-def cached_response(memo: Memo, ask: StaleRead) -> bytes | None:
+def cached_response(memo: CachedResponse, ask: StaleRead) -> bytes | None:
     """Return the cached response, or None if its rows or the token's permissions changed, or the query must wait."""
     try:
         if memo.still_authorized is not None and not memo.still_authorized():
@@ -89,7 +93,7 @@ def cached_response(memo: Memo, ask: StaleRead) -> bytes | None:
         return None  # the handler will get the same error and send the response
     if result is None or not (result.raw is memo.raw or result.raw == memo.raw):
         return None
-    memo.repeated.add()
+    memo.counter.add()
     headers = query_headers(result.index, result.known_leader, result.last_contact_ms, "stale")
     lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
     return f"HTTP/1.1 200 OK\r\n{lines}{memo.tail}{rfc822_formatted_time()}{_SERVER}".encode() + memo.body

@@ -16,8 +16,8 @@ def head_bytes(status: int, reason: str, headers: Mapping[str, str]) -> bytes:
     text = f"HTTP/1.1 {status} {reason}\r\n"
     for name, value in headers.items():
         text += name + ": " + value + "\r\n"
-    ends = len(headers) + 1
-    if text.count("\n") != ends or text.count("\r") != ends or "\x00" in text:
+    line_count = len(headers) + 1
+    if text.count("\n") != line_count or text.count("\r") != line_count or "\x00" in text:
         raise ValueError("a header name or value contains a line break")
     return (text + "\r\n").encode()
 
@@ -42,9 +42,9 @@ def encode(response: web.StreamResponse, *, closing: bool) -> tuple[bytes, bool]
     headers.setdefault("Server", SERVER_SOFTWARE)
     if closing:
         headers.setdefault("Connection", "close")
-    ends = headers.get("Connection", "").lower() == "close"
+    closes = headers.get("Connection", "").lower() == "close"
     head = head_bytes(response.status, response.reason, headers)
-    return head + body if body else head, ends
+    return head + body if body else head, closes
 
 
 def json_ok(body: bytes) -> bytes:

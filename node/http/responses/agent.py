@@ -79,7 +79,7 @@ class AgentDebugConfig(TypedDict):
     DataDir: str
     GRPCPort: int
     GRPCTLSPort: int
-    """Always -1: xDS is served over loopback without TLS."""
+    """-1 if xDS is not served over TLS."""
     SerfAdvertiseAddrLAN: str
     """The address at which other nodes join this one. Clients pass it to ``/v1/agent/join``."""
     OpenFilesMax: int
@@ -113,7 +113,7 @@ class AgentSelf(TypedDict):
 
 
 class HostMemory(TypedDict):
-    """The process's memory, bytes."""
+    """The process's memory, in bytes."""
 
     rssMax: int
 
@@ -131,7 +131,7 @@ class AgentHost(TypedDict):
     CPU: list[Empty]
     Host: HostName
     CollectionTime: int
-    """Unix time, nanoseconds."""
+    """Unix time, in nanoseconds."""
     Errors: None
 
 

@@ -75,7 +75,7 @@ class HostAddresses:
         await self.resolve(refresh=True)
 
     async def probe(self) -> None:
-        """Return if a known address accepts connections. Raises OSError; has no timeout."""
+        """Check that a known address accepts connections. Raises OSError; has no timeout."""
         attempts = (try_port(str(address[0]), self.port) for _, address in interleave(self.known))
         await race(attempts, ATTEMPT_DELAY_S, lambda _: None)
 

@@ -37,7 +37,7 @@ PROBE_TIMEOUT_S = 15.0
 
 
 class ExternalConnector:
-    """Connects to one external service, for relayed calls and for the connection pools of HTTP."""
+    """Connects to one external service, for relayed calls and for HTTP connection pools."""
 
     in_mesh = False
 
@@ -76,7 +76,7 @@ class ExternalConnector:
     # Connections
 
     def unavailable(self) -> str:
-        """Return nothing: calls are admitted, and a failed connection reports the reason."""
+        """Return an empty string: calls are admitted, and a failed connection reports the reason."""
         return ""
 
     def connect(self, channel: AppChannel) -> None:
@@ -91,7 +91,7 @@ class ExternalConnector:
             sni = await pending.read_sni(required=not self.endpoints.hosts) if self.spec.by_name else ""
             selected = self.endpoints.match(sni) if sni else None
             if selected is None and not self.endpoints.hosts:
-                raise OSError(self.endpoints.why_none(sni))
+                raise OSError(self.endpoints.unavailable_reason(sni))
             await self._connect_to(pending, selected)
         except OSError as error:
             self._log.warning("call", f"{self.spec.name} cannot be reached: {error}")
@@ -107,7 +107,7 @@ class ExternalConnector:
             if self.tls is not None:
                 await self.tls.context()
             if not self.endpoints.hosts:
-                raise OSError(self.endpoints.why_none(""))
+                raise OSError(self.endpoints.unavailable_reason(""))
             sessions = self._sessions
             dialed = await self._connect_to(pending, None, first)
         except OSError as error:
@@ -224,7 +224,7 @@ class ExternalConnector:
     # Diagnostics
 
     async def probe(self) -> None:
-        """Return if an endpoint accepts connections and, with TLS, completes a handshake. Raises OSError."""
+        """Check that an endpoint accepts connections and, with TLS, completes a handshake. Raises OSError."""
         tls = self.tls
         if tls is not None:
             await tls.context()

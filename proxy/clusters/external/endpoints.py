@@ -69,7 +69,7 @@ class ExternalEndpoints:
             del self._matched[next(iter(self._matched))]
         return host
 
-    def why_none(self, sni: str) -> str:
+    def unavailable_reason(self, sni: str) -> str:
         """Return why no host can be selected for a caller that sent ``sni``."""
         if not self._wildcards:
             return NO_ENDPOINTS

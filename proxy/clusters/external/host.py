@@ -37,7 +37,7 @@ class Host(Protocol):
         """Return a connection to the host. Raises OSError; has no timeout."""
 
     async def probe(self) -> None:
-        """Return if the host accepts connections. Raises OSError; has no timeout."""
+        """Check that the host accepts connections. Raises OSError; has no timeout."""
 
     async def refresh(self) -> None:
         """Look the host up again. Raises OSError."""

@@ -96,7 +96,7 @@ class TunneledHost:
         return await self._tunnels.open(self.host, self.port)
 
     async def probe(self) -> None:
-        """Return if the proxy opens a tunnel to the host. Raises OSError; has no timeout."""
+        """Check that the proxy opens a tunnel to the host. Raises OSError; has no timeout."""
         (await self.connect()).close()
 
     def moved_check(self, connected: Connected) -> Callable[[], bool]:

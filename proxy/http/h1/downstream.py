@@ -125,7 +125,7 @@ class Http1Connection(RequestReader):
         return channel.received + channel.sent - channel.transport.get_write_buffer_size()
 
     def cut(self, error: Exception | None = None) -> None:
-        """Drop both connections at once, with everything in flight."""
+        """Drop both connections immediately, with everything in flight."""
         if not self._done:
             self._record_end(0, CUT)
             self._channel.abort(error)

@@ -13,7 +13,7 @@ from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
 
 BUFFERED_BYTES_MAX: Final = 128 * 1024
-"""More is flushed at once: a connection learns that its client is slow only by writing."""
+"""Larger amounts are flushed immediately: a connection learns that its client is slow only by writing."""
 
 
 class BatchFlusher(TransportProtocol):

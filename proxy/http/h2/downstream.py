@@ -127,7 +127,7 @@ class Http2Connection(StreamRelay):
         return self._endpoint.core.carried_bytes
 
     def cut(self, error: Exception | None = None) -> None:
-        """Drop the connection at once, with everything in flight."""
+        """Drop the connection immediately, with everything in flight."""
         if not self._done:
             self._endpoint.cut(error)
             self._finish()

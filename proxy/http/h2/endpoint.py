@@ -190,7 +190,7 @@ class Http2Endpoint(StreamPeer):
             self._closer = asyncio.get_running_loop().call_later(self._linger_s, self.channel.abort)
 
     def cut(self, error: Exception | None = None) -> None:
-        """Drop the connection at once."""
+        """Drop the connection immediately."""
         if not self.closed:
             self._release()
             self.channel.abort(error)

@@ -90,7 +90,7 @@ class FrameSender:
         return data
 
     def open(self) -> int:
-        """Open a stream and return its id, which must be used at once; 0 when the ids are used up."""
+        """Open a stream and return its id, which must be used immediately; 0 when the ids are used up."""
         stream_id = self._next_id
         if stream_id > LAST_STREAM_ID:
             return 0

@@ -178,7 +178,7 @@ class Http2UpstreamConnection(Upstream):
         self.flush()
 
     def cut(self, error: Exception | None = None) -> None:
-        """Drop the connection at once and report it to the owners of its exchanges."""
+        """Drop the connection immediately and report it to the owners of its exchanges."""
         if not self.endpoint.closed:
             self.endpoint.cut(error)
             self._ended(self.endpoint, error)

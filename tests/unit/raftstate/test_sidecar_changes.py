@@ -21,7 +21,7 @@ from raftstate.model.sidecar import (
     Splice,
     UpstreamChange,
 )
-from raftstate.model.sidecar_changes import Accepts, Expander, Shortener, changes_of, with_changes
+from raftstate.model.sidecar_changes import Accepts, DeltaDecoder, DeltaEncoder, changes_of, with_changes
 from raftstate.model.wire import to_json
 
 EVERYONE = tuple(Endpoint(f"n{n}", "10.0.0.1", n, "web", f"web-{n}") for n in range(30))
@@ -111,10 +111,10 @@ updates = st.builds(
 
 @given(st.lists(updates, max_size=5), st.sampled_from(Accepts))
 def test_a_stream_of_changes_gives_the_same_updates(sent: list[SidecarUpdate], accepts: Accepts) -> None:
-    shortener, expander = Shortener(), Expander()
+    shortener, expander = DeltaEncoder(), DeltaDecoder()
     for update in sent:
-        line = msgspec.json.decode(to_json(shortener.shorten(update, accepts)), type=SidecarUpdate)
-        assert expander.expand(line) == update
+        line = msgspec.json.decode(to_json(shortener.encode_delta(update, accepts)), type=SidecarUpdate)
+        assert expander.apply_delta(line) == update
         if accepts < Accepts.ALL:
             assert line.outside_changes is None
             for one in line.changes or ():

@@ -43,7 +43,7 @@ def test_a_token_that_cannot_be_verified_yet_is_waited_for(reply: fake_agent.Rep
     with fake_agent.agent(lambda count, _: reply if count < 3 else (200, b"{}")) as agent:
         assert RetryingApi(agent.address).get("/v1/agent/services").json() == {}
     with fake_agent.agent(lambda *_: reply) as agent, pytest.raises(Rejected):
-        RetryingApi(agent.address, patience_s=0.2).get("/v1/agent/services")
+        RetryingApi(agent.address, retry_for_s=0.2).get("/v1/agent/services")
 
 
 def test_a_wrong_token_is_not() -> None:

@@ -20,7 +20,7 @@ from raftstate.model.catalog import Node as Host
 from raftstate.model.catalog import ServiceInstance, ServiceProxy
 from raftstate.model.plan import Plan, RouterNode
 from raftstate.model.sidecar import SidecarUpdate, SidecarUpstream
-from raftstate.model.sidecar_changes import Expander, certificates_of
+from raftstate.model.sidecar_changes import DeltaDecoder, certificates_of
 from raftstate.state import commands as c
 from tests.support.gateways import certificate_for
 from tests.support.http_api import Node, serving
@@ -42,7 +42,7 @@ class Stream:
         self.node, self._lines = node, lines
         self.known = SidecarUpdate(0)
         self.bytes = 0
-        self._expander = Expander()
+        self._delta_decoder = DeltaDecoder()
 
     @property
     def listener(self) -> SidecarUpstream:
@@ -63,7 +63,7 @@ class Stream:
             while not condition():
                 line = await anext(self._lines)
                 self.bytes += len(line)
-                update = self._expander.expand(msgspec.json.decode(line, type=SidecarUpdate))
+                update = self._delta_decoder.apply_delta(msgspec.json.decode(line, type=SidecarUpdate))
                 sections = msgspec.structs.asdict(update).items()
                 self.known = msgspec.structs.replace(self.known, **{k: v for k, v in sections if v is not None})
 

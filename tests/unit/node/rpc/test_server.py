@@ -328,7 +328,7 @@ async def test_a_connection_that_is_left_ends_with_its_last_call(tmp_path: Path)
         connection = await ends.dial("client-2")
         hanging = asyncio.ensure_future(connection.call("hang", b"", PATIENCE_S))
         await eventually(lambda: served.started)
-        async with aclosing(connection.stream("count", b"1", resumed=True)) as followed:
+        async with aclosing(connection.stream("count", b"1", resumable=True)) as followed:
             assert await anext(followed) == b"0"
             connection.leave()
             with pytest.raises(Unreachable):

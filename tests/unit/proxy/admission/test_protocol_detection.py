@@ -14,7 +14,7 @@ from proxy.admission.http import AppHttp
 from proxy.http.counters import HttpCounters
 from proxy.http.h2.frames import PREFACE
 from proxy.http.options import HttpOptions
-from proxy.net.channel import READ_LIMIT_BYTES, Channel, Early
+from proxy.net.channel import READ_LIMIT_BYTES, Channel, EarlyBuffer
 from proxy.router.h2_app import AppHttp2Connection
 from tests.support.inbound import Caller, InboundSide
 from tests.support.sidecars import until
@@ -38,7 +38,9 @@ async def test_which_http_it_is_the_first_bytes_tell() -> None:
 
         on_done = partial(ended.append, True)
         entry.serve(
-            side.client(client, Caller(WEB, dial, lambda _: DENIED, HttpCounters(), on_done=on_done)), app, Early(app)
+            side.client(client, Caller(WEB, dial, lambda _: DENIED, HttpCounters(), on_done=on_done)),
+            app,
+            EarlyBuffer(app),
         )
         client.peer.write(first)
         client.peer.write(later)
@@ -52,7 +54,7 @@ async def test_which_http_it_is_the_first_bytes_tell() -> None:
 async def test_what_the_app_says_before_the_client_has_said_anything_is_heard() -> None:
     app = End(client=False)
     app.conn.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 1_000_000})
-    early = Early(app)
+    early = EarlyBuffer(app)
     app.peer = early
     app.push()
     side = InboundSide(HttpOptions(service="db"))
@@ -71,7 +73,7 @@ async def test_what_the_app_says_before_the_client_has_said_anything_is_heard() 
 async def test_an_app_that_was_lost_before_the_first_request_is_dialed_again() -> None:
     for beginning in (PREFACE, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"):
         lost, client = Sink(), Sink()
-        early = Early(lost)
+        early = EarlyBuffer(lost)
         lost.peer = early
         side = InboundSide(HttpOptions(service="db"))
         entry = AppHttp(side.manager)
@@ -105,7 +107,7 @@ def test_early_bytes_are_kept_in_bounds_and_released_in_order() -> None:
             self.reading = True
 
     source, to = Source(), Sink()
-    early = Early(source)
+    early = EarlyBuffer(source)
     early.write(b"a" * READ_LIMIT_BYTES)
     assert source.reading
     early.write(b"b")
@@ -115,7 +117,7 @@ def test_early_bytes_are_kept_in_bounds_and_released_in_order() -> None:
     assert source.reading
     assert to.out == b"a" * READ_LIMIT_BYTES + b"b"
     assert to.ended
-    early = Early(source)
+    early = EarlyBuffer(source)
     early.write(b"c")
     early.abort()
     early.release(to)

@@ -20,10 +20,10 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"
 def counted(*passes: tuple[str, bytes], ends: bool = False) -> tuple[dict[str, HttpCounters], bool]:
     """Return the counters after these bytes, and whether there is more to look at."""
     counters: dict[str, HttpCounters] = {}
-    passing = PassiveHttpCounter(counters, "web")
-    goes_on = all(getattr(passing, way)(data) for way, data in passes)
+    http_counter = PassiveHttpCounter(counters, "web")
+    goes_on = all(getattr(http_counter, way)(data) for way, data in passes)
     if ends and goes_on:
-        passing.ended()
+        http_counter.ended()
     return counters, goes_on
 
 
@@ -108,18 +108,18 @@ TALK = conversation()
 @given(st.lists(st.integers(1, 6000), min_size=1, max_size=20))
 def test_requests_of_http2_and_grpc_in_pieces_of_any_size(sizes: list[int]) -> None:
     counters: dict[str, HttpCounters] = {}
-    passing = PassiveHttpCounter(counters, "web")
+    http_counter = PassiveHttpCounter(counters, "web")
     first, *rest = TALK
-    assert passing.request(first[1][:40])
+    assert http_counter.request(first[1][:40])
     talk = [(ASK, first[1][40:]), *rest]
     number = 0
     for way, data in talk:
         while data:
             size = sizes[number % len(sizes)]
             number += 1
-            assert getattr(passing, way)(data[:size])
+            assert getattr(http_counter, way)(data[:size])
             data = data[size:]
-    passing.ended()
+    http_counter.ended()
     assert counters["web"].requests == {("", 200, "app"): 3, ("", 500, "app"): 1}
     assert counters["web"].grpc_calls == {("other", "0", "app"): 1, ("other", "14", "app"): 1}
 

@@ -308,7 +308,7 @@ async def test_a_journal_whose_snapshot_is_lost_is_refused(tmp_path: Path) -> No
         for file in (tmp_path / "server-1" / "snapshots").iterdir():
             file.unlink()
         replica = cluster.make("server-1")
-        with pytest.raises(JournalDamaged, match="no snapshot reaches"):
+        with pytest.raises(JournalDamaged, match="no snapshot covers"):
             await replica.start()
         replica._journal.close()
         await replica._syncs.close()

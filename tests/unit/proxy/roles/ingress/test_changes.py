@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftstate.model.sidecar import Endpoint, SidecarUpdate, SidecarUpstream
-from raftstate.model.sidecar_changes import Expander, Shortener
+from raftstate.model.sidecar_changes import DeltaDecoder, DeltaEncoder
 from tests.support.gateways import certificate_for, gateway, https, listener_upstream, to_all
 from tests.support.sidecars import Mesh
 from tests.support.work import counted
@@ -34,11 +34,11 @@ async def test_one_change_costs_the_same(specs: dict[str, SidecarUpstream]) -> N
     calls: dict[int, list[int]] = {FEW: [], MANY: []}
     async with Mesh() as mesh, gateway(mesh) as edge:
         for count, costs in calls.items():
-            shortener, expander = Shortener(), Expander()
+            shortener, expander = DeltaEncoder(), DeltaDecoder()
             for step in range(4):
                 spec = replace(specs[f"{count} {step}"], bind_port=edge.port)
-                line = shortener.shorten(SidecarUpdate(step, upstreams=(spec,)))
+                line = shortener.encode_delta(SidecarUpdate(step, upstreams=(spec,)))
                 with counted() as work:
-                    await edge.member.sidecar.apply(expander.expand(line))
+                    await edge.member.sidecar.apply(expander.apply_delta(line))
                 costs.append(work.calls)
     assert all(many - few < MANY - FEW for few, many in zip(calls[FEW][1:], calls[MANY][1:], strict=True)), calls
