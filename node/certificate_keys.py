@@ -55,6 +55,17 @@ async def _with_sealed_secrets(backend: Reads, command: SetConfigEntry) -> SetCo
     return msgspec.structs.replace(command, entry=entry)
 
 
+async def changed_secrets(backend: Reads, command: Any) -> list[str]:
+    """Return the paths of the secrets that a command would change. Equal secrets have equal ciphertexts."""
+    if not isinstance(command, SetConfigEntry) or command.kind not in SECRET_FIELDS:
+        return []
+    entry = (await with_sealed_keys(backend, command)).entry
+    stored = (await backend.query("config.get", {"kind": command.kind, "name": command.name})).value or {}
+    return [
+        path for path in SECRET_FIELDS[command.kind] if field_of(entry, path) not in (None, field_of(stored, path))
+    ]
+
+
 def without_key(entry: dict[str, Any]) -> dict[str, Any]:
     """Return an entry as the API shows it: without its secret, and without keys that an older server returns."""
     kind = entry.get("Kind", INLINE_CERTIFICATE.name)

@@ -11,6 +11,7 @@ from cli.commands.apply_entry_jwt import plan_with_entry_jwts
 from cli.commands.apply_formats import SUFFIXES, EmptyFile, read_documents, write_document
 from cli.commands.apply_plan import Change, body, joined, lines_of, parts_of, summary
 from cli.commands.apply_rows import DesiredState, IsStored, Row, document_of, rows_of
+from cli.commands.apply_secrets import changed_secrets
 from cli.commands.apply_state import EXPORTED, StoredRows, current_rows, export_rows
 from cli.commands.files import HCL, files_of, named
 from cli.errors import CliError, Rejected, UsageError
@@ -44,6 +45,7 @@ def apply(args: Args) -> int:
     api = Api.of(args)
     wanted = read_desired_state(sources, api, prune=args.on("prune"))
     existing = current_rows(api, wanted, prune=args.on("prune"))
+    wanted.changed_secrets = changed_secrets(api, wanted, existing)
     changes = plan_with_entry_jwts(api, wanted, existing, prune=args.on("prune"))
     _require_together(changes, existing)
     if not args.on("json"):

@@ -27,6 +27,8 @@ class Change:
 
     before: Row | None
     after: Row | None
+    secrets: tuple[str, ...] = ()
+    """The paths of the secrets that change. Their values are never shown."""
 
     @property
     def row(self) -> Row:
@@ -65,9 +67,11 @@ def plan(wanted: DesiredState, held: Iterable[Row], *, prune: bool = False) -> l
     named = {(row.kind, row.name) for row in wanted.rows}
     folders = {folder_of(row.name) for row in wanted.rows if row.kind == KEY}
     changes = [
-        Change(before, row)
+        Change(before, row, wanted.changed_secrets.get((row.kind, row.name), ()))
         for row in wanted.rows
-        if (before := existing.get((row.kind, row.name))) is None or before.shown() != row.shown()
+        if (before := existing.get((row.kind, row.name))) is None
+        or before.shown() != row.shown()
+        or (row.kind, row.name) in wanted.changed_secrets
     ]
     for key, row in existing.items():
         if key in named:
@@ -164,6 +168,7 @@ def lines_of(change: Change) -> Iterator[str]:
             yield f"    {path}: {_format_value(old)} -> (none)"
         else:
             yield f"    {path}: {_format_value(old)} -> {_format_value(new)}"
+    yield from (f"    {path}: (changed)" for path in change.secrets)
 
 
 def summary(changes: Iterable[Change]) -> str:

@@ -66,6 +66,8 @@ class DesiredState:
     """Files without content. Their rows may have been lost, so nothing is pruned."""
     entry_jwts: dict[str, Any] = field(default_factory=dict)
     """By service, the top-level ``JWT`` of each ``service-intentions`` entry; None where it has none."""
+    changed_secrets: Mapping[tuple[str, str], tuple[str, ...]] = field(default_factory=dict)
+    """By an entry's kind and name, the paths of its secrets that differ from the stored ones."""
 
 
 IsStored = Callable[[Row], bool]

@@ -107,6 +107,7 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("PUT /v1/session/destroy/{id}", "/v1/session/destroy/{session}", None, 'session "n1" { policy = "write" }'),
     ("PUT /v1/session/renew/{id}", "/v1/session/renew/{session}", None, 'session "n1" { policy = "write" }'),
     ("PUT /v1/batch/check", "", BATCH, 'key "k/1" { policy = "write" }'),
+    ("PUT /v1/batch/secrets", "", BATCH, 'key "k/1" { policy = "write" }'),
     ("PUT /v1/batch", "", BATCH, 'key "k/1" { policy = "write" }'),
     ("PUT /v1/batch", "", [{"Intention": INTENTION}], INTENT_W),
     ("PUT /v1/batch", "", ROLES, ACL_W),

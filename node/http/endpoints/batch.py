@@ -11,7 +11,7 @@ import msgspec
 from aiohttp import web
 
 from node.acl_tokens import caller_token
-from node.certificate_keys import with_sealed_keys
+from node.certificate_keys import changed_secrets, with_sealed_keys
 from node.http.context import COMMAND, Context, Routes
 from node.http.endpoints.acl.families import DISABLED, policy_names
 from node.http.endpoints.acl.shapes import PolicyBody, RoleBody, policy_from_body, role_from_body
@@ -83,6 +83,13 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     has_roles = any(isinstance(change.command, c.UpsertRole) for change in command.changes)
     await require_acceptable(ctx, command, await policy_names(ctx) if has_roles else {})
     return json_response(True)
+
+
+@routes.add("PUT", "/v1/batch/secrets", body=tuple[ChangeBody, ...], response=list[list[str]])
+async def secrets(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """For each change of a batch, list the secret fields that differ from the stored ones. Nothing is written."""
+    command = await _permitted(ctx, request)
+    return json_response([await changed_secrets(ctx.backend, change.command) for change in command.changes])
 
 
 async def _permitted(ctx: Context, request: web.Request) -> c.Batch:

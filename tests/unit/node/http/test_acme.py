@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -11,12 +12,14 @@ from msgspec.structs import replace
 
 from cli.main import main
 from node.mesh.why import CAUSES
+from raftstate.chain.key_material import field_of
 from raftstate.model.acme import AcmeCertificate
 from raftstate.state.commands import SetAcmeCertificate
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import serving
 from tests.support.key_pairs import Pair
 
+READ_ALL = 'mesh = "read" operator = "read" service_prefix "" { policy = "read" }'
 SHOWN = {"Certificates": [{"Kind": "acme-certificate", "Name": "shop"}]}
 GATEWAY = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 443, "TLS": SHOWN}]}
 ROUTE = {
@@ -101,3 +104,45 @@ async def test_status_reports_a_host_that_was_left_out(tmp_path: Path, capsys: p
         (await node.backend.apply(SetAcmeCertificate(partial))).unwrap()
         await asyncio.to_thread(main, ["status", "-http-addr", node.url])
     assert "it does not cover dead.example: dead.example: no response" in " ".join(capsys.readouterr().out.split())
+
+
+def _with_tsig(secret: str) -> dict[str, object]:
+    return {**ENTRY, "DNS": {"RFC2136": {"Server": "ns1.example", "KeyName": "acme", "Secret": secret}}}
+
+
+def _with_account(secret: str) -> dict[str, object]:
+    return {**ENTRY, "ExternalAccount": {"KeyID": "kid-1", "HMACKey": secret}}
+
+
+@pytest.mark.parametrize(
+    ("entry_with", "path"), [(_with_tsig, "DNS.RFC2136.Secret"), (_with_account, "ExternalAccount.HMACKey")]
+)
+async def test_apply_replaces_a_changed_secret(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], entry_with: Callable[[str], object], path: str
+) -> None:
+    file, old, new = tmp_path / "mesh.json", "c2VjcmV0", "cm90YXRlZA=="
+    async with guarded(tmp_path) as node:
+
+        async def apply(secret: str, *flags: str, token: str = ROOT) -> tuple[int, str]:
+            file.write_text(json.dumps(entry_with(secret)))
+            words = ["apply", "-f", str(file), *flags, "-http-addr", node.url, "-token", token]
+            code = await asyncio.to_thread(main, words)
+            text = "".join(capsys.readouterr())
+            assert (old in text, new in text) == (False, False)
+            return code, text
+
+        def stored() -> str | None:
+            return field_of(node.backend.machine.store.config_entries.rows["acme-certificate", "shop"].entry, path)
+
+        await apply(old)
+        first = stored()
+        for unchanged in (old, ""):
+            assert await apply(unchanged) == (0, "Nothing to do: the cluster matches the files.\n")
+        code, text = await apply(new, "-dry-run", "-detailed-exitcode")
+        assert (code, f"{path}: (changed)" in text, stored()) == (2, True, first)
+        # A token that may only read must not be able to test guesses.
+        code, text = await apply(new, "-dry-run", token=await token_with(node.backend, READ_ALL))
+        assert (code, "secrets were not compared" in text, "(changed)" in text) == (0, True, False)
+        assert (await apply(new, "-json"))[0] == 0
+        assert stored() != first
+        assert (await apply(new))[1].startswith("Nothing to do")
