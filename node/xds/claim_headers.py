@@ -3,25 +3,29 @@
 This requires Lua: Envoy's header filters cannot both depend on the caller's identity and treat ``_`` as ``-``. The
 ``jwt_authn`` filter removes its own providers' payload headers from every request. A gateway's claim headers are
 therefore saved before that filter and restored after it, unless they are set from a JWT.
+
+The same filter removes the headers that intentions match on if they are spelled with dots, which PHP reads as ``-``.
 """
 
 from __future__ import annotations
 
-from node.xds import jwt_forwarding, lua, types
+from node.xds import jwt_forwarding, lua, rbac, types
 from node.xds.snapshot import Snapshot
 from node.xds.types import Rule
 
 _REMOVE = """
-local protected, gateways = %s, %s
+local protected, gateways, matched = %s, %s, %s
 function envoy_on_request(handle)
   local tls = handle:streamInfo():downstreamSslConnection()
   local uri = tls and tls:uriSanPeerCertificate()[1] or ""
   local allowed = gateways[(uri:match("/svc/([^/]+)$") or ""):lower()] or {}
   local headers, forged, saved = handle:headers(), {}, {}
   for name, value in pairs(headers) do
-    local folded = name:gsub("_", "-")
+    local folded = name:gsub("[_.]", "-")
     if protected[folded] then
       if allowed[folded] then saved[name] = value else forged[name] = true end
+    elseif matched[folded] and not matched[name] and name:find(".", 1, true) then
+      forged[name] = true
     end
   end
   for name in pairs(forged) do headers:remove(name) end
@@ -49,6 +53,11 @@ def protected(snapshot: Snapshot) -> set[str]:
     return verified_here(snapshot).union(snapshot.trust.claim_headers if snapshot.trust is not None else ())
 
 
+def removes_headers(snapshot: Snapshot) -> bool:
+    """Whether a filter has to precede ``jwt_authn`` and the intentions."""
+    return bool(protected(snapshot) or rbac.matched_headers(snapshot))
+
+
 def edits_after_verification(snapshot: Snapshot) -> bool:
     """Whether a filter has to follow ``jwt_authn``."""
     return bool(verified_here(snapshot)) or any(map(jwt_forwarding.removed_cookies, snapshot.jwt_providers))
@@ -57,10 +66,11 @@ def edits_after_verification(snapshot: Snapshot) -> bool:
 def filters(snapshot: Snapshot) -> dict[str, Rule]:
     """Return the configurations of the filters that are needed, by name."""
     found: dict[str, Rule] = {}
-    if names := protected(snapshot):
+    if removes_headers(snapshot):
+        names, matched = protected(snapshot), lua.set_of(rbac.matched_headers(snapshot))
         gateways = snapshot.trust.gateways if snapshot.trust is not None else ()
         allowed = [(one.name.lower(), lua.set_of(own)) for one in gateways if (own := names & set(one.claim_headers))]
-        found[types.REMOVE_CLAIMS] = lua.filter_config(_REMOVE % (lua.set_of(names), lua.table(allowed)))
+        found[types.REMOVE_CLAIMS] = lua.filter_config(_REMOVE % (lua.set_of(names), lua.table(allowed), matched))
     if edits_after_verification(snapshot):
         found[types.RESTORE_CLAIMS] = lua.filter_config(jwt_forwarding.code(snapshot.jwt_providers) + _RESTORE)
     return found

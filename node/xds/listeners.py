@@ -375,7 +375,7 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
         filters.insert(0, _discovered(types.RESTORE_CLAIMS, types.LUA_TYPE))
     if snapshot.jwt_providers:
         filters.insert(0, _discovered(types.TOKENS, types.TOKENS_TYPE))
-    if claim_headers.protected(snapshot):
+    if claim_headers.removes_headers(snapshot):
         filters.insert(0, _discovered(types.REMOVE_CLAIMS, types.LUA_TYPE))
     return _http(_stats(not shared), routes, filters, more)
 

@@ -10,7 +10,7 @@ The semantics are those of :mod:`proxy.authz.permission`. Where Envoy cannot be 
   match, so it tests the comma-joined values, which an earlier filter stores in the request's metadata
   (:func:`joined_headers`).
 - A request and its method-override headers must be allowed by the same permission. Where permissions match on
-  methods, an override header that is spelled with underscores is never allowed.
+  methods, an override header that is spelled with underscores or dots is never allowed.
 - Envoy joins the values of some headers itself. A value with a comma therefore counts as several, except for an
   ``allow`` with a regex, which may match the comma: then the header must occur only once.
 """
@@ -81,16 +81,16 @@ def _methods(permission: Permission) -> set[str]:
 def _unambiguous_method(methods: set[str]) -> Rule:
     """Return the condition that a request names no method in a way that an app may accept and the rules do not see.
 
-    CGI-like apps read ``_`` in a header name as ``-``, and some frameworks ignore the case of the method.
+    CGI-like apps read ``_`` and ``.`` in a header name as ``-``, and some frameworks ignore the case of the method.
     """
-    spellings = [name for header in OVERRIDE_HEADERS for name in _with_underscores(header.decode())]
+    spellings = [name for header in OVERRIDE_HEADERS for name in _other_spellings(header.decode())]
     other_case = all_of([_value(":method", _one_of(methods | {"HEAD"})), _value(":method", ".*[a-z].*")])
     return negated(any_of([other_case, *({"header": {"name": name, "present_match": True}} for name in spellings)]))
 
 
-def _with_underscores(name: str) -> list[str]:
-    """Return the spellings of a header name in which at least one hyphen is an underscore."""
-    spellings = map("".join, product(*("-_" if character == "-" else character for character in name)))
+def _other_spellings(name: str) -> list[str]:
+    """Return the spellings of a header name in which at least one hyphen is an underscore or a dot."""
+    spellings = map("".join, product(*("-_." if character == "-" else character for character in name)))
     return [one for one in spellings if one != name]
 
 

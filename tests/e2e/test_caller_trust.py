@@ -22,7 +22,7 @@ from tests.support.provider import Signer
 
 SIGNER = Signer()
 LOGIN = {"Providers": [{"Name": "login"}]}
-FORGED = {"X-User": "root", "X_User": "root"}
+FORGED = {"X-User": "root", "X_User": "root", "X.User": "root"}
 
 
 def get(address: str, path: str, headers: dict[str, str]) -> tuple[int, dict[str, str]]:
@@ -39,7 +39,7 @@ def get(address: str, path: str, headers: dict[str, str]) -> tuple[int, dict[str
 def users(address: str, path: str, headers: dict[str, str]) -> list[str] | None:
     """Return the users that the app was told of; None if the request did not reach it."""
     status, received = get(address, path, headers)
-    return [received[name] for name in ("x-user", "x_user") if name in received] if status == 200 else None
+    return [received[name] for name in ("x-user", "x_user", "x.user") if name in received] if status == 200 else None
 
 
 @contextmanager
@@ -98,3 +98,16 @@ def check_rate_limit_buckets(stage: Mesh, ingress: str, mesh: str, headers: dict
     clients = ("2001:db8:0:1::1", "2001:db8:0:1::2", "2001:db8:0:2::1")
     assert [status(ingress, one) for one in clients] == [200, 429, 200]
     stage.api().write("DELETE", "/v1/config/request-limits/shop")
+
+
+@pytest.mark.parametrize("kind", [LICTOR, ENVOY])
+def test_a_denied_header_does_not_reach_the_app_with_dots(stage: Mesh, kind: str) -> None:
+    denied = {"Action": "deny", "HTTP": {"Header": [{"Name": "X-Debug", "Present": True}]}}
+    sources = [{"Name": "web", "Permissions": [denied, {"Action": "allow", "HTTP": {"PathPrefix": "/"}}]}]
+    with shop_behind_gateway(stage, kind) as (_, mesh):
+        stage.api().put("/v1/config", {"Kind": "service-intentions", "Name": "shop", "Sources": sources})
+        assert wait_until(lambda: get(mesh, "/", {"X-Debug": "1"})[0] == 403, PATIENCE_S)
+        assert wait_until(lambda: "x.other" in get(mesh, "/", {"X.Other": "1"})[1], PATIENCE_S)
+        status, received = get(mesh, "/", {"X.Debug": "1"})
+        assert status in (200, 403)
+        assert "x.debug" not in received

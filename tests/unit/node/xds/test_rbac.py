@@ -327,7 +327,7 @@ def test_a_denied_method_is_not_admitted_in_another_case() -> None:
 
 
 @pytest.mark.parametrize(
-    "name", [b"x-http-method", b"x_http_method", b"x-http_method-override", b"x_method_override"]
+    "name", [b"x-http-method", b"x_http_method", b"x-http_method-override", b"x_method_override", b"x.http.method"]
 )
 @pytest.mark.parametrize(
     "permissions",
