@@ -36,7 +36,7 @@ def duration(text: str) -> float:
     return total
 
 
-def whole(text: str) -> int:
+def whole_number(text: str) -> int:
     """Parse a non-negative integer. Raises :class:`ValueError`."""
     if not text.isascii() or not text.isdigit():
         raise ValueError("a whole number")

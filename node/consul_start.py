@@ -98,11 +98,11 @@ class ConsulStart:
             shared.setdefault("nodes", {})[agent.node] = {"join": True}
         if agent.node_id:
             update_private(self._directory / "data" / agent.node / "agent" / "node-id", agent.node_id.encode())
-        places = {"data_dir": "data", "tls_dir": "tls"}
+        directories = {"data_dir": "data", "tls_dir": "tls"}
         if agent.initial_token:
-            places["acl_token_file"] = "token"  # noqa: S105 - a file's name
+            directories["acl_token_file"] = "token"  # noqa: S105 - a file's name
             update_private(self._directory / "token", agent.initial_token.encode())
-        tables = agent.cluster_toml(shared, **places)
+        tables = agent.cluster_toml(shared, **directories)
         update_private(self.file, f"{HEADER}\n\n{toml_of(tables)}".encode())
         try:
             return read_tables(tables, self.file)

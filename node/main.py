@@ -66,8 +66,8 @@ async def servers_of(backend: Backend) -> tuple[Card, ...]:
             members = await ask(backend, AskConfiguration())
     except TimeoutError:
         raise NoLeader from None
-    places = {row["Node"]: row["Address"].rpartition(":") for row in members["Servers"]}
-    return tuple(Card(node, host.strip("[]"), True, int(port)) for node, (host, _, port) in places.items())
+    addresses = {row["Node"]: row["Address"].rpartition(":") for row in members["Servers"]}
+    return tuple(Card(node, host.strip("[]"), True, int(port)) for node, (host, _, port) in addresses.items())
 
 
 def _log_warnings(agent: ConsulAgent) -> None:

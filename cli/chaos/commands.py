@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from cli.chaos.history import READ
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, whole
+from cli.flags import Args, Commands, Flag, whole_number
 from cli.output import say
 
 if TYPE_CHECKING:
@@ -34,11 +34,11 @@ def _minutes(text: str) -> float:
 
 @commands.add(
     "chaos run",
-    Flag("seed", "random seed for faults and clients (default 1)", "N", parse=whole),
+    Flag("seed", "random seed for faults and clients (default 1)", "N", parse=whole_number),
     Flag("minutes", "duration of the run (default 1)", "M", parse=_minutes),
-    Flag("clients", "number of concurrent clients (default 6)", "N", parse=whole),
+    Flag("clients", "number of concurrent clients (default 6)", "N", parse=whole_number),
     Flag("faults", f"kinds of faults to inject (default {DEFAULT_FAULTS}; also skew)", "LIST"),
-    Flag("servers", "number of servers in the temporary cluster (default 3)", "N", parse=whole),
+    Flag("servers", "number of servers in the temporary cluster (default 3)", "N", parse=whole_number),
     Flag("dir", "use the running cluster in this directory instead of a temporary one", "DIR"),
     Flag("config", "start the temporary cluster from this cluster.toml, with its services and gateways", "FILE"),
     Flag("out", "directory for the report, history and timeline (default ./chaos-SEED)", "DIR"),
@@ -46,7 +46,7 @@ def _minutes(text: str) -> float:
         "port-offset",
         "add this to every port of the temporary cluster (default: find free ports)",
         "N",
-        parse=whole,
+        parse=whole_number,
     ),
     Flag("discard", "do not keep the nodes' logs after a failure", switch=True),
     example="-seed 7 -minutes 2 -faults kill,partition",

@@ -15,7 +15,7 @@ from cli.cluster.processes import DEAD, PAUSED, forget_children, stop_all
 from cli.cluster.supervisor import STOP_TIMEOUT_S, Supervisor, remove
 from cli.connection import CONNECTION_FLAGS, token_of
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, whole
+from cli.flags import Args, Commands, Flag, whole_number
 from cli.output import has_colours, note, print_json, print_table, say, several_lines
 
 DEFAULT_SERVERS, DEFAULT_CLIENTS = 3, 2
@@ -43,8 +43,8 @@ def _where(layout: Layout) -> str:
 @commands.add(
     "cluster up",
     Flag("config", "start the nodes, services and gateways of this cluster.toml, and apply its mesh files", "FILE"),
-    Flag("servers", f"number of servers (default {DEFAULT_SERVERS})", "N", parse=whole),
-    Flag("clients", f"number of client agents (default {DEFAULT_CLIENTS})", "N", parse=whole),
+    Flag("servers", f"number of servers (default {DEFAULT_SERVERS})", "N", parse=whole_number),
+    Flag("clients", f"number of client agents (default {DEFAULT_CLIENTS})", "N", parse=whole_number),
     Flag(
         "port-offset",
         "add this to every port; auto finds free ports other than the standard ones",
@@ -311,7 +311,7 @@ def heal(args: Args) -> None:
     "cluster logs",
     cluster_dir_flag,
     Flag("f", "follow the log", switch=True),
-    Flag("n", "how many lines (default 40)", "N", parse=whole),
+    Flag("n", "how many lines (default 40)", "N", parse=whole_number),
     *TOKEN_FLAGS,
     words="NAME",
     example="-f server-1",

@@ -193,7 +193,7 @@ MERGE = tuple(
     for flag in MERGES.values()
 )
 APPEND = tuple(
-    Flag(f"append-{flag.name}", f"append {flag.help}", flag.value, many=flag.many)
+    Flag(f"append-{flag.name}", f"like -{flag.name}, but keeps the existing ones", flag.value, many=flag.many)
     for flag in TOKEN_LINKS
     if flag.name != "var"
 )

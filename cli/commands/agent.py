@@ -13,7 +13,7 @@ from cli.commands.agent_consul import SUFFIXES, run_consul
 from cli.commands.agent_flags import CONSUL_FLAGS
 from cli.commands.files import read_text
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, whole
+from cli.flags import Args, Commands, Flag, whole_number
 from cli.output import note
 from proxy.logs.serving_output import serving_output
 
@@ -29,7 +29,7 @@ FLAGS = (
          many=True),
     Flag("dev", "run a single server that persists nothing, for development and tests", switch=True),
     Flag("token-file", "file with a join token; needed only the first time the host joins", "FILE"),
-    Flag("rpc-port", "RPC port of a server that joins with a token", "PORT", parse=whole),
+    Flag("rpc-port", "RPC port of a server that joins with a token", "PORT", parse=whole_number),
     *CONSUL_FLAGS,
 )  # fmt: skip
 

@@ -152,8 +152,8 @@ def _directory(agent: ConsulAgent) -> Iterator[Path]:
     if not agent.dev:
         yield Path(agent.data_dir)
         return
-    place = MEMORY if os.access(MEMORY, os.W_OK) else None
-    with tempfile.TemporaryDirectory(prefix="lictor-dev-", dir=place, ignore_cleanup_errors=True) as directory:
+    parent = MEMORY if os.access(MEMORY, os.W_OK) else None
+    with tempfile.TemporaryDirectory(prefix="lictor-dev-", dir=parent, ignore_cleanup_errors=True) as directory:
         yield Path(directory)
 
 

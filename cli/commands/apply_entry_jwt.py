@@ -81,7 +81,7 @@ def _inheriting(wanted: DesiredState, held: list[Row], before: Jwts, after: Jwts
         for row in wanted.rows
     ]
     for name, sources in _sources(held).items():
-        if name in after and name not in wanted.whole and before.get(name) != after[name]:
+        if name in after and name not in wanted.fully_listed and before.get(name) != after[name]:
             unnamed = (row for row in sources if row.name not in named and _allows(row))
             rows += (_with_jwt(row, after[name]) for row in unnamed if row.fields.get("JWT") == before.get(name))
     return dataclasses.replace(wanted, rows=rows)

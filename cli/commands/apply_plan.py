@@ -54,7 +54,7 @@ def joined(parts: Iterable[tuple[str, DesiredState]]) -> DesiredState:
             source_of[row.kind, row.name] = source
         whole.rows += wanted.rows
         whole.kinds |= wanted.kinds
-        whole.whole |= wanted.whole
+        whole.fully_listed |= wanted.fully_listed
         whole.entry_jwts |= {name: jwt or whole.entry_jwts.get(name) for name, jwt in wanted.entry_jwts.items()}
         whole.empty_files += wanted.empty_files
     return whole
@@ -76,7 +76,7 @@ def plan(wanted: DesiredState, held: Iterable[Row], *, prune: bool = False) -> l
     for key, row in existing.items():
         if key in named:
             continue
-        whole = row.kind == INTENTION and row.name.partition(" => ")[2] in wanted.whole
+        whole = row.kind == INTENTION and row.name.partition(" => ")[2] in wanted.fully_listed
         pruned = prune and row.kind in wanted.kinds and (row.kind != KEY or folder_of(row.name) in folders)
         if whole or pruned:
             changes.append(Change(row, None))
@@ -90,8 +90,8 @@ def folder_of(key: str) -> str:
 
 def _order(change: Change) -> tuple[bool, int, str, str]:
     kind = change.row.kind
-    place = {POLICY: 0, ROLE: 1, INTENTION: 3, KEY: 4}.get(kind, 2)  # roles refer to policies
-    return change.after is None, place, kind, change.row.name
+    rank = {POLICY: 0, ROLE: 1, INTENTION: 3, KEY: 4}.get(kind, 2)  # roles refer to policies
+    return change.after is None, rank, kind, change.row.name
 
 
 def parts_of(changes: Sequence[Change]) -> list[list[Change]]:
@@ -124,14 +124,14 @@ def _safe_order(change: Change) -> tuple[int, tuple[bool, int, str, str]]:
     row, deleted = change.row, change.after is None
     if row.kind == INTENTION:
         denies = row.fields.get("Action") == "deny"
-        place = (6 if denies else 5) if deleted else (2 if denies else 3)
+        rank = (6 if denies else 5) if deleted else (2 if denies else 3)
     elif row.kind == INTENTIONS:  # its top-level JWT
-        place = 4 if row.fields else 1
+        rank = 4 if row.fields else 1
     elif deleted:
-        place = 7
+        rank = 7
     else:
-        place = {POLICY: 0, ROLE: 0, KEY: 4}.get(row.kind, 1)
-    return place, _order(change)
+        rank = {POLICY: 0, ROLE: 0, KEY: 4}.get(row.kind, 1)
+    return rank, _order(change)
 
 
 def body(changes: Iterable[Change]) -> list[dict[str, Any]]:

@@ -38,11 +38,11 @@ _METADATA = ("Kind", "Name", "CreateIndex", "ModifyIndex", "Status")
 
 @dataclass(frozen=True)
 class Row:
-    """One row. Rows of the cluster have an index, and an id where there is one."""
+    """One row. Rows read from the cluster have an index, and some have an id."""
 
     kind: str
     name: str
-    """An intention's is ``web => api``."""
+    """For an intention, such as ``web => api``."""
     fields: dict[str, Any]
     """The row's fields, without those that have their default value."""
     id: str = field(default="", compare=False)
@@ -60,7 +60,7 @@ class DesiredState:
     rows: list[Row] = field(default_factory=list)
     kinds: set[str] = field(default_factory=set)
     """The kinds that appear in the files, including as an empty list."""
-    whole: set[str] = field(default_factory=set)
+    fully_listed: set[str] = field(default_factory=set)
     """Services whose intentions are listed completely by a ``service-intentions`` entry."""
     empty_files: list[str] = field(default_factory=list)
     """Files without content. Their rows may have been lost, so nothing is pruned."""
@@ -208,7 +208,7 @@ def _add_intentions(wanted: DesiredState, entry: Mapping[str, Any]) -> None:
     _, name, fields = stored_entry(entry)
     wanted.kinds.add(INTENTION)
     wanted.entry_jwts[name] = entry_jwt_of(name, fields.get("JWT")).fields.get("JWT")
-    wanted.whole.add(name)
+    wanted.fully_listed.add(name)
     wanted.rows += _intentions_of_entry(name, fields)
 
 
@@ -309,7 +309,7 @@ def _key(name: str, value: Any) -> Row:
     try:
         data = base64.b64decode(part.base64, validate=True) if part.base64 else part.value.encode()
     except ValueError:
-        raise _InvalidRow(f"KV {name!r}: Base64 is not base64") from None
+        raise _InvalidRow(f"KV {name!r}: the Base64 field is not valid base64") from None
     return _stored_key(name, data, part.flags)
 
 
@@ -321,10 +321,10 @@ def _stored_key(name: str, data: bytes, flags: int, index: int = 0) -> Row:
     return Row(KEY, name, _set_fields(part), index=index)
 
 
-def _set_fields(part: msgspec.Struct, *left_out: str) -> dict[str, Any]:
+def _set_fields(part: msgspec.Struct, *omitted: str) -> dict[str, Any]:
     """Return a struct's fields without those that have their defaults."""
     values = ((known.encode_name, getattr(part, known.name)) for known in msgspec.structs.fields(part))
-    return {name: _plain(value) for name, value in values if value and name not in left_out}
+    return {name: _plain(value) for name, value in values if value and name not in omitted}
 
 
 def _plain(value: Any) -> Any:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Flag, whole
+from cli.flags import Args, Flag, whole_number
 
 
 def cas_flags(what: str) -> tuple[Flag, Flag]:
@@ -19,7 +19,7 @@ def cas_flags(what: str) -> tuple[Flag, Flag]:
             "modify-index",
             f"for -cas; 0 (default): only if there is no such {what}",
             "INDEX",
-            parse=whole,
+            parse=whole_number,
             goes_with=("cas",),
         ),
     )

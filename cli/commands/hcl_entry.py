@@ -38,12 +38,12 @@ def _object(entries: list[Any], at: str) -> dict[str, Any]:
 
 
 def _put_labelled(found: dict[str, Any], name: str, labels: tuple[str, ...], value: Any, where: str) -> None:
-    place: Any = found.setdefault(name, {})
+    block: Any = found.setdefault(name, {})
     for label in labels[:-1]:
-        place = place.setdefault(label, {}) if isinstance(place, dict) else None
-    if not isinstance(place, dict) or labels[-1] in place:
+        block = block.setdefault(label, {}) if isinstance(block, dict) else None
+    if not isinstance(block, dict) or labels[-1] in block:
         raise BadSyntax(f"{where} is given twice")
-    place[labels[-1]] = value
+    block[labels[-1]] = value
 
 
 def _value(value: Any, where: str) -> Any:

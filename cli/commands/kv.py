@@ -11,7 +11,7 @@ from cli.commands.check_and_set import cas_flags, cas_params, require_done
 from cli.commands.files import JSON, lower_keys, parsed, read_bytes, text_of
 from cli.commands.rows import print_if_json
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, whole
+from cli.flags import Args, Commands, Flag, whole_number
 from cli.output import called_as_consul, note, one_line, print_json, print_value, say
 from raftstate.model.input_warnings import warn
 
@@ -90,7 +90,7 @@ def _separator(args: Args) -> dict[str, str]:
 @commands.add(
     "kv put",
     *_CAS,
-    Flag("flags", "an integer stored with the value", "NUMBER", parse=whole),
+    Flag("flags", "an integer stored with the value", "NUMBER", parse=whole_number),
     _BASE64,
     Flag("session", "the session for -acquire and -release", "ID", goes_with=("acquire", "release")),
     Flag("acquire", "acquire the key's lock for the session", switch=True, goes_with=("session",)),
@@ -204,9 +204,9 @@ def _entries(text: str) -> list[Any]:
     return entries
 
 
-def _entry(entry: Any, place: int) -> tuple[str, int, bytes]:
+def _entry(entry: Any, position: int) -> tuple[str, int, bytes]:
     """Return (key, flags, value) of an exported entry."""
-    where = f"entry {place + 1}"
+    where = f"entry {position + 1}"
     if not isinstance(entry, dict):
         raise UsageError(f"{where} is not an object with key, flags and value")
     fields = lower_keys(entry, where)

@@ -14,7 +14,7 @@ from types import FrameType
 from cli.client import API_FLAGS, Api
 from cli.commands.lock_protocol import Lock, Semaphore, SessionLock
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, duration, whole
+from cli.flags import Args, Commands, Flag, duration, whole_number
 from cli.output import called_as_consul, note
 
 TTL_S, TTL_S_MIN = 15.0, 10.0
@@ -100,14 +100,14 @@ def program(args: Args) -> list[str]:
 
 
 def _retries(text: str) -> int:
-    if (number := whole(text)) < 1:
+    if (number := whole_number(text)) < 1:
         raise ValueError("at least 1, because a lock always survives a failed request")
     return number
 
 
 @commands.add(
     "lock",
-    Flag("n", "maximum number of holders, for a semaphore (default 1)", "N", parse=whole),
+    Flag("n", "maximum number of holders, for a semaphore (default 1)", "N", parse=whole_number),
     Flag(
         "timeout",
         "give up if the lock is not acquired within this time (default: wait forever)",

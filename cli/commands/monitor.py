@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 
 from cli.client import API_FLAGS, Api
 from cli.errors import CliError
-from cli.flags import Args, Commands, Flag, whole
+from cli.flags import Args, Commands, Flag, whole_number
 from cli.output import say
 
 LEVELS = ("trace", "debug", "info", "warn", "err")
@@ -48,7 +48,7 @@ def monitor(args: Args) -> int:
 @commands.add(
     "logs",
     Flag("follow", "keep streaming new lines until Ctrl-C", switch=True),
-    Flag("lines", "how many lines, up to 1000 (default 100)", "N", parse=whole),
+    Flag("lines", "how many lines, up to 1000 (default 100)", "N", parse=whole_number),
     _LEVEL,
     *API_FLAGS,
     example="-follow -log-level warn",

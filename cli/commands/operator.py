@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from cli.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, go_bool, whole
+from cli.flags import Args, Commands, Flag, go_bool, whole_number
 from cli.output import print_json, print_table, say
 
 if TYPE_CHECKING:
@@ -195,8 +195,8 @@ def get_config(args: Args) -> None:
 @commands.add(
     "operator autopilot set-config",
     Flag("cleanup-dead-servers", "automatically remove dead servers", "true|false", go_bool),
-    Flag("max-trailing-logs", "a server this many entries behind the leader is unhealthy", "N", whole),
-    Flag("min-quorum", "minimum number of voters to keep", "N", whole),
+    Flag("max-trailing-logs", "a server this many entries behind the leader is unhealthy", "N", whole_number),
+    Flag("min-quorum", "minimum number of voters to keep", "N", whole_number),
     *API_FLAGS,
     example="-cleanup-dead-servers false",
 )

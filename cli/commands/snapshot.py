@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from cli.client import API_FLAGS, Api
 from cli.commands.snapshot_consul import Contents, print_consul_snapshot
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, duration, whole
+from cli.flags import Args, Commands, Flag, duration, whole_number
 from cli.output import called_as_consul, note, print_json, print_table, say
 from proxy.logs.serving_output import serving_output
 
@@ -137,7 +137,7 @@ def restore(args: Args) -> None:
 @commands.add(
     "snapshot agent",
     Flag("interval", "time between snapshots; 0 saves one and exits (default 1h)", "TIME", duration),
-    Flag("retain", "number of snapshots to keep; 0 keeps all (default 30)", "N", whole),
+    Flag("retain", "number of snapshots to keep; 0 keeps all (default 30)", "N", whole_number),
     Flag("local-path", "directory for the snapshots (default: the current directory)", "DIR"),
     *API_FLAGS,
     example="-interval 1h -retain 48 -local-path /var/backups/lictor",

@@ -9,7 +9,7 @@ import itertools
 from pathlib import Path
 
 from cli.errors import CliError, UsageError
-from cli.flags import Args, Commands, Flag, whole
+from cli.flags import Args, Commands, Flag, whole_number
 from cli.output import say
 from raftstate.clock import utc_now
 
@@ -28,7 +28,7 @@ def _new(*paths: Path) -> None:
 @commands.add(
     "tls ca create",
     _DOMAIN,
-    Flag("days", f"how long it is valid (default {CA_DAYS})", "N", whole),
+    Flag("days", f"how long it is valid (default {CA_DAYS})", "N", whole_number),
     Flag("common-name", "the CA's common name", "NAME"),
     example="-domain consul",
 )
@@ -56,7 +56,7 @@ def create_ca(args: Args) -> None:
     Flag("dc", "the datacenter (default dc1)", "DC"),
     _DOMAIN,
     Flag("node", "with -server: a node name to add to the certificate", "NODE"),
-    Flag("days", f"how long it is valid (default {DAYS})", "N", whole),
+    Flag("days", f"how long it is valid (default {DAYS})", "N", whole_number),
     Flag("ca", "CA certificate (default #DOMAIN#-agent-ca.pem)", "FILE"),
     Flag("key", "CA private key (default #DOMAIN#-agent-ca-key.pem)", "FILE"),
     Flag("additional-dnsname", "additional DNS name; may be repeated", "NAME", many=True),

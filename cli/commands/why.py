@@ -13,7 +13,9 @@ from cli.output import Styled, one_line, print_table, say
 from node.mesh.why import CAUSES, NOTHING
 from raftstate.model.catalog import GATEWAYS
 
-_CODES = textwrap.fill("Exit codes: " + "; ".join(f"{code} {cause}" for cause, code in CAUSES.items()) + ".", 100)
+_CODES = textwrap.fill(
+    "The exit code identifies the cause: " + "; ".join(f"{code} {cause}" for cause, code in CAUSES.items()) + ".", 100
+)
 
 commands = Commands()
 

@@ -41,10 +41,10 @@ def _address(flag: str, text: str) -> tuple[str, int]:
 
 def _upstream(text: str) -> dict[str, Any]:
     """Read ``SERVICE:PORT`` or ``SERVICE:ADDRESS:PORT``: where the upstream listens on this host."""
-    name, _, place = text.partition(":")
-    if not name or not place:
+    name, _, port_text = text.partition(":")
+    if not name or not port_text:
         raise UsageError(f"lictor connect proxy: -upstream must be SERVICE:PORT, not {text!r}")
-    host, number = _address("upstream", place if ":" in place else f":{place}")
+    host, number = _address("upstream", port_text if ":" in port_text else f":{port_text}")
     return {"name": name, "bind_address": host, "bind_port": number}
 
 

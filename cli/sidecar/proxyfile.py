@@ -150,7 +150,7 @@ class _Reader:
             bound["bind_address"] = address
         if bind_port := self.port(path, entry, "bind_port"):
             bound["bind_port"] = bind_port
-        found = [self.upstream(f"{path}.upstreams[{place}]", one) for place, one in enumerate(upstreams)]
+        found = [self.upstream(f"{path}.upstreams[{position}]", one) for position, one in enumerate(upstreams)]
         return ProxyService(
             name=self.text(f"{path}.name", entry.get("name"), needed=True),
             port=self.number(f"{path}.port", entry.get("port", 0), "port", 0, 65535),
@@ -175,7 +175,7 @@ def parse_proxy_file(text: str, path: str) -> tuple[ProxyService, ...]:
         if isinstance(value, dict):
             reader.fail("services", "must be a list with at least one service")
     else:
-        services = [reader.service(f"services[{place}]", entry) for place, entry in enumerate(entries)]
+        services = [reader.service(f"services[{position}]", entry) for position, entry in enumerate(entries)]
     if reader.errors:
         raise UsageError(f"{path}: " + "; ".join(error.removeprefix(": ") for error in reader.errors))
     return tuple(services)

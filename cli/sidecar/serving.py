@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from cli.errors import UsageError
-from cli.flags import Args, Flag, duration, port, ratio, whole
+from cli.flags import Args, Flag, duration, port, ratio, whole_number
 
 if TYPE_CHECKING:
     from proxy.roles.options import SidecarOptions
@@ -21,7 +21,7 @@ SERVING_FLAGS = (
         parse=port,
     ),
     Flag("drain", "how long calls in flight may take to finish at shutdown (default 5s)", "TIME", parse=duration),
-    Flag("workers", "number of worker processes, which share the ports (default 1)", "N", parse=whole),
+    Flag("workers", "number of worker processes, which share the ports (default 1)", "N", parse=whole_number),
     Flag("access-log", "append a JSON line per call to this file (- for stdout); SIGHUP reopens it", "FILE"),
     Flag(
         "otlp-endpoint",

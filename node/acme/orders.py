@@ -107,9 +107,9 @@ class CertificateOrders:
         finally:
             await self._tasks.close()
 
-    async def renew(self, asked: RenewAcmeCertificate) -> AcmeRenewal:
+    async def renew(self, request: RenewAcmeCertificate) -> AcmeRenewal:
         """Make a certificate due now, for this leader or the next. Raises NodeError, RaftError."""
-        name = asked.name
+        name = request.name
         entry = self._store().config_entries.rows.get((ACME_CERTIFICATE.name, name))
         if entry is None:
             text = f"there is no acme-certificate {name!r}. See: lictor config list -kind acme-certificate"

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from cryptography import x509
 
-from proxy.identity.challenge_tls import ANSWER_OID, PROTOCOL, answer_extension
+from proxy.identity.challenge_tls import ACME_IDENTIFIER_OID, PROTOCOL, acme_identifier
 from raftstate.chain.kinds.acme_certificate import HTTP_01, HTTP_PORT, HTTPS_PORT
 from raftstate.model.acme import AcmeChallenge, challenge_path
 from raftstate.model.address import host_port
@@ -79,8 +79,8 @@ async def _by_tls(address: str, challenge: AcmeChallenge) -> bool:
     _, writer = await asyncio.open_connection(address, HTTPS_PORT, ssl=context, server_hostname=challenge.host)
     try:
         presented = x509.load_der_x509_certificate(writer.get_extra_info("ssl_object").getpeercert(binary_form=True))
-        value = presented.extensions.get_extension_for_oid(ANSWER_OID).value
-        return isinstance(value, x509.UnrecognizedExtension) and value.value == answer_extension(challenge.answer)
+        value = presented.extensions.get_extension_for_oid(ACME_IDENTIFIER_OID).value
+        return isinstance(value, x509.UnrecognizedExtension) and value.value == acme_identifier(challenge.answer)
     except x509.ExtensionNotFound:
         return False
     finally:

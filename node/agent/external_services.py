@@ -149,12 +149,12 @@ def service_of(
 ) -> ExternalService:
     """Return the gateway's configuration for one external service."""
     protocol = default_protocol(defaults, everyone) or "tcp"
-    places, named = places_of(instances, defaults), stored_destination(defaults)
-    tls = tls_of(link, protocol, places)
+    endpoints, named = external_endpoints_of(instances, defaults), stored_destination(defaults)
+    tls = tls_of(link, protocol, endpoints)
     return ExternalService(
         name=link.service,
         protocol=protocol,
-        endpoints=places,
+        endpoints=endpoints,
         by_name=named is not None and tls is None and protocol == "tcp" and named.has_choice,
         tls=tls,
         keeps_host=link.disable_auto_host_rewrite,
@@ -164,23 +164,25 @@ def service_of(
     )
 
 
-def places_of(instances: tuple[InstanceHealth, ...], defaults: Entry | None) -> tuple[ExternalEndpoint, ...]:
+def external_endpoints_of(
+    instances: tuple[InstanceHealth, ...], defaults: Entry | None
+) -> tuple[ExternalEndpoint, ...]:
     """Return a service's endpoints: its healthy instances (all, if none is healthy) and its ``Destination``."""
     known = [row for row in instances if row.service.kind == KIND_TYPICAL and row.service.port]
     healthy = [row for row in known if row.status() != CRITICAL]
-    places = {ExternalEndpoint(row.dial_address(), row.service.port): None for row in healthy or known}
+    endpoints = {ExternalEndpoint(row.dial_address(), row.service.port): None for row in healthy or known}
     if (named := stored_destination(defaults)) is not None:
-        places |= {ExternalEndpoint(address, named.port): None for address in named.addresses}
-    return tuple(places)
+        endpoints |= {ExternalEndpoint(address, named.port): None for address in named.addresses}
+    return tuple(endpoints)
 
 
-def tls_of(link: GatewayLink, protocol: str, places: tuple[ExternalEndpoint, ...]) -> ExternalTls | None:
+def tls_of(link: GatewayLink, protocol: str, endpoints: tuple[ExternalEndpoint, ...]) -> ExternalTls | None:
     """Return the TLS origination settings for a service; None to forward the caller's bytes unchanged.
 
     TLS is used if the entry has ``CAFile``, ``CertFile`` or ``SNI``, or for HTTP on port 443. Consul uses it only
     with ``CAFile``.
     """
-    by_port = protocol in HTTP_PROTOCOLS and any(place.port == HTTPS for place in places)
+    by_port = protocol in HTTP_PROTOCOLS and any(endpoint.port == HTTPS for endpoint in endpoints)
     if not (link.ca_file or link.cert_file or link.sni or by_port):
         return None
     return ExternalTls(link.ca_file, link.cert_file, link.key_file, link.sni)

@@ -52,9 +52,9 @@ class JwtProviders:
         self._entries: dict[str, View] = {}
         self._keys: dict[str, Subscription] = {}
 
-    def of(self, asked: Iterable[JwtRequirement]) -> tuple[SidecarJwtProvider, ...] | None:
+    def of(self, requirements: Iterable[JwtRequirement]) -> tuple[SidecarJwtProvider, ...] | None:
         """Return the providers that these requirements name; None until all their entries are known."""
-        names = provider_names(tuple(asked))
+        names = provider_names(tuple(requirements))
         for name in self._entries.keys() - set(names):
             self._views.release(self._entries.pop(name))
             self._drop_keys(name)

@@ -47,7 +47,7 @@ class KeySet(Observable):
     ``text`` is JSON that contains only the public signing keys. If it is empty, ``problem`` gives the reason.
     """
 
-    def __init__(self, source: KeySource, issuer: str, kept_at: Path, tasks: Tasks) -> None:
+    def __init__(self, source: KeySource, issuer: str, cache_path: Path, tasks: Tasks) -> None:
         super().__init__()
         self.text = ""
         self.problem = "the JWKS is still being fetched"
@@ -55,12 +55,12 @@ class KeySet(Observable):
         """One more than the number of times that the source was read because of `miss`; 0 for inline keys."""
         self.holders = 0
         self._issuer = issuer
-        self._path = kept_at
+        self._path = cache_path
         self._saved = ""
         """The content of the cache file."""
         self._missed = asyncio.Event()
         """Set when a JWT is signed by a key that is not in the set."""
-        self._again = Allowance()
+        self._refetch_limit = Allowance()
         self._logged = ""
         """The last fetch error that was logged."""
         self._task: asyncio.Task[None] | None = None
@@ -122,9 +122,9 @@ class KeySet(Observable):
             missed = self._take_miss()
             try:
                 found = await asyncio.to_thread(path.stat)
-                mark = found.st_mtime_ns, found.st_size, found.st_ino
-                if mark != seen:
-                    seen = mark
+                stamp = found.st_mtime_ns, found.st_size, found.st_ino
+                if stamp != seen:
+                    seen = stamp
                     self._replace((await asyncio.to_thread(_read, path)).decode("utf-8-sig"))
             except (OSError, ValueError) as error:
                 text = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
@@ -159,7 +159,7 @@ class KeySet(Observable):
         with suppress(TimeoutError):
             async with asyncio.timeout(pause_s):
                 await self._missed.wait()
-                await self._again.wait()
+                await self._refetch_limit.wait()
 
     async def _fetch(self, remote: RemoteKeys) -> bool:
         """Fetch the set, using the entry's retry policy, and return whether that succeeded."""
@@ -232,7 +232,7 @@ class KeySets:
         self._tasks = Tasks("key sets")
 
     def hold(self, source: KeySource, issuer: str = "") -> KeySet:
-        """Return a key set, which is kept current until `release`. ``issuer``: of a remote source without a URI."""
+        """Return a key set, which is kept current until `release`. ``issuer`` is used for OIDC discovery."""
         key = msgspec.json.encode(source) + issuer.encode()
         found = self._sets.get(key)
         if found is None:

@@ -12,7 +12,7 @@ class Observable:
 
     def __init__(self) -> None:
         self._listeners: list[Callable[[], None]] = []
-        self._news = asyncio.Event()
+        self._changed_event = asyncio.Event()
 
     def listen(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call ``listener`` after each change. Return a function that unsubscribes it."""
@@ -27,15 +27,15 @@ class Observable:
 
     def wake(self) -> None:
         """Make waiters check their conditions again."""
-        self._news.set()
-        self._news.clear()
+        self._changed_event.set()
+        self._changed_event.clear()
 
-    async def until(self, true: Callable[[], bool], timeout_s: float) -> bool:
+    async def until(self, condition: Callable[[], bool], timeout_s: float) -> bool:
         """Wait for a condition, and return whether it was met before the timeout."""
-        if true():  # the common case, and cheaper than setting a timeout
+        if condition():  # the common case, and cheaper than setting a timeout
             return True
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while not true():
-                    await self._news.wait()
-        return true()
+                while not condition():
+                    await self._changed_event.wait()
+        return condition()

@@ -144,9 +144,9 @@ class Views:
     def __len__(self) -> int:
         return len(self._views)
 
-    async def ask(self, asked: Verb[A]) -> A:
+    async def ask(self, verb: Verb[A]) -> A:
         """Send a request to the servers, for data that is in no view. Raises the errors of :mod:`node.errors`."""
-        return await ask(self._backend, asked)
+        return await ask(self._backend, verb)
 
     def acquire(self, name: str, params: Mapping[str, Any] | None = None) -> View:
         """Return the view, held until :meth:`release`."""

@@ -25,7 +25,7 @@ class SealError(NodeError):
 def seal(key_pem: bytes, cluster_key: bytes, root_id: str) -> bytes:
     """Encrypt the key of a root. `cluster_key` has 32 bytes."""
     nonce = os.urandom(NONCE_BYTES)
-    return VERSION + nonce + AESGCM(cluster_key).encrypt(nonce, key_pem, _bound(root_id))
+    return VERSION + nonce + AESGCM(cluster_key).encrypt(nonce, key_pem, _associated_data(root_id))
 
 
 def unseal(sealed: bytes, cluster_key: bytes, root_id: str) -> bytes:
@@ -34,7 +34,7 @@ def unseal(sealed: bytes, cluster_key: bytes, root_id: str) -> bytes:
         raise SealError(f"the encrypted key of root {root_id} has an unknown format: upgrade this server")
     nonce, text = sealed[1 : 1 + NONCE_BYTES], sealed[1 + NONCE_BYTES :]
     try:
-        return AESGCM(cluster_key).decrypt(nonce, text, _bound(root_id))
+        return AESGCM(cluster_key).decrypt(nonce, text, _associated_data(root_id))
     except (InvalidTag, ValueError):
         raise SealError(
             f"the key of root {root_id} cannot be decrypted with this server's cluster key: copy cluster.key from "
@@ -42,5 +42,5 @@ def unseal(sealed: bytes, cluster_key: bytes, root_id: str) -> bytes:
         ) from None
 
 
-def _bound(root_id: str) -> bytes:
+def _associated_data(root_id: str) -> bytes:
     return b"lictor-ca-key/1 " + root_id.encode()

@@ -317,5 +317,5 @@ def _all() -> Iterator[tuple[str, Key]]:
 
 KEYS: Mapping[str, Key] = dict(_all())
 """Every key by its full name, such as ``dns_config.node_ttl``."""
-TABLES = frozenset(name[:place] for name in KEYS for place, mark in enumerate(name) if mark == ".")
+TABLES = frozenset(name[:position] for name in KEYS for position, mark in enumerate(name) if mark == ".")
 """The tables that contain nested keys."""

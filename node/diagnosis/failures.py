@@ -1,7 +1,7 @@
-"""Judges the failure streaks that proxies report: a sustained one is a problem, whatever its reason code.
+"""Classifies the failure streaks that proxies report: a sustained one is a problem, whatever its reason code.
 
-There are two exceptions. What a gateway's clients cause themselves, such as a 404 or a 401, is at most a note. And
-a failure that is already attributed to a cause, from the counts of its pair of services, is not listed twice.
+There are two exceptions. Client errors at a gateway, such as a 404 or a 401, produce at most a note. And a failure
+that the traffic counters for its source and destination already explain is not listed twice.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Failure:
     subject: str
     """The ID of the listener, upstream or service at which it occurs."""
     is_counted: bool
-    """Whether the counts of its pair of services include it."""
+    """Whether the traffic counters for its source and destination include it."""
 
 
 def sustained(proxies: Iterable[ProxyState]) -> list[FailureStreak]:
@@ -68,7 +68,7 @@ def failures(
 
 
 def notes(streaks: Iterable[FailureStreak]) -> Iterator[str]:
-    """Yield a note for each listener whose clients mostly get an error of their own making."""
+    """Yield a note for each listener whose clients mostly get client errors."""
     for streak in streaks:
         if streak.direction == INGRESS and not _is_problem(streak) and 2 * streak.count > streak.attempts:
             yield f"{_where(streak)} are rejected, which may be harmless: {_evidence(streak)}"

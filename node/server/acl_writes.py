@@ -47,13 +47,13 @@ def encode_write(token: str, command: AclCommand, request_id: str, secret: str =
     return WriteAcl(token, _encoder.encode(command), request_id, secret)
 
 
-def decode_write(asked: WriteAcl, secrets: TokenSecrets) -> AclCommand:
+def decode_write(request: WriteAcl, secrets: TokenSecrets) -> AclCommand:
     """Return the command to write. Raises BadRequest."""
     try:
-        command: AclCommand = _decoder.decode(asked.command)
+        command: AclCommand = _decoder.decode(request.command)
     except (msgspec.MsgspecError, RecursionError) as error:
         raise BadRequest(f"acl.write: not an ACL command: {error}") from None
-    return _with_secret(command, asked.secret, secrets) if asked.secret else command
+    return _with_secret(command, request.secret, secrets) if request.secret else command
 
 
 def _with_secret(command: AclCommand, secret: str, secrets: TokenSecrets) -> AclCommand:
@@ -101,9 +101,9 @@ class AclWrites:
         self._reset_file = data_dir / RESET_FILE
         self._check = check
 
-    async def run(self, asked: WriteAcl) -> Outcome:
+    async def run(self, request: WriteAcl) -> Outcome:
         """Authorize and apply the write. Raises Refused (403)."""
-        token, command = asked.token, decode_write(asked, self._secrets)
+        token, command = request.token, decode_write(request, self._secrets)
         if isinstance(command, c.BootstrapACL):
             reset_index = await asyncio.to_thread(self._reset_index)
             command = c.BootstrapACL(command.token, reset_index)
@@ -115,14 +115,14 @@ class AclWrites:
             raise Refused("Permission denied: the token lacks permission 'acl:write'", http_status=403)
         if isinstance(command, c.UpsertAuthMethod | c.UpsertBindingRule) and self._check is not None:
             await self._check(command)
-        applied = await self._apply(command, request_id=asked.request_id or None)
+        applied = await self._apply(command, request_id=request.request_id or None)
         if isinstance(command, c.BootstrapACL) and applied.value is True:
             await asyncio.to_thread(self._reset_file.unlink, missing_ok=True)
         return outcome(applied)
 
-    async def secrets(self, asked: OpenSecrets) -> dict[str, str]:
+    async def secrets(self, request: OpenSecrets) -> dict[str, str]:
         """Decrypt secrets, by name, for a caller who may write tokens; other callers get none."""
-        return self._secrets.open(asked.sealed) if await self._may_write(asked.token) else {}
+        return self._secrets.open(request.sealed) if await self._may_write(request.token) else {}
 
     async def _may_write(self, token: str) -> bool:
         return (await self._tokens.resolve(token)).authorizer.allows("acl", "", WRITE)

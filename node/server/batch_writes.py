@@ -24,12 +24,12 @@ _decoder = msgspec.msgpack.Decoder(c.Batch)
 _encoder = msgspec.msgpack.Encoder()
 
 
-def decode_batch(asked: WriteBatch) -> c.Batch:
+def decode_batch(request: WriteBatch) -> c.Batch:
     """Return the batch to write. Raises BadRequest."""
     try:
-        return _decoder.decode(asked.command)
+        return _decoder.decode(request.command)
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise BadRequest(f"{asked.verb}: not a batch: {error}") from None
+        raise BadRequest(f"{request.verb}: not a batch: {error}") from None
 
 
 class BatchWrites:
@@ -38,16 +38,16 @@ class BatchWrites:
     def __init__(self, apply: Callable[..., Awaitable[Applied]], tokens: Tokens | None, ask: RunQuery) -> None:
         self._apply, self._tokens, self._ask = apply, tokens, ask
 
-    async def run(self, asked: WriteBatch) -> Outcome:
+    async def run(self, request: WriteBatch) -> Outcome:
         """Authorize and apply the batch. Raises Refused (403), BadRequest."""
-        command = decode_batch(asked)
+        command = decode_batch(request)
         if self._tokens is not None:
-            bearer = await self._tokens.resolve(asked.token)
+            bearer = await self._tokens.resolve(request.token)
             if unmet := first_unmet(bearer, await needs_of(command, self._ask)):
                 raise Refused(lacks(bearer, unmet), http_status=403)
         elif any(isinstance(change.command, _ACL_CHANGES) for change in command.changes):
             raise Refused("policies and roles require ACLs, which are disabled in this cluster", http_status=401)
-        return outcome(await self._apply(command, request_id=asked.request_id or None))
+        return outcome(await self._apply(command, request_id=request.request_id or None))
 
 
 async def write_batch(backend: Backend, token: str, command: c.Batch, request_id: str | None = None) -> Any:

@@ -90,38 +90,40 @@ class ExternalChecks:
 
     # -- verbs -----------------------------------------------------------------------------------------------------
 
-    async def assigned(self, asked: AskAssignedChecks) -> AssignedChecks:
+    async def assigned(self, request: AskAssignedChecks) -> AssignedChecks:
         """Return the checks assigned to an agent."""
-        if not (version := self.version(asked.by)):
+        if not (version := self.version(request.by)):
             return AssignedChecks()
         built = ((node.node.address, check) for node in self._nodes.values() for check in node.checks.values())
         return AssignedChecks(
-            version, tuple([AssignedCheck(address, item.check) for address, item in built if item.by == asked.by])
+            version, tuple([AssignedCheck(address, item.check) for address, item in built if item.by == request.by])
         )
 
-    async def result(self, asked: TellResult) -> bool:
+    async def result(self, request: TellResult) -> bool:
         """Write a result if it has changed. Raises Refused if the check is not assigned to the agent."""
-        if asked.status not in STATUSES:
-            raise BadRequest(f"{asked.verb}: status must be one of {', '.join(STATUSES)}")
-        check = self._assigned_to(asked.node, asked.check_id, asked.by)
-        if (check.status, check.output) == (asked.status, asked.output):
+        if request.status not in STATUSES:
+            raise BadRequest(f"{request.verb}: status must be one of {', '.join(STATUSES)}")
+        check = self._assigned_to(request.node, request.check_id, request.by)
+        if (check.status, check.output) == (request.status, request.output):
             return True
-        if check.status != asked.status:
-            log.info("%s: check %s is now %s, reported by %s", asked.node, asked.check_id, asked.status, asked.by)
-        row = replace(check, status=asked.status, output=asked.output)
+        if check.status != request.status:
+            log.info(
+                "%s: check %s is now %s, reported by %s", request.node, request.check_id, request.status, request.by
+            )
+        row = replace(check, status=request.status, output=request.output)
         applied = await self._apply(Txn((TxnCheck("cas", row, check.modify_index),)))
         return not applied.unwrap()["Errors"]
 
-    async def remove(self, asked: RemoveInstance) -> bool:
+    async def remove(self, request: RemoveInstance) -> bool:
         """Deregister an instance whose check allows it."""
-        check = self._assigned_to(asked.node, asked.check_id, asked.by)
+        check = self._assigned_to(request.node, request.check_id, request.by)
         allowed = check.definition.get("DeregisterCriticalServiceAfter")
         if not (check.service_id and allowed and check.status == CRITICAL):
             return False
-        log.warning("%s: deregistered %s: %s was critical for too long", asked.node, check.service_id, check.name)
-        return bool((await self._apply(DeregisterService(asked.node, check.service_id))).unwrap())
+        log.warning("%s: deregistered %s: %s was critical for too long", request.node, check.service_id, check.name)
+        return bool((await self._apply(DeregisterService(request.node, check.service_id))).unwrap())
 
-    async def listed(self, asked: ListExternal) -> list[ExternalNode]:
+    async def listed(self, request: ListExternal) -> list[ExternalNode]:
         """Return all external nodes."""
         self._refresh()
         return [

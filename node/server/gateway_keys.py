@@ -29,23 +29,23 @@ class GatewayKeys:
     def __init__(self, store: Callable[[], Store], secrets: TokenSecrets) -> None:
         self._store, self._secrets = store, secrets
 
-    async def seal(self, asked: SealKey) -> str:
+    async def seal(self, request: SealKey) -> str:
         """Return the encrypted key of a certificate or an account. The same key always gives the same ciphertext.
 
         Raises BadRequest for a pair that a gateway could not serve, unless exactly this pair is already stored.
         """
-        name, key = asked.name, asked.key
-        kind = (ACME_CERTIFICATE if asked.account else INLINE_CERTIFICATE).name
-        if not asked.account and self._is_stored(name, asked.certificate, key):
+        name, key = request.name, request.key
+        kind = (ACME_CERTIFICATE if request.account else INLINE_CERTIFICATE).name
+        if not request.account and self._is_stored(name, request.certificate, key):
             return key if key.startswith(SEALED) else self.sealed(kind, name, key)
         if key.startswith(SEALED):
             try:
-                key = self.opened(account_name(name) if asked.account else _bound(name), key)
+                key = self.opened(account_name(name) if request.account else _bound(name), key)
             except ValueError:
                 raise BadRequest(
                     f"{kind} {name!r}: {' or '.join(SECRET_FIELDS[kind])} was stored by another cluster"
                 ) from None
-        if not asked.account and (problem := await asyncio.to_thread(key_problem, asked.certificate, key)):
+        if not request.account and (problem := await asyncio.to_thread(key_problem, request.certificate, key)):
             raise BadRequest(f"{kind} {name!r}: {problem}")
         return self.sealed(kind, name, key)
 
@@ -83,17 +83,17 @@ class GatewayKeys:
                 f"{' or '.join(SECRET_FIELDS[ACME_CERTIFICATE.name])} was stored by another cluster: write it again"
             ) from None
 
-    async def open(self, asked: OpenKeys) -> dict[str, str]:
+    async def open(self, request: OpenKeys) -> dict[str, str]:
         """Return the keys of the certificates that a gateway's listeners use. The gateway must run on the calling
         node."""
-        store, gateway, node = self._store(), asked.gateway, asked.node
+        store, gateway, node = self._store(), request.gateway, request.node
         instances = store.services.by_name.get(gateway, {})
         if not any(row.node == node and row.kind in GATEWAYS for row in instances.values()):
             raise Refused(f"there is no gateway {gateway!r} on {node}", http_status=403)
         row = store.config_entries.rows.get((API_GATEWAY.name, gateway))
         form = msgspec.convert(row.entry, GatewayEntry) if row is not None else GatewayEntry()
         refs = {item for listener in form.listeners if listener.tls is not None for item in listener.tls.certificates}
-        if names := set(asked.names):
+        if names := set(request.names):
             refs = {ref for ref in refs if ref.name in names}
         stored = {name: (certificate, key) for ref in refs for name, certificate, key in _stored(store, ref)}
         opened = self._secrets.open({name: key for name, (_, key) in stored.items()})

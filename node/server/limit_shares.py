@@ -25,24 +25,24 @@ class SharedLimits:
         """The time of each agent's last report."""
         self._forgot_at = 0.0
 
-    async def run(self, asked: ShareLimits) -> LimitAllocation:
+    async def run(self, request: ShareLimits) -> LimitAllocation:
         """Record an agent's report; return the shares of its sidecars."""
         now = asyncio.get_running_loop().time()
         if now >= self._forgot_at + EXPIRY_INTERVAL_S:
             self._forgot_at = now
             self._shares.forget(now)
             self._agents = {node: at for node, at in self._agents.items() if at > now - 2 * EXPIRY_INTERVAL_S}
-        self._agents[asked.node] = now
+        self._agents[request.node] = now
         workers = {
             (sidecar, worker): [demand for demand in place.demands if demand.worker == worker]
-            for sidecar, place in asked.places.items()
+            for sidecar, place in request.places.items()
             for worker in {demand.worker for demand in place.demands} or {0}
         }
         for (sidecar, worker), demands in workers.items():
-            self._shares.take(f"{asked.node}/{sidecar}/{worker}", asked.places[sidecar].limits, demands, now)
+            self._shares.take(f"{request.node}/{sidecar}/{worker}", request.places[sidecar].limits, demands, now)
         shares: dict[str, tuple[LimitShare, ...]] = {}
         for sidecar, worker in workers:
-            found = self._shares.of(f"{asked.node}/{sidecar}/{worker}", asked.places[sidecar].limits, now)
+            found = self._shares.of(f"{request.node}/{sidecar}/{worker}", request.places[sidecar].limits, now)
             own = (msgspec.structs.replace(item, worker=worker) for item in found)
             shares[sidecar] = (*shares.get(sidecar, ()), *own)
         return LimitAllocation(shares=shares, every_s=max(EVERY_S, len(self._agents) / AGENTS_PER_S))

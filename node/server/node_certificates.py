@@ -144,9 +144,9 @@ class NodeCertificates:
 
     # -- joining ---------------------------------------------------------------------------------------------------
 
-    async def make_join_token(self, asked: MakeJoinToken) -> JoinTokenAnswer:
+    async def make_join_token(self, request: MakeJoinToken) -> JoinTokenAnswer:
         """Return a token for new hosts. Raises BadRequest, Refused."""
-        role, ttl_s = asked.role or CLIENT, asked.ttl_s or JOIN_TTL_S
+        role, ttl_s = request.role or CLIENT, request.ttl_s or JOIN_TTL_S
         if role not in ROLES:
             raise BadRequest(f"the role must be one of {', '.join(ROLES)}")
         if not 1 <= ttl_s <= JOIN_TTL_S_MAX:
@@ -190,21 +190,21 @@ class NodeCertificates:
 
     # -- rotation --------------------------------------------------------------------------------------------------
 
-    async def rotate(self, asked: RotateNodeCa) -> RotationAnswer:
+    async def rotate(self, request: RotateNodeCa) -> RotationAnswer:
         """Start a rotation of the node CA. Raises Refused."""
         ca = self.ca()
         if ca is None or self._row is None:
             raise Refused(NO_KEY, http_status=409)
         try:
-            begun = ca.begin(utc_now())
+            rotating = ca.begin(utc_now())
         except PkiError as error:
             raise Refused(str(error), http_status=409) from None
-        if not await self._write(begun, self._row):
+        if not await self._write(rotating, self._row):
             raise Refused("the node CA was changed concurrently: try again", http_status=409)
         log.warning("node CA: rotation started; the new CA is trusted in addition to the old one")
-        return {"Trusted": len(begun.trusted)}
+        return {"Trusted": len(rotating.trusted)}
 
-    async def status(self, asked: AskNodeCa) -> RotationStatus:
+    async def status(self, request: AskNodeCa) -> RotationStatus:
         """Return the current rotation step, and the nodes that it is waiting for."""
         ca = self.ca()
         if ca is None:

@@ -102,11 +102,11 @@ class Maglev(Generic[T]):
                 if due[at] < 1:
                     continue
                 due[at] -= 1
-                place = offsets[at]
-                while table[place] >= 0:
-                    place = (place + skips[at]) % size
-                table[place] = at
-                offsets[at] = (place + skips[at]) % size
+                slot = offsets[at]
+                while table[slot] >= 0:
+                    slot = (slot + skips[at]) % size
+                table[slot] = at
+                offsets[at] = (slot + skips[at]) % size
                 filled += 1
                 if filled == size:
                     break

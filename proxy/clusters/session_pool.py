@@ -263,25 +263,25 @@ class SessionPool:
                 # A Go server rejects a client that offers none of its protocols.
                 if "no application protocol" not in str(error):
                     raise
-        place = key, http2
-        kept = self._resumable.take(place)
+        cache_key = key, http2
+        kept = self._resumable.take(cache_key)
         if kept is not None:
             try:
-                return await self._handshake_with(key, place, kept, http2=http2)
+                return await self._handshake_with(key, cache_key, kept, http2=http2)
             except (ssl.SSLError, ConnectionAbortedError, ConnectionResetError, BrokenPipeError) as error:
                 # The peer, or a proxy in front of it, may not support resumption.
                 self._count_failure(key, explain_handshake_failure(error)[0])
-                self._resumable.failed(place)
-        return await self._handshake_with(key, place, None, http2=http2)
+                self._resumable.failed(cache_key)
+        return await self._handshake_with(key, cache_key, None, http2=http2)
 
     async def _handshake_with(
-        self, key: Key, place: CacheKey | None, kept: CachedSession | None, *, http2: bool
+        self, key: Key, cache_key: CacheKey | None, kept: CachedSession | None, *, http2: bool
     ) -> MuxSession | ForeignChannel:
         material = self._material
         if material is None:
             raise ConnectFailed("not-ready", "certificate or revocations are not known yet")
         channel = ForeignChannel()
-        context = material.client_for(mux=place is None, http2=http2)
+        context = material.client_for(mux=cache_key is None, http2=http2)
         hop = key.next_hop
         address = numeric(hop.address, hop.port)
         addresses = await resolve(hop.address, hop.port) if address is None else [address]
@@ -310,17 +310,17 @@ class SessionPool:
             # The certificate was renewed during the handshake; a session made with the old one would be retired at
             # once.
             transport.close()
-            return await self._handshake_with(key, place, None, http2=http2)
+            return await self._handshake_with(key, cache_key, None, http2=http2)
         self._metrics.count("lictor_handshakes_total", direction="outbound", resumed="yes" if proof.resumed else "no")
         peer = self._peers[key]
         if proof.alpn != ALPN:
             peer.foreign_until = asyncio.get_running_loop().time() + FOREIGN_MEMORY_S
             self._foreign[channel] = key, proof
             channel.pool = self._foreign
-            if place is not None and material is self._material:
+            if cache_key is not None and material is self._material:
                 before = kept if proof.resumed else None
-                self._resumable.watch(place, channel, proof.chain_der, window.until_s, before)
-                channel.at, channel.resumable = place, self._resumable
+                self._resumable.watch(cache_key, channel, proof.chain_der, window.until_s, before)
+                channel.at, channel.resumable = cache_key, self._resumable
             return channel
         session = MuxSession(
             identity=proof.identity,

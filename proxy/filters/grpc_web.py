@@ -1,6 +1,6 @@
 """Translates gRPC-Web calls, which browsers can make, to gRPC.
 
-The messages are the same. The trailers travel in a last frame of the body, and the text variant encodes both bodies
+The messages are the same. The trailers go in the last frame of the body, and the text variant encodes both bodies
 in base64. Source: the gRPC-Web protocol (``doc/PROTOCOL-WEB.md`` in gRPC's repository).
 """
 
@@ -123,7 +123,7 @@ class GrpcWebFilter(Filter):
             return
         encoding = content_type.removeprefix(b"application/grpc").partition(b";")[0].strip() or b"+proto"
         headers = response.headers.without(_REPLACED).plus(headers_of([(b"content-type", media_type + encoding)]))
-        # A call that fails at once has its status in the headers, which a script from another origin must read.
+        # A trailers-only response has its status in the headers, which a cross-origin script must be able to read.
         response.headers = headers.plus(_EXPOSED) if exchange.headers.first(b"origin") is not None else headers
         if response.status not in (204, 304):
             exchange.response_transform = TextResponse() if media_type == _TEXT else BinaryResponse()

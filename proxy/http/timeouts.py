@@ -1,4 +1,4 @@
-"""The time limits of one request, for every HTTP version. Pure: the time is passed in, in seconds."""
+"""The timeouts of one request, for every HTTP version. Pure: the time is passed in, in seconds."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ IDLE: Final = 3
 
 
 class Timeouts:
-    """The running timeouts of one request. A limit of 0 is none."""
+    """The running timeouts of one request. 0 disables a timeout."""
 
     def __init__(self, request_s: float, attempt_s: float, idle_s: float, now: float) -> None:
         self._request_s = request_s
         self._attempt_s = attempt_s
-        self.whole_attempts = False
-        """Whether the limit of an attempt runs until its response is complete."""
+        self.attempt_covers_body = False
+        """Whether the per-attempt timeout runs until its response is complete."""
         self.idle_s = idle_s
         self.active_at = now
         """When either side last sent something."""
@@ -29,19 +29,19 @@ class Timeouts:
         self._respond_by = NEVER
 
     def await_response(self, now: float, *, sent: bool) -> None:
-        """Start the limits that run once the request is complete. ``sent``: an attempt is in flight. Idempotent."""
+        """Start the timers that run once the request is complete. ``sent``: an attempt is in flight. Idempotent."""
         if self._request_s and self.finish_by == NEVER:
             self.finish_by = now + self._request_s
         if sent and self._attempt_s and self._respond_by == NEVER:
             self._respond_by = now + self._attempt_s
 
     def end_attempt(self) -> None:
-        """Stop the attempt's limit: the attempt has failed."""
+        """Cancel the per-attempt timeout, because the attempt has failed."""
         self._respond_by = NEVER
 
     def response_started(self) -> None:
-        """Stop the attempt's limit for good, or apply it to the rest of the response."""
-        if self.whole_attempts and self._respond_by < self.finish_by:
+        """Cancel the per-attempt timeout, or apply it to the rest of the response."""
+        if self.attempt_covers_body and self._respond_by < self.finish_by:
             self.finish_by = self._respond_by
         self._attempt_s, self._respond_by = 0.0, NEVER
 
@@ -52,14 +52,14 @@ class Timeouts:
 
     @property
     def deadline(self) -> float:
-        """When the next limit expires."""
+        """When the next timeout expires."""
         deadline = self.finish_by if self.finish_by < self._respond_by else self._respond_by
         if self.idle_s and self.active_at + self.idle_s < deadline:
             return self.active_at + self.idle_s
         return deadline
 
     def expired(self, now: float) -> int:
-        """Return which limit has expired: REQUEST, ATTEMPT, IDLE or NOT_EXPIRED."""
+        """Return which timeout has expired: REQUEST, ATTEMPT, IDLE or NOT_EXPIRED."""
         if self.finish_by <= now:
             return REQUEST
         if self._respond_by <= now:

@@ -22,11 +22,11 @@ from proxy.net.memory_file import memory_file
 from raftstate.model.acme import AcmeChallenge
 
 PROTOCOL: Final = "acme-tls/1"
-ANSWER_OID: Final = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
-LIFE: Final = timedelta(days=1)
+ACME_IDENTIFIER_OID: Final = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
+VALIDITY: Final = timedelta(days=1)
 
 
-def answer_extension(answer: str) -> bytes:
+def acme_identifier(answer: str) -> bytes:
     """Return the value of the acmeIdentifier extension: the response's hash as a DER octet string."""
     return b"\x04\x20" + hashlib.sha256(answer.encode()).digest()
 
@@ -42,10 +42,10 @@ def challenge_certificate(host: str, answer: str) -> tuple[bytes, bytes]:
         .issuer_name(name)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - LIFE)
-        .not_valid_after(now + LIFE)
+        .not_valid_before(now - VALIDITY)
+        .not_valid_after(now + VALIDITY)
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=True)
-        .add_extension(x509.UnrecognizedExtension(ANSWER_OID, answer_extension(answer)), critical=True)
+        .add_extension(x509.UnrecognizedExtension(ACME_IDENTIFIER_OID, acme_identifier(answer)), critical=True)
         .sign(key, hashes.SHA256())
     )
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
@@ -56,21 +56,21 @@ class ChallengeCertificates:
     """The certificates for pending challenges. Each is created on first use."""
 
     def __init__(self, challenges: Iterable[AcmeChallenge]) -> None:
-        self._answers = {challenge.host: challenge.answer for challenge in challenges}
+        self._key_authorizations = {challenge.host: challenge.answer for challenge in challenges}
         self._contexts: dict[str, ssl.SSLContext] = {}
 
     def __bool__(self) -> bool:
-        return bool(self._answers)
+        return bool(self._key_authorizations)
 
     def __contains__(self, host: str) -> bool:
-        return host in self._answers
+        return host in self._key_authorizations
 
     def context_of(self, host: str) -> ssl.SSLContext | None:
         """Return the TLS context for a host's challenge; None if it has no pending challenge."""
-        if host not in self._answers:
+        if host not in self._key_authorizations:
             return None
         if (context := self._contexts.get(host)) is None:
-            certificate, key = challenge_certificate(host, self._answers[host])
+            certificate, key = challenge_certificate(host, self._key_authorizations[host])
             context = self._contexts[host] = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.set_alpn_protocols([PROTOCOL])
             with memory_file(key + certificate) as path:

@@ -27,7 +27,7 @@ class FairShares:
     def take(self, client: str, *, many: bool = False) -> bool:
         """Acquire one unit; return False if the client is at its share.
 
-        ``many``: the client represents many clients, and is limited only by the total.
+        ``many``: the client is a proxy for many others, and is limited only by the total.
         """
         own = self.by_client.get(client, 0)
         if self.taken >= self.total or (own >= max(1, self.total - self.taken) and not many):
@@ -46,7 +46,7 @@ class FairShares:
             self.by_client.pop(client, None)
 
     def recount(self, clients: Iterable[str]) -> None:
-        """Reset the counts to one unit per occurrence in these clients."""
+        """Rebuild the counts from ``clients``, which lists a client once for each unit that it holds."""
         self.by_client = {}
         self.taken = 0
         for client in clients:

@@ -41,14 +41,14 @@ class KeptSockets:
         forget: Callable[[str], None] = lambda name: None,
     ) -> None:
         """``found``: the inherited sockets, by name. ``keep`` and ``forget`` notify a service manager."""
-        self._found = dict(found or {})
+        self._inherited = dict(found or {})
         self.inherited = bool(found)
         """Whether there was a previous process. If so, nothing is accepted until the configuration is complete:
         clients can wait, or that process still serves them."""
         self._keep, self._forget = keep, forget
-        self._begun = False
+        self._started = False
         self._freed_by = 0.0
-        """Until when an inherited socket that was closed may still occupy its port."""
+        """The time until which a closed inherited socket may still occupy its port."""
         self._held: dict[str, dict[str, socket.socket]] = {}
         """By kind and name."""
 
@@ -56,8 +56,8 @@ class KeptSockets:
         self, kind: str, name: str, host: str, port: int, first: int = 0, *, shared: bool = False
     ) -> socket.socket:
         """Return the inherited socket for this purpose, or bind a new one. Raises :class:`PortUnavailable`."""
-        if (left := self.take(kind, name, host, port)) is not None:
-            return left
+        if (inherited := self.take(kind, name, host, port)) is not None:
+            return inherited
         while True:
             try:
                 return bind(host, port, first, shared=shared)
@@ -69,13 +69,15 @@ class KeptSockets:
     def bind_shared(self, kind: str, name: str, host: str, port: int, first: int, count: int) -> list[socket.socket]:
         """Return ``count`` sockets at one address (SO_REUSEPORT), reusing inherited ones."""
         sockets = [self.bind(kind, name, host, port, first)]
-        while len(sockets) < count and (left := self.take(kind, f"{name} {len(sockets)}", host, port)) is not None:
-            sockets.append(left)
+        while (
+            len(sockets) < count and (inherited := self.take(kind, f"{name} {len(sockets)}", host, port)) is not None
+        ):
+            sockets.append(inherited)
         return share(sockets, count)
 
     def take(self, kind: str, name: str, host: str, port: int) -> socket.socket | None:
         """Return the inherited socket for this purpose, if it has that address; port 0 matches any."""
-        sock = self._found.pop(kept_name(kind, name), None)
+        sock = self._inherited.pop(kept_name(kind, name), None)
         if sock is None:
             return None
         bound = sock.getsockname()
@@ -90,7 +92,7 @@ class KeptSockets:
         """Keep these sockets for the next process, replacing those of the same kind."""
         before = self._held.get(kind, {})
         self._held[kind] = dict(sockets)
-        if self._begun:
+        if self._started:
             self._notify(kind, before)
 
     def _notify(self, kind: str, before: Mapping[str, socket.socket]) -> None:
@@ -104,12 +106,12 @@ class KeptSockets:
 
     def begin(self) -> None:
         """Close the inherited sockets that are unused, and store the others with the service manager."""
-        for name, sock in self._found.items():
+        for name, sock in self._inherited.items():
             sock.close()
             self._forget(name)
-        self._found.clear()
-        if not self._begun:
-            self._begun = True
+        self._inherited.clear()
+        if not self._started:
+            self._started = True
             for kind in self._held:
                 self._notify(kind, {})
 

@@ -40,7 +40,7 @@ _Step = Callable[[str], str]
 
 
 class TooManyReadings(ValueError):
-    """A path has more readings than are examined, so it may be any path."""
+    """A path has too many readings to examine, so it must be assumed to match anything."""
 
 
 def readings_of(path: str) -> list[set[str]]:
@@ -60,9 +60,9 @@ def decoded_readings_of(path: str) -> set[str]:
 
 
 def leaves_prefix(prefix: str, rest: str) -> bool:
-    """Whether an app could resolve ``prefix + rest`` to a path outside ``prefix``, if only on the way.
+    """Whether an app could resolve ``prefix + rest`` to a path outside ``prefix``, even temporarily.
 
-    This assumes the worst about what the app decodes, takes for a separator, and ignores.
+    This assumes the worst about what the app decodes, treats as a separator, and ignores.
     """
     if "." not in rest and "%" not in rest and rest.isascii():
         return False
@@ -70,7 +70,7 @@ def leaves_prefix(prefix: str, rest: str) -> bool:
     floor = 1 if last_segment else 0
     depth = 0
     for segment in (last_segment + rest).split("/"):
-        # Within one segment as sent, only climbing counts: an escaped slash may not be a separator to the app.
+        # Within one segment as sent, only ".." counts: an escaped slash may not be a separator to the app.
         decoded = _repaired(unquote(unquote(segment, "latin-1"), "latin-1"))
         names = [re.split("[;#]", name)[0] for name in _SEPARATOR.split(decoded)]
         if ".." in names:
@@ -83,7 +83,7 @@ def leaves_prefix(prefix: str, rest: str) -> bool:
 
 
 def _closure(paths: Iterable[str], steps: tuple[_Step, ...]) -> set[str]:
-    """Return the paths, and whatever any sequence of the steps makes of them."""
+    """Return the paths, and the results of applying the steps to them in any order."""
     found = set(paths)
     pending = list(found)
     while pending:
@@ -139,7 +139,7 @@ _BEFORE_DECODING: Final[tuple[_Step, ...]] = (
     *_AT_ANY_TIME,
     lambda path: path.partition("#")[0],
     partial(re.compile(r"%2[Ee]").sub, "."),  # as the WHATWG's URL standard does for dot segments
-    partial(re.compile(r"^/{2,}[^/]*/?").sub, "/"),  # URL parsers take what follows // for a host
+    partial(re.compile(r"^/{2,}[^/]*/?").sub, "/"),  # URL parsers treat what follows // as a host
 )
 _AFTER_DECODING: Final[tuple[_Step, ...]] = (
     *_AT_ANY_TIME,

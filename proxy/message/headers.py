@@ -59,7 +59,7 @@ class Headers:
     """
 
     def __init__(self, fields: list[Field] | None, block: bytes | None = None) -> None:
-        """Take at least one form. ``fields`` have lower-case names; in ``block`` each line starts with CRLF."""
+        """Either form is enough. ``fields`` have lower-case names; in ``block`` each line starts with CRLF."""
         self._fields = fields
         self._block = block
         self._extra: Headers | None = None
@@ -150,7 +150,7 @@ class Headers:
         return Headers(None, b"\r\n".join(lines))
 
     def with_host(self, host: bytes) -> Headers:
-        """Return the headers with ``host`` as their only ``Host``, in first place."""
+        """Return the headers with ``host`` as their only ``Host``, which comes first."""
         rest = self.without(_HOST)
         if rest._block is not None:
             return Headers(None, b"\r\nhost: " + host + rest._block)

@@ -22,13 +22,13 @@ OnAccept = Callable[[int, tuple[Any, ...]], None]
 
 
 class Acceptor(Handler):
-    """Accepts connections on ``sock`` and passes them to ``take``, from :meth:`start` on."""
+    """Accepts connections on ``sock`` and passes them to ``on_accept`` once started."""
 
-    def __init__(self, poller: Poller, sock: socket.socket, take: OnAccept) -> None:
+    def __init__(self, poller: Poller, sock: socket.socket, on_accept: OnAccept) -> None:
         self._poller = poller
         self._sock = sock
         self._fd = sock.fileno()
-        self._take = take
+        self._on_accept = on_accept
         self._log = BurstLog(log)
         self._accepting = False
         self._closed = False
@@ -80,7 +80,7 @@ class Acceptor(Handler):
             if not self._accepting:
                 break
             try:
-                # The system call of socket.accept() without a socket object, which would cost as much again.
+                # Like socket.accept(), but creates no socket object, which would double the cost.
                 fd, address = self._sock._accept()  # type: ignore[attr-defined]
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 break
@@ -90,7 +90,7 @@ class Acceptor(Handler):
                 self._retry_later(error)
                 break
             try:
-                self._take(fd, address)
+                self._on_accept(fd, address)
             except OSError as error:
                 self._log.warning(f"a connection from {address[0]} was lost immediately: {error.strerror}")
 

@@ -1,7 +1,7 @@
 """Settings of glibc's allocator and Python's garbage collector for a relay.
 
 A relay allocates and frees a buffer of up to 256 KiB for each read. By default glibc returns such buffers to the
-kernel at once and fetches fresh, zeroed pages for the next; measured, that was a third of the CPU of a bulk transfer.
+kernel immediately and fetches zeroed pages for the next, which takes a third of the CPU of a bulk transfer.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD = -1, -2, -3
 _RETAINED_BYTES = 64 * 1024 * 1024
 """Free memory that the process keeps."""
 _PAD_BYTES = 16 * 1024 * 1024
-_OWN_MAPPING_BYTES = 8 * 1024 * 1024
+_MMAP_THRESHOLD_BYTES = 8 * 1024 * 1024
 
 
 def keep_freed_memory() -> bool:
@@ -24,7 +24,7 @@ def keep_freed_memory() -> bool:
     except (AttributeError, OSError):
         return False
     settings = (
-        (_M_MMAP_THRESHOLD, _OWN_MAPPING_BYTES),
+        (_M_MMAP_THRESHOLD, _MMAP_THRESHOLD_BYTES),
         (_M_TRIM_THRESHOLD, _RETAINED_BYTES),
         (_M_TOP_PAD, _PAD_BYTES),
     )

@@ -29,9 +29,9 @@ class SidecarOptions:
     admin_port: int = OFF
     """On loopback; -1: none, 0: the first free one from 19000."""
     metrics_address: tuple[str, int] | None = None
-    """Address on which ``/metrics`` alone is served, also to other hosts; None: nowhere but at the admin endpoint."""
+    """An address that serves only ``/metrics``, for other hosts; None serves them only on the admin endpoint."""
     worker: int = 0
-    """Which of a sidecar's processes this is."""
+    """The index of this worker process."""
     shared: bool = False
     """Whether this is one of several worker processes that listen on the same ports."""
     access_log: str = ""
@@ -41,9 +41,9 @@ class SidecarOptions:
     otlp_headers: Headers = field(default=(), repr=False)
     """Request headers for the collector, usually a token."""
     otlp_resource: Headers = ()
-    """Resource attributes of the spans beside the sidecar's own."""
+    """Additional resource attributes for the spans."""
     otlp_sample: float = 0.0
-    """Share of requests without a trace for which one is started, 0 to 1."""
+    """The fraction of untraced requests for which a trace is started, 0 to 1."""
     ticket_keys: bytes = field(default=b"", repr=False)
     """The initial ticket secret, from a parent process of release 0.3.0 that starts a worker after an upgrade."""
     buffer_bytes: int = BUFFER_BYTES
@@ -69,7 +69,7 @@ class BoundPorts:
 
 
 def bind_admin(options: SidecarOptions, sidecar: AdminTarget, sockets: KeptSockets) -> AdminServer | None:
-    """Bind the admin endpoint and that for metrics, if there are any. Raises :class:`PortUnavailable`."""
+    """Bind the admin and metrics endpoints, if they are enabled. Raises :class:`PortUnavailable`."""
     admin = metrics = None
     if options.admin_port != OFF:
         admin = sockets.bind("admin", "", LOOPBACK, options.admin_port, FIRST_ADMIN_PORT)

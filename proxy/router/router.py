@@ -73,7 +73,7 @@ class Router:
             request_s, idle_s = route.request_timeout_s or request_s, route.idle_timeout_s or idle_s
             if route.attempt_timeout_s:
                 limits = Timeouts(request_s, route.attempt_timeout_s, idle_s, monotonic())
-                limits.whole_attempts = True
+                limits.attempt_covers_body = True
                 return limits
         if request_s or idle_s or options.try_timeout_s:
             return Timeouts(request_s, options.try_timeout_s, idle_s, monotonic())

@@ -53,7 +53,7 @@ def _parser() -> lark.Lark:
             return _unquoted(str(token)[1:-1])
         except (ValueError, OverflowError):
             raise BadSyntax(
-                f'line {token.line}: {str(token)[:60]} is not a string: escapes are \\n, \\", \\\\, \\x41, \\101, '
+                f'line {token.line}: {str(token)[:60]} has an invalid escape: use \\n, \\", \\\\, \\x41, \\101, '
                 "\\u0041 and the like"
             ) from None
 

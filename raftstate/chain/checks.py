@@ -71,9 +71,9 @@ def check_intentions(name: str, entry: Mapping[str, Any]) -> tuple[dict[str, Any
     normalized = check_new_entry(INTENTIONS, name, entry)
     form = read_entry(INTENTIONS, name, normalized)
     permissions = [
-        (f"Sources[{number}].Permissions[{place}]", Permission(part.action, part.http or HTTPMatch()))
+        (f"Sources[{number}].Permissions[{position}]", Permission(part.action, part.http or HTTPMatch()))
         for number, source in enumerate(form.sources or ())
-        for place, part in enumerate(source.permissions or ())
+        for position, part in enumerate(source.permissions or ())
     ]
     if legacy := legacy_meta(form):
         normalized["Meta"] = legacy

@@ -43,7 +43,7 @@ def destination(entry: Mapping[str, Any] | None) -> Destination | None:
     """
     provided = entry.get("Destination") if entry else None
     if isinstance(provided, list) and len(provided) == 1:
-        provided = provided[0]  # HCL as JSON writes a block as a list of one
+        provided = provided[0]  # HCL's JSON form wraps a block in a list
     if not provided:
         return None
     if not isinstance(provided, Mapping):

@@ -41,8 +41,8 @@ _NO_VARIABLES = "header variables are not supported, and this one would be sent 
 def warn_of_repeated_methods(methods: Iterable[str]) -> None:
     """Warn if an HTTP method is listed twice. That is harmless, but another one may have been meant."""
     found = [method.upper() for method in methods]
-    for place in repeated(found):
-        warn(f"Methods has {found[place][:20]} more than once")
+    for position in repeated(found):
+        warn(f"Methods has {found[position][:20]} more than once")
 
 
 def header_changes(change: HeaderChange) -> Problems:

@@ -37,7 +37,7 @@ def _spell(value: Any, form: shape.Type, kind: str, name: str, at: str, unknown:
         ]
         return _spell(value, forms[0], kind, name, at, unknown) if forms and value is not None else value
     if isinstance(form, shape.VarTupleType) and isinstance(form.item_type, shape.StructType):
-        value = [value] if isinstance(value, Mapping) else value  # one block of HCL, where several would be a list
+        value = [value] if isinstance(value, Mapping) else value  # HCL makes a list only of repeated blocks
     if isinstance(form, shape.VarTupleType) and isinstance(value, list | tuple):
         return [_spell(item, form.item_type, kind, name, f"{at}[{n}]", unknown) for n, item in enumerate(value)]
     if isinstance(form, shape.DictType) and isinstance(value, Mapping):
@@ -48,7 +48,7 @@ def _spell(value: Any, form: shape.Type, kind: str, name: str, at: str, unknown:
     if not isinstance(form, shape.StructType):
         return value
     if isinstance(value, list | tuple) and len(value) == 1 and at and not at.endswith("]"):
-        value = value[0]  # HCL as JSON writes a block as a list of one
+        value = value[0]  # HCL's JSON form wraps a block in a list
     if not isinstance(value, Mapping):
         return value
     known = _fields_of(form.cls)

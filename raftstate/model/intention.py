@@ -53,7 +53,7 @@ class HTTPMatch(Wire, frozen=True):
     path_exact: str = ""
     path_prefix: str = ""
     path_regex: str = ""
-    """RE2 syntax, matched against the whole path without the query; RE2 bounds its time."""
+    """RE2 syntax, matched against the whole path without the query; RE2 runs in linear time."""
     methods: tuple[str, ...] = ()
     header: tuple[HeaderMatch, ...] = ()
 
@@ -80,7 +80,7 @@ class Intention(Wire, frozen=True):
     """If ``source_name`` is an instance, its service; otherwise empty."""
     destination_ns: str = "default"
     destination_service: str = ""
-    """As ``source_service``, for the destination."""
+    """Like ``source_service``, for the destination."""
     source_type: str = "consul"
     action: str = ""
     permissions: tuple[Permission, ...] = ()
@@ -147,7 +147,7 @@ def precedence(intention: Intention) -> int:
 def by_precedence(intentions: Iterable[Intention]) -> tuple[Intention, ...]:
     """Return intentions in evaluation order."""
 
-    def place(intention: Intention) -> tuple[int, str, str, str]:
+    def sort_key(intention: Intention) -> tuple[int, str, str, str]:
         return -precedence(intention), intention.destination_name, intention.source_name, intention.source_service
 
-    return tuple(sorted(intentions, key=place))
+    return tuple(sorted(intentions, key=sort_key))

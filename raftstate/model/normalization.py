@@ -1,4 +1,4 @@
-"""How proxies treat the paths and header names of incoming requests: the ``RequestNormalization`` of Consul."""
+"""How proxies treat the paths and header names of incoming requests: Consul's ``RequestNormalization``."""
 
 from __future__ import annotations
 

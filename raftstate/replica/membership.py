@@ -59,12 +59,12 @@ class Membership:
         """Wait until this server has caught up and become a voter; return False on timeout."""
         core = self._running()
 
-        def votes() -> bool:
+        def is_voter() -> bool:
             member = core.members.get(core.id)
             return member is not None and member.voter and core.leader is not None
 
         try:
-            await self._conditions.until(votes, timeout_s)
+            await self._conditions.until(is_voter, timeout_s)
         except NoQuorum:
             return False
         return True
@@ -85,15 +85,15 @@ class Membership:
             member = Member(server, address, bool(present and present.voter))
             await self._propose(lambda core, done: core.change_members(lambda all: all.put(member), done), timeout_s)
 
-        def votes() -> bool:
+        def is_voter() -> bool:
             found = core.members.get(server)
             return found is None or (found.voter and core.membership_index <= core.commit) or not core.is_leader
 
         try:
-            await self._conditions.until(votes, timeout_s)
+            await self._conditions.until(is_voter, timeout_s)
         except NoQuorum:
             raise NoQuorum(
-                f"{server!r} was added without a vote and has not caught up within {timeout_s:g} s: check that it "
+                f"{server!r} was added as a non-voter and has not caught up within {timeout_s:g} s: check that it "
                 f"is running and reachable at {address}, or run `lictor operator raft remove-peer -id {server}`"
             ) from None
         if not core.is_leader:
@@ -140,7 +140,9 @@ class Membership:
             async with asyncio.timeout(timeout_s):
                 error = await result
         except TimeoutError:
-            raise TransferFailed(f"leadership was not taken over within {timeout_s:g} s: try again") from None
+            raise TransferFailed(
+                f"the leadership transfer did not finish within {timeout_s:g} s: try again"
+            ) from None
         if error is not None:
             raise error
         # This server no longer leads, but the candidate may still lose the election, even to this server.

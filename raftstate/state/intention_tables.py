@@ -9,7 +9,7 @@ from raftstate.state.changes import WatchKey
 from raftstate.state.table import Group, Journal, Table
 
 IntentionKey = tuple[str, str, str, str]
-"""(source service, source name, destination service, destination name); a service is named for instances only."""
+"""(source service, source name, destination service, destination name); the services are set only for instances."""
 
 
 def intention_key(row: Intention) -> IntentionKey:
@@ -26,7 +26,7 @@ def intention_watch_keys(key: IntentionKey) -> list[WatchKey]:
 
 
 class Intentions(Table[IntentionKey, Intention]):
-    """Intentions by their pair."""
+    """Intentions by source and destination."""
 
     name, form, keyed_by = "intentions", Intention, "source_service source_name destination_service destination_name"
 

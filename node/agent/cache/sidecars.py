@@ -185,9 +185,9 @@ class SidecarViews:
         self._holds = Counter[View]()
         self._changed = False
 
-    async def ask(self, asked: Verb[A]) -> A:
+    async def ask(self, verb: Verb[A]) -> A:
         """See :meth:`Views.ask`."""
-        return await self._cache.views.ask(asked)
+        return await self._cache.views.ask(verb)
 
     def acquire(self, name: str, params: Mapping[str, Any] | None = None) -> View:
         """Return the view, held until :meth:`release`."""

@@ -46,7 +46,7 @@ TIMEOUT_S = 1.5
 """Timeout after which the servers count as unreachable."""
 SILENT_S = 3.0
 """A server counts as down when the leader has not heard from it for this long."""
-SIDECARS = "-sidecar-proxy"
+SIDECAR_SUFFIX = "-sidecar-proxy"
 NO_SERVER = "this agent cannot reach any server"
 RESTRICTED = "access control hides part of the mesh from this token: it needs to read all services, nodes and mesh"
 SILENT_NODES_MAX = 100
@@ -144,7 +144,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
         "Servers": len(server_nodes),
         "Agents": len({item.node for item in agents.decode(list[Check])} - server_nodes),
         "Services": len(
-            [name for name in services.raw if name != SERVER_SERVICE and not _is_sidecars(name, services.raw)]
+            [name for name in services.raw if name != SERVER_SERVICE and not _is_sidecar_name(name, services.raw)]
         ),
         "Sidecars": len(traffic["Sidecars"]),
         "ExternalNodes": len(external),
@@ -175,9 +175,9 @@ async def _exposed_keys(ctx: Context) -> list[ExposedKey]:
         return []
 
 
-def _is_sidecars(name: str, services: Container[str]) -> bool:
+def _is_sidecar_name(name: str, services: Container[str]) -> bool:
     """Whether a name is the default sidecar name of a service, as used by `lictor connect` and Consul."""
-    return name.endswith(SIDECARS) and name.removesuffix(SIDECARS) in services
+    return name.endswith(SIDECAR_SUFFIX) and name.removesuffix(SIDECAR_SUFFIX) in services
 
 
 async def _silent_servers(ctx: Context) -> frozenset[str]:

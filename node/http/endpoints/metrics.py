@@ -84,8 +84,8 @@ async def gauges(ctx: Context) -> list[Sample]:
         found += [*_raft_gauges(status or {}), *_state_gauges(rows or {})]
         if status and status["state"] == "leader":
             found += _autopilot_gauges(await try_verb(ctx, AskHealth()))
-            rows_of = await ctx.unfiltered.query("public_certificates.list", {}, mode="stale")
-            found += _acme_gauges(rows_of.decode(list[AcmeCertificate]))
+            certificates = await ctx.unfiltered.query("public_certificates.list", {}, mode="stale")
+            found += _acme_gauges(certificates.decode(list[AcmeCertificate]))
     return found
 
 
@@ -119,8 +119,8 @@ def _process_gauges(ctx: Context) -> Iterator[Sample]:
 def _raft_gauges(status: Mapping[str, Any]) -> Iterator[Sample]:
     if not status:
         return
-    leads = float(status["state"] == "leader")
-    yield Sample("lictor.raft.leader", leads)
+    is_leader = float(status["state"] == "leader")
+    yield Sample("lictor.raft.leader", is_leader)
     yield Sample("lictor.raft.leader_known", float(bool(status["leader"])))
     for field in ("term", "last_index", "durable_index", "commit_index", "applied_index", "snapshot_index"):
         yield Sample(f"lictor.raft.{field}", status[field])
@@ -128,7 +128,7 @@ def _raft_gauges(status: Mapping[str, Any]) -> Iterator[Sample]:
     yield Sample("lictor.raft.voters", sum(member["voter"] for member in status["members"]))
     for follower, entries in status["lag"].items():
         yield Sample("lictor.raft.follower_lag", entries, (("follower", follower),))
-    yield Sample("consul.server.isLeader", leads)
+    yield Sample("consul.server.isLeader", is_leader)
     yield Sample("consul.raft.lastIndex", status["last_index"])
     yield Sample("consul.raft.commitIndex", status["commit_index"])
     yield Sample("consul.raft.appliedIndex", status["applied_index"])

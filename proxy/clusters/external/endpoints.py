@@ -27,13 +27,13 @@ class ExternalEndpoints:
         self._matched: dict[tuple[str, int], Host] = {}
         """Hosts that matched a wildcard, least recently used first."""
 
-    def update(self, places: Sequence[ExternalEndpoint], now: float) -> None:
+    def update(self, configured: Sequence[ExternalEndpoint], now: float) -> None:
         """Apply a new list of endpoints, keeping the addresses and health of those that stay."""
-        self._wildcards = [place for place in places if _is_wildcard(place.host)]
+        self._wildcards = [endpoint for endpoint in configured if _is_wildcard(endpoint.host)]
         endpoints = [
-            Endpoint("", place.host, place.port, self._service, host_port(place.host, place.port))
-            for place in places
-            if not _is_wildcard(place.host)
+            Endpoint("", endpoint.host, endpoint.port, self._service, host_port(endpoint.host, endpoint.port))
+            for endpoint in configured
+            if not _is_wildcard(endpoint.host)
         ]
         self.balancer.update(endpoints, now)
         self.hosts = {
@@ -88,7 +88,7 @@ def authority(spec: ExternalService, host: str, port: int) -> bytes:
         host = host.rstrip(".").encode("idna").decode()
     elif spec.tls is not None and spec.tls.sni:
         host = spec.tls.sni
-    elif all(is_ip(place.host) for place in spec.endpoints):
+    elif all(is_ip(endpoint.host) for endpoint in spec.endpoints):
         return b""  # no name is known, and the caller's may be the right one
     return host_port(host, port).removesuffix(":80" if spec.tls is None else ":443").encode()
 

@@ -36,9 +36,11 @@ class ExternalStatus:
         self.config_error = self._connect_error = ""
         self._probe_at = 0.0
 
-    def set_endpoints(self, places: Sequence[ExternalEndpoint]) -> None:
+    def set_endpoints(self, endpoints: Sequence[ExternalEndpoint]) -> None:
         """Record the configured endpoints."""
-        self.state = replace(self.state, endpoints=tuple(host_port(place.host, place.port) for place in places))
+        self.state = replace(
+            self.state, endpoints=tuple(host_port(endpoint.host, endpoint.port) for endpoint in endpoints)
+        )
 
     def set_certificate(self, names: tuple[str, ...], expires: float) -> None:
         """Record the server's certificate; ``expires`` is Unix time."""

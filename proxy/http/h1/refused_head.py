@@ -1,7 +1,7 @@
 """Rewrites heads that llhttp rejects, although RFC 9110 and 9112 permit them, into a form that it accepts.
 
 - An unknown request method is replaced by POST, and the caller restores it.
-- So is a request target with bytes that are not ASCII.
+- Non-ASCII bytes in a request target are replaced, and the caller restores them too.
 - A ``Content-Length`` that is repeated with the same value is merged.
 - If all lines of a response or a CONNECT end in a bare LF, they get CRLF. Small servers and Go's ``net/rpc`` send
   such heads. In neither case can the line endings hide a following message.
@@ -46,7 +46,7 @@ _LENGTH: Final = re.compile(
 
 
 class HeadRefused(ProxyError):
-    """A head that cannot be rewritten either."""
+    """A rejected head that rewriting cannot fix."""
 
 
 def may_be_rewritten(problem: str, *, is_request: bool) -> bool:
@@ -145,7 +145,7 @@ class RefusedHead:
         if space:
             name = method.decode("ascii")
             if name == "PRI" or (name.upper() in METHODS and name not in METHODS):
-                raise HeadRefused(f"the method is {name}")
+                raise HeadRefused(f"the method {name} is not allowed")
             if name != "CONNECT":
                 self.method = method
 

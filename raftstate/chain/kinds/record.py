@@ -9,8 +9,8 @@ from typing import Any, Literal
 from raftstate.chain.form import Form
 
 Permission = Literal["anyone", "service", "intentions", "mesh", "operator"]
-"""The ACL permission required: none, that for the service (or its intentions) with the entry's name, ``mesh``, or
-``operator``.
+"""The ACL permission that an entry requires. ``service`` and ``intentions`` apply to the service with the entry's
+name.
 """
 Entry = Mapping[str, Any]
 

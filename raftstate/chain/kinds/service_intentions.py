@@ -41,9 +41,9 @@ class PermissionPart(Part, frozen=True):
             yield "HTTP", 'must specify which requests match; to match all, set PathPrefix = "/"'
             return
         warn_of_repeated_methods(self.http.methods)
-        for place, method in enumerate(self.http.methods):
+        for position, method in enumerate(self.http.methods):
             if method.upper() not in METHODS:
-                yield f"HTTP.Methods[{place}]", f"{method[:80]!r} is not an HTTP method"
+                yield f"HTTP.Methods[{position}]", f"{method[:80]!r} is not an HTTP method"
 
 
 class SourcePart(Form, frozen=True):

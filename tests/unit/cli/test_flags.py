@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from cli.errors import UsageError
-from cli.flags import Args, Command, Flag, HelpRequested, duration, parse, port, ratio, usage, whole, words_of
+from cli.flags import Args, Command, Flag, HelpRequested, duration, parse, port, ratio, usage, whole_number, words_of
 from cli.main import ALIASES, FAMILIES, find, load, main
 from raftstate.model.input_warnings import WarningsTo
 
@@ -159,7 +159,7 @@ def test_bad_durations(text: str) -> None:
 @pytest.mark.parametrize("text", ["-1", "1.0", "", "٣", "1e3"])
 def test_bad_numbers(text: str) -> None:
     with pytest.raises(ValueError):
-        whole(text)
+        whole_number(text)
 
 
 @pytest.mark.parametrize(("text", "share"), [("0", 0), ("1", 1), ("1.0", 1), ("0.01", 0.01), (".5", 0.5), ("1.", 1)])

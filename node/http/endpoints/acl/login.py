@@ -44,10 +44,10 @@ class CallbackBody(Wire, frozen=True):
     client_nonce: str = ""
 
 
-async def _token(ctx: Context, request: web.Request, asked: Verb[NewToken]) -> web.Response:
-    built = await ask(ctx.backend, asked)
-    with using_token(built["secret"]):
-        return await show_token(ctx, request, built["accessor_id"], built["secret"])
+async def _token(ctx: Context, request: web.Request, verb: Verb[NewToken]) -> web.Response:
+    token = await ask(ctx.backend, verb)
+    with using_token(token["secret"]):
+        return await show_token(ctx, request, token["accessor_id"], token["secret"])
 
 
 @routes.add("POST", "/v1/acl/login", body=LoginBody, response=TokenRow)

@@ -294,7 +294,7 @@ async def test_an_address_belongs_to_one_server(tmp_path: Path) -> None:
 async def test_a_server_that_does_not_come_is_named_with_what_to_do(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 1) as cluster:
         leader = await cluster.leader()
-        with pytest.raises(NoQuorum, match=r"'server-9' was added without a vote.*remove-peer -id server-9"):
+        with pytest.raises(NoQuorum, match=r"'server-9' was added as a non-voter.*remove-peer -id server-9"):
             await leader.membership.add("server-9", "server-9:8300", timeout_s=0.2)
         await leader.apply(command("r1", "k", "v"))  # it has no vote, so nobody waits for it
         await leader.membership.remove("server-9")

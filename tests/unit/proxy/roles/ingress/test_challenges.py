@@ -11,7 +11,7 @@ import pytest
 from cryptography import x509
 from msgspec.structs import replace
 
-from proxy.identity.challenge_tls import ANSWER_OID, PROTOCOL
+from proxy.identity.challenge_tls import ACME_IDENTIFIER_OID, PROTOCOL
 from raftstate.model.acme import AcmeChallenge
 from raftstate.model.sidecar import GatewayListener, ListenerTls
 from tests.support.gateways import Gateway, certificate_for, gateway, https, to_all
@@ -62,7 +62,7 @@ async def shown(edge: Gateway, host: str, *protocols: str) -> tuple[x509.Certifi
 
 
 def answered(certificate: x509.Certificate) -> bytes:
-    extension = certificate.extensions.get_extension_for_oid(ANSWER_OID)
+    extension = certificate.extensions.get_extension_for_oid(ACME_IDENTIFIER_OID)
     assert extension.critical
     assert isinstance(extension.value, x509.UnrecognizedExtension)
     return extension.value.value[2:]
