@@ -33,6 +33,8 @@ from raftstate.model.input_warnings import WarningsTo
 HELP_WORDS = (*HELP, "help")
 """Arguments that request help when given instead of a command."""
 
+PROXIES = ("connect", "gateway")
+"""The commands that run a proxy."""
 TRACEBACK = "LICTOR_TRACEBACK"
 """Set this variable to print the traceback of an unexpected error."""
 FAMILIES = {
@@ -193,6 +195,10 @@ def run(argv: Sequence[str]) -> int:
         raise CliError(f"lictor {absent[0]} is not supported: {absent[1]}")
     if word not in FAMILIES:
         raise UsageError(f"lictor: unknown command {argv[0]!r}.{suggest(word, list(FAMILIES))} See: lictor -help")
+    if word in PROXIES:
+        from cli.sidecar.handover import prepare_handover
+
+        prepare_handover()
     commands = load(word)
     try:
         name, left = find(commands, word, argv[1:])

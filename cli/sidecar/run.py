@@ -20,9 +20,11 @@ from cli.errors import CliError, Rejected
 from cli.output import say
 from cli.ready_line import READY
 from cli.sidecar.config_stream import UpdateStream
+from cli.sidecar.handover import own_reload
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import ChosenSockets
 from cli.sidecar.probes import Prober
+from cli.sidecar.reload import SUCCEEDED, ReloadReport
 from cli.sidecar.successor import Predecessor, predecessor, start_successor
 from cli.sidecar.takeover import CONFIGURED_WITHIN_S, unusable_files
 from cli.sidecar.traffic_reports import TrafficReports
@@ -162,6 +164,7 @@ class Runner:
     def _give_up(self, error: str) -> None:
         if self._beginning is None:
             self._takeover_error = error
+            own_reload().finish(error)
             self.stopping.set()
 
     async def _begin(self) -> None:
@@ -169,14 +172,17 @@ class Runner:
         if self._before is not None and not await self._before.take_over():
             self.stopping.set()
             return
-        self._before = None  # this process owns the registration from here on
+        replaces, self._before = self._before, None  # this process owns the registration from here on
         self.sidecar.sockets.begin()
         notify_ready()
+        if replaces is not None:
+            own_reload().finish(SUCCEEDED)
 
     async def _replace(self, stream: UpdateStream) -> None:
         """Start a new process, and hand over the sockets and the configuration stream."""
         if not self.ready.is_set() or self.sidecar.draining:
             say("Cannot reload this sidecar: it is not ready, or is shutting down")
+            ReloadReport().finish("it is not ready, or is shutting down")
             return
         from cli.sidecar.keeper import Keeper  # psutil is slow to import
 
@@ -187,6 +193,7 @@ class Runner:
             successor = await start_successor(self.sidecar.sockets.all(), keeper.environment if keeper else {})
         except CliError as error:
             say(f"Reload failed, and this process keeps serving: {error}")
+            ReloadReport().finish(str(error))  # the new process may not have got far enough to report
             if keeper is not None:
                 keeper.close()
             return

@@ -39,6 +39,17 @@ def forget_socket(name: str) -> None:
     notify("FDSTOREREMOVE=1", f"FDNAME={name}")
 
 
+def own_kept_sockets() -> None:
+    """Make this process the only holder of the sockets that were kept for it, until it asks to keep them again.
+
+    If it then fails to start, they close. Otherwise they would accept connections throughout a crash loop, and pass
+    the TCP checks of load balancers.
+    """
+    if os.environ.get("LISTEN_PID") == str(os.getpid()):
+        for name in filter(None, os.environ.get("LISTEN_FDNAMES", "").split(":")):
+            forget_socket(name)
+
+
 def kept_sockets() -> dict[str, socket.socket]:
     """Return the sockets kept from the previous process, by name. Only the first call gets them; child processes
     never do."""

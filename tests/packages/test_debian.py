@@ -78,7 +78,7 @@ def base(packages: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     assert "apt-get install" in install.script
     done = subprocess.run(
         [
-            *("mmdebstrap", "--mode=root", "--variant=apt", "--include=python3,curl"),
+            *("mmdebstrap", "--mode=root", "--variant=apt", "--include=python3,curl,ca-certificates,logrotate"),
             f'--customize-hook=cp {packages}/lictor_*.deb "$1/root/"',
             f'--customize-hook=chroot "$1" sh -c "cd /root && {install.script.strip()}"',
             *(release[1], root),
@@ -204,8 +204,63 @@ def test_systemd_accepts_the_units(base: Path) -> None:
         assert complaints == []
 
 
-def test_removing_the_package_keeps_the_state(machines: Machines) -> None:
+def test_an_upgrade_leaves_running_processes_their_own_code(machines: Machines) -> None:
     machine = machines.by_name["api"]
+    snapshots = "ls -d /opt/lictor/snapshots/code-*"
+    machine.shell("systemctl restart lictor-agent lictor-sidecar@api")
+    used = machine.shell("readlink /opt/lictor/snapshots/current").stdout.strip()
+    machine.shell("dpkg -i lictor_*.deb")
+    unused = machine.shell("readlink /opt/lictor/snapshots/current").stdout.strip()
+    machine.shell("dpkg -i lictor_*.deb")
+    left = machine.shell(snapshots).stdout.split()
+    assert (used in left, unused in left, len(left)) == (True, False, 2)
+    # The running sidecar has not loaded this module yet, and needs it to reload.
+    broken = "raise ImportError('of another version')"
+    machine.shell(f"""
+        cd /opt/lictor
+        for tree in lib/python3*/site-packages snapshots/current; do
+            rm $tree/cli/sidecar/keeper.py $tree/cli/sidecar/__pycache__/keeper.*
+            echo "{broken}" >$tree/cli/sidecar/keeper.py
+        done
+        timeout 50 systemctl reload lictor-sidecar@api
+    """)
+
+
+def test_an_upgrade_obeys_policy_rc_d_and_survives_a_failed_restart(machines: Machines) -> None:
+    machine = machines.by_name["web"]
+    machine.shell("""
+        mkdir -p /run/systemd/system /root/failing
+        printf '#!/bin/sh\\necho "$@" >>/root/calls; exit 1\\n' >/root/failing/systemctl
+        printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d
+        chmod +x /root/failing/systemctl /usr/sbin/policy-rc.d
+    """)
+    upgrade = "PATH=/root/failing:$PATH /var/lib/dpkg/info/lictor.postinst configure 0.1.0; cat /root/calls"
+    assert "restart" not in machine.shell(upgrade).stdout
+    done = machine.shell(f"rm /usr/sbin/policy-rc.d; {upgrade}; rmdir /run/systemd/system")
+    assert "try-restart lictor-agent.service" in done.stdout
+    assert "the agent failed to restart" in done.stderr
+
+
+def test_the_package_needs_the_public_cas_and_rotates_access_logs(machines: Machines) -> None:
+    machine = machines.by_name["web"]
+    assert "ca-certificates" in machine.shell("dpkg-query -W -f '${Depends}' lictor").stdout
+    rotated = machine.shell("""
+        install -d -o lictor -g lictor /var/log/lictor
+        echo '{}' >/var/log/lictor/calls.json
+        logrotate -f /etc/logrotate.d/lictor
+        ls /var/log/lictor
+    """)
+    assert rotated.stdout.split() == ["calls.json.1"]
+
+
+def test_a_purge_keeps_only_the_state(machines: Machines) -> None:
+    machine = machines.by_name["api"]
+    link = "/etc/systemd/system/multi-user.target.wants/lictor-sidecar@api.service"
+    machine.shell(f"""
+        mkdir -p /var/log/lictor $(dirname {link})
+        ln -s /lib/systemd/system/lictor-sidecar@.service {link}
+    """)
     machine.shell("systemctl stop lictor-sidecar@api lictor-agent; dpkg --purge lictor")
     assert machine.shell("ls /var/lib/lictor/tls").stdout
     assert machine.shell("command -v lictor", check=False).returncode != 0
+    assert not machine.shell(f"ls -d /opt/lictor /var/log/lictor {link}", check=False).stdout

@@ -1,0 +1,98 @@
+"""``ExecReload`` of the sidecar and gateway units: ``python -m cli.sidecar.reload PID``.
+
+It signals the proxy, waits for the end of the hot restart, and exits with 1 if that fails. The new process reports
+the result, so this also works if the running one is of an earlier release. It connects as soon as it has started, and
+sends `SUCCEEDED` once it has taken over.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import socket
+import sys
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+from cli.errors import CliError
+from cli.output import note
+from cli.sidecar.successor import READY_WITHIN_S
+
+SUCCEEDED = "ok"
+STARTED_WITHIN_S = 60.0
+"""How long the new process may take to connect."""
+RESULT_MAX = 4096
+
+
+def _address() -> str:
+    """Return the path of the socket. systemd gives the processes of a unit the same ID and their own ``/tmp``."""
+    invocation = os.environ.get("INVOCATION_ID", "")
+    return os.path.join(tempfile.gettempdir(), f"lictor-reload-{invocation}") if invocation else ""
+
+
+class ReloadReport:
+    """A proxy's connection to the command that waits for its reload. It does nothing if no command is waiting."""
+
+    def __init__(self) -> None:
+        self._link = socket.socket(socket.AF_UNIX)
+        self._link.setblocking(False)
+        with suppress(OSError):
+            if address := _address():
+                self._link.connect(address)
+
+    def finish(self, result: str) -> None:
+        """Send `SUCCEEDED`, or why the reload failed. Only the first call has an effect."""
+        with self._link, suppress(OSError):
+            self._link.send(result.encode()[:RESULT_MAX])
+
+
+def reload(pid: int) -> None:
+    """Reload the proxy with this process ID, and return once it is replaced. Raises :class:`CliError`."""
+    if not (address := _address()):
+        raise CliError("INVOCATION_ID is not set: use systemctl reload, or send the process SIGUSR2")
+    if not _handles_reload(pid):
+        raise CliError(f"process {pid} is starting, or runs an older release that cannot reload: restart it")
+    with socket.socket(socket.AF_UNIX) as listener:
+        Path(address).unlink(missing_ok=True)
+        listener.bind(address)
+        try:
+            listener.listen()
+            os.kill(pid, signal.SIGUSR2)
+            result = _result(listener)
+        finally:
+            Path(address).unlink(missing_ok=True)
+    if result != SUCCEEDED:
+        raise CliError(f"reload failed, and process {pid} keeps serving: {result}")
+
+
+def _handles_reload(pid: int) -> bool:
+    """Whether a process catches SIGUSR2, which would otherwise end it."""
+    caught = re.search(r"^SigCgt:\s*(\w+)", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
+    return caught is not None and bool(int(caught[1], 16) >> (signal.SIGUSR2 - 1) & 1)
+
+
+def _result(listener: socket.socket) -> str:
+    listener.settimeout(STARTED_WITHIN_S)
+    try:
+        link, _ = listener.accept()
+        with link:
+            link.settimeout(READY_WITHIN_S)
+            return link.recv(RESULT_MAX).decode(errors="replace") or "the new process exited; see its output"
+    except TimeoutError:
+        return "no new process took over in time; see the unit's log"
+
+
+def main() -> int:
+    """Reload the process that the command line names, and return the exit code."""
+    try:
+        reload(int(sys.argv[1]))
+    except (CliError, OSError) as error:
+        note(f"Error: {error}")
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
