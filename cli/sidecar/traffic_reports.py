@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from itertools import filterfalse, islice
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 import msgspec
 
+from raftstate.model.external import STATES_MAX, ExternalState
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import CallerCounts, SidecarTraffic, Tap, TappedCall
 
@@ -112,14 +115,15 @@ class TrafficReports:
         ack = SidecarAck(traffic=self.due(now), calls=self.calls(), unknown_keys=sidecar.unknown_keys())
         if not self.details:
             return ack
-        report = sidecar.report()
+        report = sidecar.status()
+        is_current = self._watch is not None and self._watch.reason_codes  # an older agent needs every name for taps
         return msgspec.structs.replace(
             ack,
             version=version,
             error=report.error,
             demands=sidecar.take_demands(),
             mirrored=report.mirrored,
-            outside=report.external,
+            outside=_shown(report.external) if is_current else report.external,
         )
 
     def calls(self) -> tuple[TappedCall, ...]:
@@ -127,6 +131,14 @@ class TrafficReports:
         found = tuple(self._calls)
         self._calls.clear()
         return found
+
+
+def _shown(states: tuple[ExternalState, ...]) -> tuple[ExternalState, ...]:
+    """Return as many states as the agent shows. If there are more, failing services come first."""
+    if len(states) <= STATES_MAX:
+        return states
+    failing = islice(filter(attrgetter("error"), states), STATES_MAX)
+    return (*failing, *filterfalse(attrgetter("error"), states[:STATES_MAX]))[:STATES_MAX]
 
 
 def _failed(known: Iterable[CallerCounts]) -> int:

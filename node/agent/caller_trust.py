@@ -7,6 +7,7 @@ is the agent's own, so it does not depend on what a sidecar's ACL token may read
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from operator import attrgetter
 
 from msgspec.structs import replace
 
@@ -37,7 +38,7 @@ class CallerTrustFeed:
         rows = self._view.by_key(TrustRow)
         if EVERY_SERVICE in rows and (rows is not self._rows or external is not self._external):
             self._rows, self._external = rows, external
-            names = [name for item in external if (name := item.name.lower()) in rows]
+            names = sorted(rows.keys() & map(str.lower, map(attrgetter("name"), external)))
             self._trust = replace(
                 _caller_trust(self._service, rows), external={name: _caller_trust(name, rows) for name in names}
             )

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
 
+from node.agent.jwt_providers import required_by_intentions
 from node.agent.request_rules import RequestRules
 from node.agent.traffic import default_protocol, mode_of, own_config
 from node.agent.views import HeldViews, View
@@ -16,6 +17,7 @@ from raftstate.chain.destination import stored_destination
 from raftstate.model.catalog import CRITICAL, KIND_TYPICAL, Check, InstanceHealth, Node
 from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls, GatewayLink
 from raftstate.model.intention import Intention, by_precedence
+from raftstate.model.jwt import JwtRequirement
 from raftstate.model.keyed_changes import changed_items
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import SidecarUpstream
@@ -45,6 +47,8 @@ class ExternalServices:
         self._stale: set[str] = set()
         self._everyone: Entry | None = None
         self._built: dict[str, ExternalService] = {}
+        self._jwts: dict[str, tuple[JwtRequirement, ...]] = {}
+        """By service, if its intentions require any."""
         self._services: tuple[ExternalService, ...] | None = None
         self._hosts: tuple[str, ...] = ()
         self._hosts_are_current: Callable[[], bool] = lambda: False
@@ -81,9 +85,17 @@ class ExternalServices:
             name = self._stale.pop()
             if (service := self._build(name, rules)) != self._built.get(name):
                 self._built[name], self._services = service, None
+                if required := required_by_intentions(service.intentions):
+                    self._jwts[name] = required
+                else:
+                    self._jwts.pop(name, None)
         if self._services is None:
             self._services = tuple(map(self._built.__getitem__, sorted(self._built)))
         return self._services
+
+    def jwt_requirements(self) -> Iterable[JwtRequirement]:
+        """Return the JWT requirements in the intentions of the services."""
+        return itertools.chain.from_iterable(self._jwts.values())
 
     def close(self) -> None:
         """Stop watching the services."""
@@ -122,6 +134,7 @@ class ExternalServices:
             self._held.release(view)
         self._stale.discard(service)
         self._built.pop(service, None)
+        self._jwts.pop(service, None)
         self._services = None
 
 

@@ -10,6 +10,8 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator, Iterable, Mapping
 from dataclasses import dataclass
+from itertools import chain
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -156,18 +158,21 @@ class SidecarFeed:
         return str(self._sent.get("mode", ENFORCE))
 
     @property
+    def external_names(self) -> list[str]:
+        """The names of the external services sent to a terminating gateway."""
+        return [service.name for service in self._sent.get("outside") or ()]
+
+    @property
     def limits(self) -> tuple[RequestLimits, ...]:
         """The rate limits sent to the sidecar, including those of a gateway's external services."""
         found: tuple[RequestLimits, ...] = self._sent.get("limits", ())
-        external: tuple[ExternalService, ...] = self._sent.get("outside") or ()
-        return (*found, *[limits for item in external for limits in item.limits])
+        return (*found, *_of_each(self._sent.get("outside"), "limits"))
 
     @property
     def tests(self) -> tuple[RequestTests, ...]:
         """The faults and mirrors sent to the sidecar, including those of a gateway's external services."""
         found: tuple[RequestTests, ...] = self._sent.get("tests", ())
-        external: tuple[ExternalService, ...] = self._sent.get("outside") or ()
-        return (*found, *[tests for item in external for tests in item.tests])
+        return (*found, *_of_each(self._sent.get("outside"), "tests"))
 
     @property
     def rules(self) -> str:
@@ -373,9 +378,7 @@ class SidecarFeed:
             else None
         )
         external = self._external_sections()
-        egress_intentions = [
-            intention for service in external.get("outside") or () for intention in service.intentions
-        ]
+        egress_jwts = self._external.jwt_requirements() if self._external is not None else ()
         trust = self._trust.current(external.get("outside") or ())
         return {
             "self": self._self(bundle) if bundle is not None and self._entries_known else None,
@@ -385,7 +388,8 @@ class SidecarFeed:
             "intentions": decided if self._trust.known else None,
             "jwt_providers": self._providers.of(
                 (
-                    *required_by_intentions((*decided, *egress_intentions)),
+                    *required_by_intentions(decided),
+                    *egress_jwts,
                     *(required_by_routes(found) if self._listeners else ()),
                 )
             )
@@ -484,3 +488,8 @@ def _bundle(roots: CARoots) -> tuple[str, ...]:
     """Return the trusted root certificates, the active one first."""
     ordered = sorted(roots.roots, key=lambda root: (not root.active, root.id))
     return tuple(root.root_cert for root in ordered)
+
+
+def _of_each(services: Iterable[ExternalService] | None, field: str) -> Iterable[Any]:
+    """Return the items in a field of all external services."""
+    return chain.from_iterable(map(attrgetter(field), services or ()))

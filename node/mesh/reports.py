@@ -35,7 +35,7 @@ PAIRS_MAX = 5000
 REQUESTS_MAX = 5000
 """Maximum number of distinct requests in one agent's report."""
 MESSAGE_CHARS_MAX = 300
-EJECTED_MAX = OUTSIDE_MAX = 100
+EJECTED_MAX = 100
 """Per-sidecar limits: characters in a message, and items in a list."""
 
 

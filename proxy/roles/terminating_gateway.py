@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Iterator
+from functools import partial
+from operator import attrgetter
 
 import msgspec
 
 from proxy.admission.calls import InboundCalls
 from proxy.clusters.external.connector import ExternalConnector
+from proxy.clusters.external.status import ExternalStatus
 from proxy.clusters.external.tunnel import EgressNetwork
 from proxy.config import configuration as sections
 from proxy.config.external import ExternalServiceConfiguration
@@ -20,8 +23,9 @@ from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
 from raftstate.model.address import is_ip
-from raftstate.model.external import ExternalService
+from raftstate.model.external import ExternalService, ExternalState, by_name
 from raftstate.model.internal_address import Ip
+from raftstate.model.keyed_changes import changed_items
 from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
 
 _GATEWAY_SECTIONS = {
@@ -52,6 +56,12 @@ class TerminatingGatewayRole(Role):
         """``inbound``: the mesh listener's admission, which passes on the calls that name an external service."""
         self._context, self._inbound = context, inbound
         self._services: dict[str, _ExternalService] = {}
+        self._specs: dict[str, ExternalService] = {}
+        self._mirroring: dict[str, _ExternalService] = {}
+        """The services that have had a ``request-tests`` entry."""
+        self._limiters: dict[str, RequestLimiter] = {}
+        self._states: dict[str, ExternalState] = {}
+        self._config_errors: dict[str, str] = {}
         self._removed: list[_ExternalService] = []
         """Removed services whose calls are still ending."""
         self._hosts: tuple[str, ...] = ()
@@ -70,18 +80,24 @@ class TerminatingGatewayRole(Role):
                 service.calls.follow(service.config.follow(gateway, service.spec))
 
     def _update_services(self, specs: tuple[ExternalService, ...]) -> None:
-        """Add, change and remove services. An unchanged one costs a comparison."""
-        for name in self._services.keys() - {spec.name for spec in specs}:
+        """Add, change and remove services."""
+        before, self._specs = self._specs, by_name(specs)
+        changes = changed_items(before, self._specs)
+        for name in [name for name, spec in changes.items() if spec is None]:  # first: a new name may differ by case
             self._remove(name)
-        for spec in specs:
-            service = self._services.get(spec.name)
-            if service is None:
-                service = self._add(spec)
-            elif service.spec is spec or service.spec == spec:
+        for name, spec in changes.items():
+            if spec is None:
                 continue
+            service = self._services.get(name) or self._add(spec)
             service.spec = spec
             service.calls.follow(service.config.follow(self._context.config, spec))
             service.connector.update(spec)
+            if (limiter := service.config.limiter) is not None:
+                self._limiters[name] = limiter
+            else:
+                self._limiters.pop(name, None)
+            if spec.tests:
+                self._mirroring[name] = service
 
     def _add(self, spec: ExternalService) -> _ExternalService:
         context = self._context
@@ -89,47 +105,65 @@ class TerminatingGatewayRole(Role):
         service = self._services[spec.name] = _ExternalService(context, spec, connector)
         service.calls.draining = self._inbound.draining
         self._inbound.external_services[spec.name.lower()] = service.calls
+        connector.status.on_change = partial(self._record, spec.name, connector.status)
+        connector.status.on_change()
         return service
+
+    def _record(self, name: str, status: ExternalStatus) -> None:
+        """Keep a service's status, so that a report need not visit every service."""
+        self._states[name] = status.state
+        if status.config_error:
+            self._config_errors[name] = status.config_error
+        else:
+            self._config_errors.pop(name, None)
 
     def _remove(self, name: str) -> None:
         service = self._services.pop(name)
+        service.connector.status.on_change = lambda: None
+        for index in (self._mirroring, self._limiters, self._states, self._config_errors):
+            index.pop(name, None)
         self._inbound.external_services.pop(name.lower(), None)
         service.calls.follow(service.config.set_registered(False))
         self._removed.append(service)
 
     def tick(self, now: float, *, sweep: bool) -> None:
         self._network.tick(now)
-        for service in self._services.values():
+        # Only calls and TLS give a service DNS answers to refresh, files to reload or a probe to run.
+        for service in {*self._having("calls.was_called"), *self._having("spec.tls")}:
             service.connector.tick(now)
         for service in self._removed:
             if not service.calls.live.all:
                 service.calls.close_pools()
         self._removed = [service for service in self._removed if service.calls.live.all]
 
+    def _having(self, attribute: str) -> Iterator[_ExternalService]:
+        """Yield the services for which an attribute is true. The others are skipped without running any bytecode."""
+        return filter(attrgetter(attribute), self._services.values())
+
     def admissions(self) -> Iterable[InboundCalls]:
-        return [service.calls for service in (*self._services.values(), *self._removed)]
+        return list(map(attrgetter("calls"), (*self._services.values(), *self._removed)))
 
     def limiters(self) -> Iterator[RequestLimiter]:
         """Yield the rate limiter of each service that has one."""
-        return (service.config.limiter for service in self._services.values() if service.config.limiter is not None)
+        return iter(self._limiters.values())
 
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return merged_mirror_counts(
-            item for service in self._services.values() for item in service.calls.service.mirrored()
+            counts for service in self._mirroring.values() for counts in service.calls.service.mirrored()
+        )
+
+    def status(self) -> ProxyReport:
+        """Return the report without the counts of calls."""
+        return ProxyReport(
+            error="; ".join(f"{name}: {error}" for name, error in sorted(self._config_errors.items())),
+            mirrored=self.mirrored(),
+            external=tuple(self._states.values()),
         )
 
     def report(self) -> ProxyReport:
-        services = self._services.items()
-        return ProxyReport(
-            traffic=tuple(
-                msgspec.structs.replace(counts, destination=name)
-                for name, service in services
-                if service.calls.was_called
-                for counts in service.calls.service.report()
-            ),
-            error="; ".join(
-                f"{name}: {error}" for name, item in services if (error := item.connector.status.config_error)
-            ),
-            mirrored=self.mirrored(),
-            external=tuple(service.connector.status.state for _, service in services),
+        traffic = tuple(
+            msgspec.structs.replace(counts, destination=service.spec.name)
+            for service in self._having("calls.was_called")
+            for counts in service.calls.service.report()
         )
+        return msgspec.structs.replace(self.status(), traffic=traffic)

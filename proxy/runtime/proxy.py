@@ -208,7 +208,14 @@ class Proxy:
 
     def report(self) -> ProxyReport:
         """Return the current status."""
-        report, mesh = self.roles.report(), self._mesh
+        return self._with_mesh_port(self.roles.report())
+
+    def status(self) -> ProxyReport:
+        """Return the current status, in which the counts of calls may be incomplete."""
+        return self._with_mesh_port(self.roles.status())
+
+    def _with_mesh_port(self, report: ProxyReport) -> ProxyReport:
+        mesh = self._mesh
         if mesh is None:
             return report
         error = "; ".join(filter(None, (mesh.port.error, report.error)))

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
+from operator import attrgetter
 
 import msgspec
 
@@ -48,7 +50,7 @@ class Roles:
 
     def tick(self, now: float, *, sweep: bool) -> None:
         """Run timers, once a second. ``sweep``: also clean up, and retry the ports that could not be opened."""
-        for calls in self.admissions():
+        for calls in self._called():
             calls.tick(now)
         for role in self._all:
             role.tick(now, sweep=sweep)
@@ -62,11 +64,16 @@ class Roles:
 
     def admissions(self) -> list[InboundCalls]:
         """Return the admission of each service that receives calls from the mesh."""
-        return [calls for role in self._all for calls in role.admissions()]
+        return list(chain.from_iterable(role.admissions() for role in self._all))
+
+    def _called(self) -> Iterator[InboundCalls]:
+        """Yield the admissions that may have calls or counters: the app's, and those of called external services."""
+        yield from self.sidecar.admissions()
+        yield from filter(attrgetter("was_called"), self.terminating.admissions())
 
     def inbound_calls(self) -> int:
         """Return the number of calls from the mesh that are in flight."""
-        return sum(len(calls.live.all) for calls in self.admissions())
+        return sum(len(calls.live.all) for calls in self._called())
 
     def live_calls(self) -> int:
         """Return the number of calls in flight, in both directions."""
@@ -75,9 +82,16 @@ class Roles:
     def report(self) -> ProxyReport:
         """Return the merged report of all roles."""
         ports = self._context.ports
-        inbound = tuple(failure for calls in self.admissions() for failure in calls.service.traffic.failures())
+        inbound = tuple(failure for calls in self._called() for failure in calls.service.traffic.failures())
         own = ProxyReport(error="; ".join(ports.errors), observations=ProxyObservations(inbound, ports.unbound))
         return merged([own, *(role.report() for role in self._all), self._context.upstreams.report()])
+
+    def status(self) -> ProxyReport:
+        """Return the errors, mirrors and states of :meth:`report`, without counting external services' calls."""
+        context = self._context
+        own = ProxyReport(error="; ".join(context.ports.errors))
+        roles = self.sidecar.report(), self.terminating.status(), self.ingress.report()
+        return merged([own, *roles, context.upstreams.report()])
 
     def take_demands(self, now: float) -> tuple[Demand, ...]:
         """Return the demand for shared rate limits since the last call."""

@@ -204,6 +204,10 @@ class WorkerGroup:
         """Return the workers' latest reports, merged."""
         return self.reports.merged()
 
+    def status(self) -> ProxyReport:
+        """Return the same as :meth:`report`."""
+        return self.report()
+
     def take_demands(self) -> tuple[Demand, ...]:
         """Return each worker's demand for shared rate limits since the last call."""
         return self.reports.take_demands()

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from operator import attrgetter
+
 import msgspec
 
 from raftstate.model.intention import ENFORCE, Intention
@@ -52,6 +55,15 @@ class ExternalService(Wire, frozen=True):
     """Rate limits."""
     tests: tuple[RequestTests, ...] = ()
     """Injected faults and mirrors."""
+
+
+def by_name(services: Sequence[ExternalService]) -> dict[str, ExternalService]:
+    """Return external services by their names."""
+    return dict(zip(map(attrgetter("name"), services), services, strict=True))
+
+
+STATES_MAX = 100
+"""The number of a gateway's external services whose status is shown."""
 
 
 class ExternalState(Wire, frozen=True, omit_defaults=True):

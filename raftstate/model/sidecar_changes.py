@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from enum import IntEnum
 from itertools import compress, count
-from operator import attrgetter, is_not
+from operator import is_not
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from raftstate.model.external import ExternalService
+from raftstate.model.external import ExternalService, by_name
 from raftstate.model.keyed_changes import changed_items, with_items
 from raftstate.model.plan import TABLES, without_tables
 from raftstate.model.sidecar import (
@@ -111,7 +111,7 @@ class DeltaEncoder:
             if before is not None and (changes := changes_of(before, update.upstreams, accepts)) is not None:
                 update = replace(update, upstreams=None, changes=changes)
         if update.outside is not None and accepts >= Accepts.ALL:
-            existing, self._external = self._external, _by_name(update.outside)
+            existing, self._external = self._external, by_name(update.outside)
             if existing is not None:
                 update = replace(update, outside=None, outside_changes=changed_items(existing, self._external))
         return update
@@ -131,15 +131,11 @@ class DeltaDecoder:
         if line.upstreams is not None:
             self._upstreams = line.upstreams
         if line.outside is not None:
-            self._external = _by_name(line.outside)
+            self._external = by_name(line.outside)
         elif line.outside_changes is not None:
             services = self._external = with_items(self._external, line.outside_changes)
             line = replace(line, outside=tuple(map(services.__getitem__, sorted(services))), outside_changes=None)
         return line
-
-
-def _by_name(services: Sequence[ExternalService]) -> dict[str, ExternalService]:
-    return dict(zip(map(attrgetter("name"), services), services, strict=True))
 
 
 def changes_of(
@@ -193,10 +189,10 @@ def _certificate_splices(
 
 def with_changes(before: Upstreams, changes: tuple[UpstreamChange, ...]) -> Upstreams:
     """Apply changes to the upstreams. Raises ValueError if they do not fit."""
-    by_name = {change.name: change for change in changes}
-    if not by_name.keys() <= {item.name for item in before}:
+    named = {change.name: change for change in changes}
+    if not named.keys() <= {item.name for item in before}:
         raise ValueError("the update changes an unknown upstream")
-    return tuple(_changed(item, by_name[item.name]) if item.name in by_name else item for item in before)
+    return tuple(_changed(item, named[item.name]) if item.name in named else item for item in before)
 
 
 def _changed(old: SidecarUpstream, change: UpstreamChange) -> SidecarUpstream:

@@ -9,7 +9,8 @@ import msgspec
 
 from node.agent.streams.connected import Connected, ConnectedSidecar
 from node.mesh.ledger import Ledger
-from node.mesh.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, OUTSIDE_MAX, SidecarState
+from node.mesh.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, SidecarState
+from raftstate.model.external import STATES_MAX
 from raftstate.model.intention import AUDIT, ENFORCE
 from raftstate.model.observations import merged_observations
 from raftstate.model.sidecar import SidecarAck, Watch
@@ -36,7 +37,7 @@ class TrafficReports:
 
     def subscribe(self, sidecar: ConnectedSidecar) -> None:
         """Ask a sidecar for reports."""
-        served = {sidecar.service, *(item.service for item in sidecar.outside)}
+        served = {sidecar.service, *sidecar.feed.external_names}
         taps = tuple(tap for tap in self._watch.taps if tap.service in served)
         sidecar.feed.watch = msgspec.structs.replace(self._watch, taps=taps, details=True, reason_codes=True)
 
@@ -94,7 +95,7 @@ class TrafficReports:
             tested=sidecar.feed.tested(time.time())[:MESSAGE_CHARS_MAX],
             tested_by=next((test.name for test in reversed(sidecar.feed.tests) if test.description(time.time())), ""),
             copied=sidecar.copied,
-            outside=sidecar.outside[:OUTSIDE_MAX],
+            outside=sidecar.outside[:STATES_MAX],
             observations=sidecar.observations,
             dependencies=sidecar.feed.dependencies(),
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
@@ -19,11 +19,23 @@ class ExternalStatus:
     """Keeps :attr:`state` up to date, so that reporting an unchanged service costs nothing."""
 
     def __init__(self, service: str) -> None:
-        self.state = ExternalState(service)
+        self._state = ExternalState(service)
+        self.on_change: Callable[[], None] = lambda: None
+        """Called after :attr:`state` or :attr:`config_error` has changed."""
         self.config_error = ""
         """Why the TLS settings cannot be used; empty if they can."""
         self._connect_error = ""
         self._probe_at = 0.0
+
+    @property
+    def state(self) -> ExternalState:
+        """What the gateway reports."""
+        return self._state
+
+    @state.setter
+    def state(self, state: ExternalState) -> None:
+        self._state = state
+        self.on_change()
 
     @property
     def unreachable(self) -> bool:
@@ -32,8 +44,8 @@ class ExternalStatus:
 
     def reset(self, *, tls: bool) -> None:
         """Forget what was learned under the previous TLS settings."""
-        self.state = ExternalState(self.state.service, self.state.endpoints, tls)
         self.config_error = self._connect_error = ""
+        self.state = ExternalState(self.state.service, self.state.endpoints, tls)
         self._probe_at = 0.0
 
     def set_endpoints(self, endpoints: Sequence[ExternalEndpoint]) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from cli.sidecar.traffic_reports import TrafficReports
 from proxy.config.configuration import Configuration
 from proxy.roles.report import ProxyReport
+from raftstate.model.external import STATES_MAX, ExternalState
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import CallerCounts, EjectedInstance, SidecarTraffic, Tap, TappedCall
 from raftstate.model.wire import to_json
@@ -26,6 +27,9 @@ class Counted:
 
     def report(self) -> ProxyReport:
         return ProxyReport(traffic=tuple(self.traffic()), ejected=(EjectedInstance("db", "db-2"),))
+
+    def status(self) -> ProxyReport:
+        return self.report()
 
     def tap(self, taps: Sequence[Tap], take: Callable[[TappedCall], None]) -> None:
         self.taps.append(len(taps))
@@ -139,3 +143,19 @@ def test_calls_of_the_own_app_that_were_refused_are_told_apart() -> None:
     assert first == SidecarTraffic(5.0, (CallerCounts("web", calls=1),), refused=(own,))
     reports.taken(first, 0.0)
     assert reports.due(10.0) == SidecarTraffic(5.0)
+
+
+def test_an_acknowledgement_has_a_bounded_number_of_states_with_failures_first() -> None:
+    states = tuple(ExternalState(f"x{number}", error="refused" if number == 700 else "") for number in range(1000))
+
+    class Gateway(Counted):
+        unknown_keys = take_demands = staticmethod(tuple)
+
+        def status(self) -> ProxyReport:
+            return ProxyReport(external=states)
+
+    reports = TrafficReports(Gateway(), 5.0)
+    reports.watch(Watch(10.0, details=True, reason_codes=True))
+    assert reports.answer(0.0, 1).outside == (states[700], *states[: STATES_MAX - 1])
+    reports.watch(Watch(10.0, details=True))
+    assert reports.answer(0.0, 1).outside == states, "an older agent selects taps by these names"
