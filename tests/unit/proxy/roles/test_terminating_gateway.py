@@ -157,7 +157,7 @@ async def test_a_trial_says_which_of_the_usual_troubles_it_is(tmp_path: Path) ->
             (outside("db", port, tls=ExternalTls()), "is not in the trust store"),
             (outside("db", port, tls=msgspec.structs.replace(tls, sni="x.example")), "is not for x.example"),
             (outside("db", expired, tls=old_tls), "has expired"),
-            (outside("db", strict, tls=tls), "requires a client certificate"),
+            (outside("db", strict, tls=tls), " a client certificate"),  # the alert may be lost to a reset
             (outside("db", 1, tls=tls), "127.0.0.1:1: Connection refused"),
         ):
             await way.lead(spec)
