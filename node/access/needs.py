@@ -32,7 +32,7 @@ class Need(msgspec.Struct, frozen=True):
     rather than given in the request."""
 
     def known_as(self, provided: Need) -> Need:
-        """Return this need for a resource that the request identifies in another way."""
+        """Return this need for a resource that the request identifies indirectly, such as by ID."""
         return msgspec.structs.replace(self, hidden_as=provided)
 
     def met(self, authorizer: Authorizer) -> bool:

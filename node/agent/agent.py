@@ -94,7 +94,7 @@ class LocalAgent:
         # Last, so that the first comparison sees all registrations and writes only what the catalog lacks.
         await self.sync.start()
         self._tasks.spawn(self.mesh_reports.run())
-        self._tasks.spawn(self.mesh_reports.pass_calls())
+        self._tasks.spawn(self.mesh_reports.forward_calls())
         self._tasks.spawn(self.streams.limit_shares.run(self.backend, self.options.node))
 
     async def leave(self) -> str:

@@ -117,7 +117,7 @@ class MeshReports:
         self._calls.extend(calls)
         self._called.set()
 
-    async def pass_calls(self) -> None:
+    async def forward_calls(self) -> None:
         """Forward tapped calls to the server, until cancelled."""
         while True:
             await self._called.wait()

@@ -51,7 +51,7 @@ class UpstreamFeed:
             self._on_port = held.hold("catalog.services_by_port", {"port": upstream.destination_port})
         self._resolution = Resolution()
         self._chain: PlanView | None = None
-        """The plan of the service that the upstream resolves to."""
+        """The traffic plan (compiled discovery chain) of the service that the upstream resolves to."""
         self._instances = PlanInstances(held)
 
     @property

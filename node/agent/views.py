@@ -1,7 +1,7 @@
 """Views: query results kept current by a stream from the servers, and shared by all readers on this node.
 
-A view is kept while it has a holder, and :data:`IDLE_S` longer. While no server can be reached it keeps its last
-rows. Listeners are called on the event loop after each change, one after the other; they must not block.
+A view is kept while it has a holder, and for :data:`IDLE_S` afterwards. While no server can be reached it keeps its
+last rows. Listeners are called on the event loop after each change, one after the other; they must not block.
 """
 
 from __future__ import annotations

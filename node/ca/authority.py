@@ -112,7 +112,7 @@ class Authority:
         return self._signer
 
     def check_usable(self, store: Store) -> None:
-        """Raise SealError if this server's cluster key cannot decrypt the active root's key in a state.
+        """Raise SealError if this server's cluster key cannot decrypt the active root's key in ``store``.
 
         Such a CA could neither sign nor rotate, because a new root is cross-signed with the old key.
         """

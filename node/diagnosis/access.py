@@ -21,7 +21,7 @@ CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name
 
 
 class Access:
-    """Answers for any pair of services, without a call having been made."""
+    """Evaluates routing and intentions for any pair of services, without making a call."""
 
     def __init__(self, evidence: Evidence) -> None:
         self._evidence = evidence
@@ -39,7 +39,7 @@ class Access:
         }
 
     def targets(self, service: str) -> list[str]:
-        """Return the services that may receive the calls to a service. One that only redirects is left out."""
+        """Return the services that may receive the calls to a service. Services that only redirect are omitted."""
         if service not in self._targets:
             reached, found = [service], []
             for name in reached:
@@ -52,7 +52,7 @@ class Access:
 
     @cached_property
     def sole_targets(self) -> set[str]:
-        """The services without which some route or upstream can deliver no call."""
+        """The services that are the only destination of some route or upstream."""
         evidence = self._evidence
         called = {
             upstream.service

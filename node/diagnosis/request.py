@@ -63,7 +63,7 @@ def certificate_for(url: Url, certificates: Iterable[ObjectState]) -> ObjectStat
 
 
 def rule_for(url: Url, method: str, plan: Plan) -> tuple[str, int, GatewayRule] | None:
-    """Return the route, the rule's number and the rule that a request without further headers takes."""
+    """Return the route, rule number and rule that match a request with no extra headers."""
     # Imported late: agents do not route requests.
     from proxy.matching.conditions import DecodedRequest
     from proxy.message.head import RequestView

@@ -147,7 +147,7 @@ class Ledger:
         self._pairs: dict[tuple[str, str], _Pair] = {}
         self._sidecars: dict[str, _Sidecar] = {}
         self._now = 0.0
-        """When the last report came."""
+        """When the last report arrived."""
 
     def take(self, sidecar_id: str, service: str, report: SidecarTraffic, now: float) -> bool:
         """Record a report from a sidecar of ``service``. Return whether calls have started to fail or be rejected."""
@@ -159,7 +159,7 @@ class Ledger:
         failed = 0
         for counts in (*report.callers[:CALLERS_MAX], *report.refused[:CALLERS_MAX]):
             if len(counts.latency) not in (0, len(LATENCY_BOUNDS_S) + 1):
-                continue  # another release's buckets
+                continue  # from a release with different buckets
             key = (counts.source, counts.destination or service)
             part = known.parts.get(key)
             before = part.counts if part is not None else _NOTHING

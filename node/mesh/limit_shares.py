@@ -32,7 +32,7 @@ class _Key:
     asked: dict[str, tuple[float, float]] = field(default_factory=dict)
     """By proxy: the demand as a multiple of the limit, and when it was reported."""
     ahead_s: float = 0.0
-    """Seconds that the limit would need to allow the requests already admitted."""
+    """How far the admitted requests are ahead of the rate limit, in seconds."""
     burst_s: float = 0.0
     """The part of ``ahead_s`` that is allowed as a burst."""
     at: float = 0.0

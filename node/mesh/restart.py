@@ -12,7 +12,7 @@ from raftstate.model.sidecar import settings_of
 def restart_command(app: ServiceInstance, proxies: Sequence[InstanceHealth]) -> str:
     """Return the command for an instance; empty if no sidecar is registered. ``proxies``: its sidecars."""
     if app.kind in ALL_GATEWAYS:
-        return shlex.join(("lictor", "gateway", *_gateway_words(app, proxies)))
+        return shlex.join(("lictor", "gateway", *_gateway_arguments(app, proxies)))
     if not proxies:
         return ""
     row = proxies[0]
@@ -22,7 +22,7 @@ def restart_command(app: ServiceInstance, proxies: Sequence[InstanceHealth]) -> 
     return shlex.join(("lictor", "connect", "-sidecar-for", app.id))
 
 
-def _gateway_words(gateway: ServiceInstance, proxies: Sequence[InstanceHealth]) -> list[str]:
+def _gateway_arguments(gateway: ServiceInstance, proxies: Sequence[InstanceHealth]) -> list[str]:
     """Return the gateway's name and flags. The registration supplies the address and port."""
     words = [gateway.service, *(("-id", gateway.id) if gateway.id != gateway.service else ())]
     proxy = proxies[0].service.proxy if proxies else None

@@ -85,7 +85,7 @@ def value_of(reply: Outcome) -> Any:
 
 
 class AclWrites:
-    """The verbs ``acl.write`` and ``acl.secrets`` of a server."""
+    """A server's handlers for the ``acl.write`` and ``acl.secrets`` RPCs."""
 
     def __init__(
         self,

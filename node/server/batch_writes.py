@@ -33,7 +33,7 @@ def decode_batch(request: WriteBatch) -> c.Batch:
 
 
 class BatchWrites:
-    """The verb ``batch.write`` of a server. ``tokens`` is None if ACLs are disabled."""
+    """Handles the ``batch.write`` RPC on a server. ``tokens`` is None if ACLs are disabled."""
 
     def __init__(self, apply: Callable[..., Awaitable[Applied]], tokens: Tokens | None, ask: RunQuery) -> None:
         self._apply, self._tokens, self._ask = apply, tokens, ask

@@ -24,7 +24,7 @@ from raftstate.state.store import Store
 
 
 class GatewayKeys:
-    """The verbs ``certificate.seal`` and ``certificate.open`` of one server."""
+    """Handles the ``certificate.seal`` and ``certificate.open`` RPCs on a server."""
 
     def __init__(self, store: Callable[[], Store], secrets: TokenSecrets) -> None:
         self._store, self._secrets = store, secrets

@@ -90,7 +90,7 @@ def trust_version(certificates: list[bytes]) -> str:
     return hashlib.sha256(b"".join(certificates)).hexdigest()[:16]
 
 
-def followed_version(files: TlsFiles, node: str) -> str:
+def adopted_trust_version(files: TlsFiles, node: str) -> str:
     """Return the version of the trusted CAs if the first of them signed the node's certificate; otherwise ""."""
     trusted = read_certificates(files.ca)
     return trust_version(trusted) if parse(trusted[0]).subject == summary_of(files.cert(node)).issuer else ""

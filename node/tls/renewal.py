@@ -17,7 +17,7 @@ from node.errors import NodeError, PkiError
 from node.protocol import CertificateReply
 from node.tasks import set_in_time
 from node.tls.contexts import TlsFiles
-from node.tls.expiry import expiry_warning, followed_version, summary_of
+from node.tls.expiry import adopted_trust_version, expiry_warning, summary_of
 from raftstate.clock import utc_now
 
 log = logging.getLogger("lictor.certificates")
@@ -45,14 +45,14 @@ class CertificateRenewal:
         self._spread_s = spread_s
         self._wake = asyncio.Event()
         self._announced = ""
-        self.version = followed_version(files, node)
+        self.version = adopted_trust_version(files, node)
         """Version of the trusted CAs that this node uses."""
         self.warning = ""
         self._warned_on: datetime.date | None = None
 
     def use(self, node: str) -> None:
         """Switch to renewing the certificate with this name."""
-        self._node, self.version = node, followed_version(self._files, node)
+        self._node, self.version = node, adopted_trust_version(self._files, node)
         self._wake.set()
 
     def announce(self, version: str) -> None:
@@ -99,7 +99,7 @@ class CertificateRenewal:
         key, csr = await asyncio.to_thread(certificates.make_request, self._node)
         reply = await self._ask(csr)
         await asyncio.to_thread(certificates.install, self._files, self._node, key, reply.certificate, reply.trusted)
-        self.version = followed_version(self._files, self._node)
+        self.version = adopted_trust_version(self._files, self._node)
         self._on_renewed()
         log.info("renewed the node's certificate; it expires at %s", f"{self.expires_at:%Y-%m-%d %H:%M} UTC")
 

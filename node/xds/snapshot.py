@@ -13,7 +13,7 @@ from raftstate.model.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, Sid
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """Input of all of Envoy's resources."""
+    """The configuration from which all Envoy resources are built."""
 
     self: SidecarSelf
     leaf: Leaf

@@ -58,11 +58,11 @@ class InboundTraffic:
         self.callers.limited_request(exchange.client.identity.service, self._service, reply, time.time())
 
     def bad_response(self, source: str, failure: str) -> None:
-        """Record that the app sent no valid response to the request of ``source`` that was counted last."""
+        """Record that the app sent no valid response to the most recent request from ``source``."""
         self._bad_responses[source] = self.requests[source].latency_count, failure
 
     def last_bad_response(self, source: str) -> str:
-        """Return what was wrong with the response to the last request of ``source``; empty if nothing was."""
+        """Return what was wrong with the response to the last request from ``source``; empty if it was valid."""
         count, failure = self._bad_responses.get(source, (0, ""))
         return failure if failure and self.requests[source].latency_count == count else ""
 

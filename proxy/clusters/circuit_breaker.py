@@ -17,7 +17,7 @@ class QueuedRequest(Protocol):
 
 
 class DisplaceableRequest(Protocol):
-    """A pending request whose client has ended its side of the connection."""
+    """A pending request whose client has half-closed the connection."""
 
     def displace(self) -> None:
         """Reject the request, to make room for another."""

@@ -17,7 +17,7 @@ from proxy.mux.session import MuxSession
 from proxy.net.channel import Channel, Data
 
 IDLE_MAX: Final = 256
-"""Idle streams to one instance. HTTP/2 clients finish many requests at once, and then start as many."""
+"""Maximum idle streams per instance. HTTP/2 clients finish many requests at once, and then start as many."""
 IDLE_S = 60.0
 """How long a stream is kept without a request."""
 ACCEPT_TIMEOUT_S = 10.0
@@ -25,7 +25,7 @@ ACCEPT_TIMEOUT_S = 10.0
 
 
 def is_retiring(channel: Channel) -> bool:
-    """Whether a channel is not worth keeping: its session takes no more streams, or it is stale."""
+    """Whether a channel is not worth keeping: its session accepts no more streams, or it is stale."""
     if isinstance(channel, MuxStream):
         return channel.retiring
     return isinstance(channel, ForeignChannel) and channel.is_stale()
@@ -35,7 +35,7 @@ class Http1Source:
     """Provides the upstream connections for HTTP/1.1 requests."""
 
     def ready(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
-        """Return a connection that takes a request now; None: use :meth:`connect`."""
+        """Return a connection that is ready for a request, or None if :meth:`connect` is needed."""
         raise NotImplementedError
 
     async def connect(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection:
@@ -53,7 +53,7 @@ class Http1Pool(Http1Source):
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.idle: dict[Key, list[tuple[float, UpstreamConnection]]] = {}
-        """By instance: since when each stream is idle, the longest first."""
+        """By instance: when each stream became idle, oldest first."""
         self.accept_timeout_s = ACCEPT_TIMEOUT_S
         self.opening: dict[_StreamEvents, float] = {}
         """Deadlines of streams that no sidecar has accepted yet, the earliest first."""
@@ -84,7 +84,7 @@ class Http1Pool(Http1Source):
             idle.pop(0)[1].close()
 
     def ready(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
-        """Return a connection to an instance that is ready, or None: then :meth:`connect`."""
+        """Return a connection to an instance that is ready, or None if :meth:`connect` is needed."""
         server = self.take_idle(instance.key)
         if server is not None:
             server.attach(handler)
@@ -120,7 +120,7 @@ class Http1Pool(Http1Source):
                 server.close()
 
     def tick(self, now: float) -> None:
-        """Abort streams that were not accepted in time, and close idle ones whose sidecar is ending. Called every
+        """Abort streams that were not accepted in time, and close idle ones whose sidecar is draining. Called every
         second."""
         while self.opening:
             events, deadline = next(iter(self.opening.items()))
@@ -145,17 +145,17 @@ class Http1Pool(Http1Source):
     # ResponseHandler of the idle streams: one that ends is skipped by take_idle
 
     def response_head(self, server: UpstreamConnection, head: Http1Response) -> bool:
-        """Do nothing, as :meth:`response_output`."""
+        """Do nothing; see :meth:`response_output`."""
         return True
 
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
-        """Do nothing: an idle stream has no request, and ends itself when bytes come."""
+        """Do nothing: an idle stream has no request, and closes itself if it receives data."""
 
     def response_complete(self, server: UpstreamConnection) -> None:
-        """Do nothing, as :meth:`response_output`."""
+        """Do nothing; see :meth:`response_output`."""
 
     def response_switched(self, server: UpstreamConnection, rest: Data) -> None:
-        """Do nothing, as :meth:`response_output`."""
+        """Do nothing; see :meth:`response_output`."""
 
     def server_lost(self, server: UpstreamConnection, error: Exception | None) -> None:
         """Do nothing: :meth:`take_idle` skips the stream."""

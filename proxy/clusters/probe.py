@@ -57,9 +57,9 @@ async def _call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float
     """Return the cause of a failure and its message; empty if the call would be accepted."""
     material = await asyncio.to_thread(make_material, leaf, roots)
     if now_s < material.not_before_s:
-        return "certificate", "the caller's own certificate is not valid yet, by its host's clock"
+        return "certificate", "the caller's own certificate is not valid yet, according to its host's clock"
     if now_s > material.not_after_s:
-        return "certificate", "the caller's own certificate has expired, by its host's clock"
+        return "certificate", "the caller's own certificate has expired, according to its host's clock"
     name = caller_name(material.identity.service, material.identity.instance)
     reader, writer = await asyncio.open_connection(
         callee.address,

@@ -1,4 +1,7 @@
-"""Tells the app who is calling, in Envoy's ``X-Forwarded-Client-Cert`` header. The codecs drop the caller's own."""
+"""Tells the app who is calling, in Envoy's ``X-Forwarded-Client-Cert`` header.
+
+The codecs strip any such header that the caller sends.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ class ClientCertFilter(Filter):
 
 
 def build(context: FilterContext) -> Filter | None:
-    """Return the filter in front of the local app."""
+    """Return the filter for inbound requests to the local app."""
     me = context.me
     if not context.identifies_caller or me is None:
         return None

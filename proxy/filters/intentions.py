@@ -1,6 +1,6 @@
 """Enforces intentions on each request from the mesh, including the JWTs that they require.
 
-Where permissions apply, trailers are dropped. If they match on paths, the path is forwarded in the form they saw.
+Where permissions apply, trailers are dropped. If they match on paths, the normalized path is forwarded.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class IntentionsFilter(Filter):
         return None
 
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
-        """Where permissions match on paths now, the target that the app got must be the one that they see."""
+        """Authorize again. If permissions now match on paths, the app must have received the normalized target."""
         request, sent = exchange.verified, exchange.authorized_target
         if request is None:
             return None
@@ -59,7 +59,7 @@ class IntentionsFilter(Filter):
         return None
 
     def _denial(self, exchange: Exchange) -> LocalReply:
-        """Return the reply, which names both sides and nothing of the rule."""
+        """Return the denial, which names both services but does not reveal the rule."""
         message = f"destination {self._service!r} denies this request of source {exchange.client.identity.service!r}"
         return LocalReply(403, INTENTION_DENIED, message)
 

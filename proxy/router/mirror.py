@@ -131,7 +131,7 @@ class _MirrorClient:
         """Do nothing: the request is small, and sent immediately."""
 
     def resume_reading(self) -> None:
-        """Do nothing, as above."""
+        """Do nothing: reading is never paused."""
 
     def _give_up(self) -> None:
         self._end(complete=False)

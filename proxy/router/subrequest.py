@@ -76,7 +76,7 @@ class Subrequest:
         """Do nothing: the request is sent immediately."""
 
     def resume_reading(self) -> None:
-        """Do nothing, as above."""
+        """Do nothing: reading is never paused."""
 
     # Callbacks of httptools
 

@@ -34,7 +34,7 @@ OPEN_DELAY_TURNS = 2
 """Event loop iterations for which OPEN waits for the app's first bytes. None arrive if the server speaks first."""
 ACCEPT_TIMEOUT_S = 10.0
 _COUNTED: Final = frozenset({frames.DENIED, frames.APP_DOWN})
-"""Refusals that the callee's sidecar counts among the calls of the mesh."""
+"""Refusals that the callee's sidecar already counts in its own call metrics."""
 
 
 class ClientConnection(Protocol):
@@ -51,19 +51,19 @@ class ClientConnection(Protocol):
 
 
 class TcpCalls:
-    """What the TCP calls of one upstream share, including one timer for those that no instance has accepted yet."""
+    """Shared state of one upstream's TCP calls, including one timer for those that are not yet accepted."""
 
     def __init__(self, router: Router, connections: set[ClientConnection]) -> None:
         self.router = router
         self.connections = connections
         self.client_addresses: AddressLists | None = None
-        """The lists of a gateway's listener."""
+        """The client address allow and deny lists of a gateway's listener."""
         self.logs_clients = False
         """Whether the access log has the address of each client."""
         self.deadlines: dict[TcpCall, float] = {}
         """Calls whose stream is open, the earliest deadline first."""
         self._delayed: list[list[TcpCall]] = [[] for _ in range(OPEN_DELAY_TURNS)]
-        """Calls that wait for their app's first bytes, which then go out with OPEN, by the turns left to them."""
+        """Calls waiting to send their app's first bytes with OPEN, grouped by remaining loop iterations."""
         self._scheduled = False
 
     def tick(self, now: float) -> None:
@@ -75,7 +75,7 @@ class TcpCalls:
             call.accept_timed_out()
 
     def open_soon(self, call: TcpCall) -> None:
-        """Have :meth:`TcpCall.open_now` called in :data:`OPEN_DELAY_TURNS`."""
+        """Schedule :meth:`TcpCall.open_now` to run after :data:`OPEN_DELAY_TURNS` loop iterations."""
         self._delayed[-1].append(call)
         if not self._scheduled:
             self._scheduled = True
@@ -127,7 +127,7 @@ class AppConnection(SocketChannel):
 
 
 class TcpCall:
-    """One call: the app connection's peer until an instance has accepted, and the attempts at that."""
+    """One call. It makes the connection attempts, and is the app connection's peer until an instance accepts."""
 
     def __init__(self, calls: TcpCalls, app: AppConnection) -> None:
         self._cluster = calls.router.cluster
@@ -218,7 +218,7 @@ class TcpCall:
             self._calls.open_soon(self)
 
     def open_now(self) -> None:
-        """Open the stream, if that still waits for the app's first bytes."""
+        """Open the stream if it is still waiting for the app's first bytes."""
         session, self._session = self._session, None
         if session is not None and self.instance is not None and self._unaccepted:
             self._open(session, self.instance)
@@ -293,7 +293,7 @@ class TcpCall:
             self._retry(self.instance, reason, free=False)
 
     def _join(self, channel: Channel) -> None:
-        """Join the app with the instance that accepted; this object is its peer no longer."""
+        """Connect the app directly to the instance that accepted, which replaces this object as its peer."""
         self._unaccepted = False
         self._drop_deadline()
         app = self.app
@@ -303,7 +303,7 @@ class TcpCall:
             replay, self._replay = self._replay, []
             channel.attach(app)
             if self._paused:
-                app.resume_reading()  # first: what is sent now may be more than the connection takes
+                app.resume_reading()  # resume first: the replay may fill the stream and pause the app again
             for data in replay:
                 channel.write(data)
             if self._eof:
@@ -314,7 +314,7 @@ class TcpCall:
             if self._paused and not self._stream_full:
                 app.resume_reading()
 
-    # Ends
+    # Teardown
 
     def _deny(self, text: str) -> None:
         if self._unaccepted:
@@ -426,7 +426,7 @@ class TcpCall:
             self.app.resume_reading()
 
     def is_waiting_for(self, stream: MuxStream) -> bool:
-        """Whether this stream is the one that an instance is to accept."""
+        """Whether the call is waiting for an instance to accept this stream."""
         return stream is self._stream and self._unaccepted
 
     def forget_stream(self) -> None:

@@ -94,7 +94,7 @@ class WorkerPool:
         """Receive a worker's messages until it exits."""
         self.workers[worker.index] = worker
         if self.stopping:
-            worker.link.send(Drain(0.0))  # it started after the others were told
+            worker.link.send(Drain(0.0))  # it started after the drain began
         try:
             await worker.follow()
         finally:

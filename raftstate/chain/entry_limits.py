@@ -3,7 +3,7 @@
 They apply where a write is admitted, never in the state machine: the log and backups may hold larger entries. An
 entry that is above a limit already may be written again as long as it does not grow.
 
-A limit on a product is for a format that Lictor does not control, or a copy that cannot be shared.
+Limits on the product of two counts exist where data must be duplicated, such as in Envoy or OpenSSL.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ SPLIT = "split it into several entries"
 
 
 class Limit(NamedTuple):
-    """One limit: ``measure`` of an entry must be ``most`` or less."""
+    """One limit: ``measure`` of an entry must not exceed ``most``."""
 
     what: str
     most: int
@@ -125,12 +125,14 @@ def _patterns(entry: Entry) -> Iterator[str]:
 
 
 def _regex_instructions(entry: Entry) -> int:
-    """Return the size of all compiled expressions. Once it is above the limit, the rest counts by its length."""
+    """Return the size of all compiled expressions. Once it is above the limit, the rest are estimated by length."""
     total = 0
     for pattern in _patterns(entry):
         try:
             size = compiled(pattern).programsize if total <= REGEX_INSTRUCTIONS_MAX else len(pattern)
-        except ValueError as error:  # validation reports it; finding out may have been as costly as the largest
+        except (
+            ValueError
+        ) as error:  # validation reports it; compiling it may have cost as much as the largest valid one
             size = REGEX_INSTRUCTIONS_MAX // 10 if "too large" in str(error) else len(pattern)
         total += size + REGEX_OVERHEAD
     return total

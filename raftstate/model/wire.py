@@ -63,7 +63,7 @@ _msgpack_encoder = msgspec.msgpack.Encoder()
 
 
 def to_json(value: Any) -> bytes:
-    """Encode a model value (or builtins holding some) as Consul-shaped JSON."""
+    """Encode a model value (or a container of them) as Consul-shaped JSON."""
     return _json_encoder.encode(value)
 
 

@@ -15,7 +15,7 @@ from raftstate.state.store import Store
 
 
 def batch(step: Step, command: c.Batch) -> bool:
-    """Apply the changes in order. If one is rejected, the whole batch is."""
+    """Apply the changes in order. If any change is rejected, the whole batch is rejected."""
     before = config_entries.all_entries(step.store)
     changed: set[tuple[str, str]] = set()
     for change in command.changes:

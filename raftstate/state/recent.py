@@ -13,7 +13,7 @@ KEPT = 1024
 
 
 class RecentInstances:
-    """The last changes of instances, of their checks and of their nodes. Not part of the replicated state."""
+    """Recent changes to instances, their checks and their nodes. Not part of the replicated state."""
 
     def __init__(self) -> None:
         self._keys: deque[InstanceKey] = deque(maxlen=KEPT)

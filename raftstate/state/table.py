@@ -106,7 +106,7 @@ class Table(Generic[K, R]):
         return cursor
 
     def drop_cursor(self, cursor: TableCursor[K, R]) -> None:
-        """Stop noting changes for a cursor."""
+        """Stop tracking changes for a cursor."""
         if cursor in self._cursors:
             self._cursors.remove(cursor)
 
@@ -116,7 +116,7 @@ class Table(Generic[K, R]):
 
 
 class ValueTable(Table[K, R]):
-    """A table whose rows do not hold their key, such as numbers: a snapshot has pairs of key and row."""
+    """A table whose rows (plain numbers, for example) do not contain their key. Snapshots store key-row pairs."""
 
     def pack(self, key: K, row: R) -> tuple[K, R]:
         return key, row

@@ -1,4 +1,4 @@
-"""Parks blocking queries until there is a newer result. Requests with identical heads share one wait.
+"""Parks blocking queries until there is a newer result. Identical requests share one wait.
 
 A parked request has no task, only an entry in its group. When the group's query may have a newer result, the handler
 runs once for the whole group. The response is sent to a few connections per event loop iteration, so that ten

@@ -91,7 +91,7 @@ class HttpListener:
             self.admission.leave(address)
 
     def linger(self, connection: Client) -> bool:
-        """Close a rejected connection after `LINGER_S`. False: too many are lingering, so close it now."""
+        """Close a rejected connection after `LINGER_S`. Return False if too many are lingering already."""
         if len(self._lingering) >= LINGERING_MAX:
             return False
         self._lingering.begin(connection)

@@ -22,7 +22,7 @@ log = logging.getLogger("lictor.proxy.outside")
 TTL_MIN_S, TTL_MAX_S = 5.0, 300.0
 """Bounds on the TTL of a DNS answer."""
 AVOID_S = 10.0
-"""How long an address that did not accept a connection is tried last."""
+"""How long an address stays at the end of the list after a connection to it fails."""
 LOG_INTERVAL_S = 300.0
 LOCAL_NAMES = ("localhost", "localhost.localdomain", "ip6-localhost")
 """Names that explicitly mean this host, and so may resolve to loopback."""
@@ -93,7 +93,7 @@ class HostAddresses:
         return self._query
 
     async def _look_up(self) -> OSError | None:
-        """Query DNS, and return the error if there is one. Cached addresses outlive an outage, but not an answer."""
+        """Query DNS, and return the error if there is one. Cached addresses are kept only if DNS is unreachable."""
         ttl_s = 0.0
         try:
             found, ttl_s = await resolve_for(self.host, self.port)

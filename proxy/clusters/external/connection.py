@@ -27,7 +27,7 @@ class PendingConnection(TransportProtocol):
         self._buffered: list[bytes] = []
         self._size = 0
         self._ended = False
-        """Whether the caller has ended its side."""
+        """Whether the caller has half-closed the connection."""
         self._received = asyncio.Event()
         """Set when the caller has sent more."""
         self.task: asyncio.Task[None] | None = None
@@ -98,7 +98,7 @@ class PendingConnection(TransportProtocol):
         self._received.set()
 
     def write_eof(self) -> None:
-        """Note that the caller has ended its side."""
+        """Record that the caller has half-closed the connection."""
         self._ended = True
         self._received.set()
 

@@ -39,7 +39,7 @@ class Http1Connection(RequestReader):
         self._pipeline = manager.pipeline
         """The pipeline of that exchange."""
         self._replay: list[bytes] | None = None
-        """What was sent of the active request, while it may be sent again."""
+        """The data sent for the active request, kept while it may be retried."""
         self._replay_bytes = 0
         self._replay_bytes_max = replay_bytes_max
         self._server: UpstreamConnection | None = None
@@ -48,7 +48,7 @@ class Http1Connection(RequestReader):
         """Whether the client uses connection-based authentication, such as NTLM. Its upstream connection is then
         never shared, and the two end together."""
         self._silent = False
-        """Whether the response has paused since the client ended its side."""
+        """Whether the response has paused since the client half-closed."""
         manager.add(self)
 
     # Hooks for the router
@@ -83,9 +83,9 @@ class Http1Connection(RequestReader):
     # For the connection's manager
 
     def recheck(self) -> int:
-        """Let the filters decide again on the request in flight; return 1 if it was ended.
+        """Run the filters again for the request in flight; return 1 if it was ended.
 
-        A client that has received nothing of the response gets the local reply; otherwise the connection is cut.
+        If the response has not started, the client gets the local reply; otherwise the connection is aborted.
         """
         exchange = self._exchange
         if exchange is None or self._closing:
@@ -109,11 +109,11 @@ class Http1Connection(RequestReader):
         if self._full:
             return True
         if self._server_full or self._connecting:
-            return False  # it is the server that does not take the body
+            return False  # the server, not the client, is stalling the body
         return message is not None and message.head is not None and bool(message.head.length) and not message.complete
 
     def abandoned(self, since: float) -> bool:
-        """Whether a request from before ``since`` has no response although the client has ended its side."""
+        """Whether a request from before ``since`` has no response although the client has half-closed."""
         exchange = self._exchange
         return self._client_ended and exchange is not None and exchange.started <= since and not exchange.status
 
@@ -132,7 +132,7 @@ class Http1Connection(RequestReader):
             self._finish()
 
     def drain(self) -> None:
-        """Close when idle; let a response in flight announce the close."""
+        """Close when idle; a response in flight gets ``Connection: close``."""
         server = self._server
         if server is not None and server.head is None:
             server.keep_client = False
@@ -206,7 +206,7 @@ class Http1Connection(RequestReader):
         self._advance()
 
     def _launch(self, message: Message, exchange: Exchange) -> None:
-        """Start forwarding the active request as the filters have left it."""
+        """Start forwarding the active request with the changes that the filters made."""
         head = message.head
         assert head is not None
         head.upgrade = exchange.upgrade
@@ -246,7 +246,7 @@ class Http1Connection(RequestReader):
         self._forward(message, [])
 
     def _forward(self, message: Message, out: list[bytes]) -> None:
-        """Send ``out``, then what was received of the active request's body."""
+        """Send ``out``, then the body data received for the active request."""
         server, exchange = self._server, self._exchange
         if server is not None and exchange is not None and exchange.request_transform is not None:
             self._transform_body(message, exchange.request_transform)
@@ -272,7 +272,7 @@ class Http1Connection(RequestReader):
                 server.channel.write(piece)
 
     def _transform_body(self, message: Message, transform: BodyTransform) -> None:
-        """Replace what has arrived of the body by its transformed form, or refuse the request."""
+        """Transform the body data received so far, or reject the request."""
         try:
             output = transformed_piece(transform, b"".join(message.body), end=message.complete and not message.sent)
         except BadRequest as error:
@@ -283,7 +283,7 @@ class Http1Connection(RequestReader):
             message.body.append(output)
 
     def _take_body(self, message: Message, exchange: Exchange) -> list[bytes]:
-        """Return what has arrived of the body since the last call, framed for the server."""
+        """Return the body data received since the last call, framed for the server."""
         chunked = message.head is not None and (message.head.chunked or exchange.request_transform is not None)
         fresh: list[bytes] = []
         if message.body:
@@ -485,7 +485,7 @@ class Http1Connection(RequestReader):
             else:
                 self._advance()
 
-    # Ends
+    # Teardown
 
     def _reply(self, reply: LocalReply, *, close: bool = False) -> None:
         """Send a local reply to the active request, which ends it."""

@@ -37,7 +37,7 @@ KINDS: Final = {
 _NOT_BY_CONNECTION: Final = frozenset(
     (b"host", b"content-length", b"transfer-encoding", b"authorization", b"cookie", b"te", b"close", b"keep-alive")
 )
-"""End-to-end fields, which ``Connection`` cannot remove, and its options that are not fields."""
+"""Names that ``Connection`` cannot strip: end-to-end fields, and connection options that are not fields."""
 _NOT_IN_TRAILERS: Final = frozenset(
     (
         b"host", b"connection", b"content-length", b"transfer-encoding", b"upgrade", b"expect", b"keep-alive", b"te",

@@ -64,4 +64,4 @@ class ProtocolDetector:
         """Do nothing: nothing has been sent to the connection yet."""
 
     def resume_reading(self) -> None:
-        """Do nothing, as :meth:`pause_reading`."""
+        """Do nothing: reading is never paused."""

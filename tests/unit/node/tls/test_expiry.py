@@ -10,7 +10,7 @@ from cryptography import x509
 
 from node.errors import PkiError
 from node.tls import certificates as pki
-from node.tls.expiry import expiry_warning, followed_version, parse, read_certificates, summary_of
+from node.tls.expiry import adopted_trust_version, expiry_warning, parse, read_certificates, summary_of
 
 NOW = datetime.datetime(2026, 1, 2, 3, 4, 5, tzinfo=datetime.UTC)
 
@@ -36,13 +36,13 @@ def test_a_damaged_file_is_named(tmp_path: Path) -> None:
 def test_a_node_follows_a_list_of_cas_once_the_first_has_signed_its_certificate(tmp_path: Path) -> None:
     files = pki.create_node_ca(tmp_path)
     pki.issue_node_cert(tmp_path, "client-1", "client", "dc1")
-    before = followed_version(files, "client-1")
+    before = adopted_trust_version(files, "client-1")
     own, other = files.ca.read_text(), pki.certificate_pem(pki.make_ca(NOW)[0]).decode()
     files.ca.write_text(own + other)
-    assert followed_version(files, "client-1") not in ("", before)
+    assert adopted_trust_version(files, "client-1") not in ("", before)
     assert len(read_certificates(files.ca)) == 2
     files.ca.write_text(other + own)
-    assert followed_version(files, "client-1") == ""
+    assert adopted_trust_version(files, "client-1") == ""
 
 
 @pytest.mark.parametrize(
