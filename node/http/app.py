@@ -30,7 +30,7 @@ def create_app(
     ``access``: set to enforce access control.
     """
     options = options or HttpOptions()
-    # Handlers bound the bodies they read (413); snapshots stream and have no bound here.
+    # Each handler limits the size of the body it reads (413). Snapshots are streamed, so there is no global limit.
     app = web.Application(middlewares=[guard], client_max_size=options.body_bytes_max)
     app[CONTEXT] = Context(backend, agent, options, access=access)
 

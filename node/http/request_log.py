@@ -28,7 +28,7 @@ HIDDEN = "<hidden>"
 
 _REGISTRATIONS = frozenset({"/v1/agent/service/register", "/v1/agent/check/register", "/v1/catalog/register"})
 _TOKEN_PATHS = ("/v1/acl/", "/v1/agent/token/")
-"""Below these, a token's secret may be sent in the path or be quoted in an error."""
+"""Path prefixes under which a token's secret may appear in the path or in an error."""
 _UUID_OR_QUOTED = re.compile(r"""[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|(?<!\w)'[^']*'|"[^"]*\"""")
 _URL_CREDENTIALS = re.compile(r"""(?<=://)[^\s'"]*(?=@)|(?<=\w\?)[^\s'"]+""")
 

@@ -1,4 +1,4 @@
-"""Writes through the backend, and request bodies."""
+"""Helpers for write endpoints: read a request body, and apply a command through the backend."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ class Checks:
             table.pop(envoy, None)
 
     def withdraw(self, envoy: str, labels: Collection[str]) -> None:
-        """Fail the checks of exactly these instances of an Envoy."""
+        """Replace the set of instances whose checks fail for an Envoy."""
         before, now = self._withdrawn.get(envoy, set()), set(labels)
         self._withdrawn[envoy] = now
         self._acknowledged[envoy] = self._acknowledged.get(envoy, set()) & now

@@ -45,7 +45,7 @@ def certificate_statuses(
 
 
 def _for_hosts(status: CertificateStatus, row: AcmeCertificate, hosts: Iterable[str]) -> CertificateStatus:
-    """Complete the status of a certificate that is served, which may lack some of the entry's hosts."""
+    """Add to a served certificate's status any of the entry's hosts that it does not cover."""
     if not status.is_served or not row.hosts:
         return status
     missing = tuple(host for host in hosts if host.lower() not in row.hosts)

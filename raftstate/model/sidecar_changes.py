@@ -92,9 +92,9 @@ class Accepts(IntEnum):
 
     NONE = 0
     INSTANCES = 1
-    """All that release 0.3.0 accepts."""
+    """Changes to instances only, as in release 0.3.0."""
     ALL = 2
-    """Also those of plans, certificates and external services."""
+    """Also changes to plans, certificates and external services."""
 
 
 class DeltaEncoder:

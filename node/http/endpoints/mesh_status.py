@@ -122,7 +122,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
     silent = frozenset() if lost_quorum else await _silent_servers(ctx)
     external = [] if lost_quorum else await _external(ctx)
     entries = {} if lost_quorum else await entries_of(ctx.unfiltered)
-    allowed, by_request, denied_by_name = await _decided(ctx, traffic["Pairs"])
+    allowed, by_request, denied_by_name = await _classify_pairs(ctx, traffic["Pairs"])
     mesh = Mesh(
         traffic,
         _is_local(ctx),
@@ -202,7 +202,7 @@ async def _instances(ctx: Context, checks: Iterable[Check]) -> list[InstanceHeal
     return rows + [row async for row in CatalogInstances(ctx, sorted(apps - names))]
 
 
-async def _decided(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tuple[Pairs, Pairs, Pairs]:
+async def _classify_pairs(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tuple[Pairs, Pairs, Pairs]:
     """Classify the pairs whose calls were denied or audited.
 
     Return those that the intentions now allow, those that have per-request permissions, and those that an intention

@@ -25,7 +25,7 @@ from raftstate.state import commands
 
 
 class TxnKVRow(TypedDict):
-    """A key as a transaction's result shows it; without its value after a write."""
+    """A key in a transaction's result. The result of a write omits the value."""
 
     LockIndex: int
     Key: str
