@@ -49,7 +49,6 @@ def run(args: Args) -> int:
         return run_consul(args)
     from node.main import run_agent
     from node.state_ownership import load_config_of
-    from node.tls.certificates import create_first_pki
 
     if cluster_files:
         _require_only(args, ("config", "node"), f"all settings come from {cluster_files[0]}")
@@ -63,7 +62,9 @@ def run(args: Args) -> int:
     node = args.text("node") or socket.gethostname().partition(".")[0]
     config = load_config_of(cluster_files[0] if cluster_files else _join(args, node), node)
     own = config.node(node)
-    if cluster_files:
+    if cluster_files and config.is_local and not config.tls_dir.exists():
+        from node.tls.certificates import create_first_pki  # cryptography is slow to import
+
         create_first_pki(config)
     if config.workloads:
         note(f"Agents do not start the services and gateways of a file: lictor cluster up -config {config.path} does")
