@@ -11,6 +11,7 @@ from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, one_line, print_table, say
 from node.mesh.why import CAUSES, NOTHING
+from raftstate.chain.certificate_status import remedy_for
 from raftstate.model.catalog import GATEWAYS
 
 _CODES = textwrap.fill(
@@ -77,9 +78,12 @@ def _explain_ingress(args: Args, service: str) -> int:
     rows = [] if routes else api.get(f"/v1/catalog/service/{quote(service)}").json()
     if any(row["ServiceKind"] in GATEWAYS for row in rows):
         raise UsageError(f"lictor why: {service} is a gateway: name a service behind it")
+    if not routes and not rows and (code := _explain_certificate(api, service, only_failed=False)) is not None:
+        return code
     if not routes:
         say(Styled(f"external clients cannot reach {service}: no gateway routes to it", "red"))
         say("To fix it: write an http-route or a tcp-route: docs/tasks/ingress.md")
+        _explain_certificate(api, service, only_failed=True)
         return status
     rows = [
         (
@@ -99,7 +103,25 @@ def _explain_ingress(args: Args, service: str) -> int:
         say(Styled(one_line(text), "red"))
         if remedy:
             say(f"To fix it: {one_line(remedy)}")
+    if all(route["Cause"] != "certificate" for route in routes):
+        _explain_certificate(api, service, only_failed=True)
     return status
+
+
+def _explain_certificate(api: Api, name: str, *, only_failed: bool) -> int | None:
+    """Show the status of the ``acme-certificate`` with this name. Return its exit code; None if nothing is shown."""
+    response = api.get(f"/v1/config/acme-certificate/{quote(name)}", accepted=(400, 403, 404))
+    entry = response.json() if response.status == 200 else {}
+    for condition in entry.get("Status", {}).get("Conditions", ()):
+        text = one_line(f"the certificate {name}: {condition['Message']}")
+        if condition["Reason"] == "OrderFailed":
+            say(Styled(text, "red"))
+            say(f"To fix it: {remedy_for(entry)}")
+            return CAUSES["certificate"]
+        if not only_failed:
+            say(text)
+            return 0
+    return None
 
 
 def _failing_objects(api: Api, name: str) -> list[dict[str, Any]]:

@@ -47,6 +47,8 @@ them in total.
 
 After that the CA is asked to validate anyway, because it may reach gateways that a server cannot.
 """
+RECHECK_TIMEOUT_S = 30.0
+"""The shorter wait of an order that leaves out failed hosts: the others have had the full wait already."""
 ASK_RENEWAL_EVERY_S = 6 * 3600.0
 """How often to poll the CA for its suggested renewal time."""
 WRITE_RETRY_S = 5.0
@@ -210,7 +212,7 @@ class CertificateOrders:
     async def _outcome(self, name: str, form: AcmeEntry) -> AcmeCertificate:
         """Order a certificate. Return the row with it, or with the failure and the time of the next attempt."""
         try:
-            return await self._ordered_in_turn(name, form)
+            return await self._ordered_in_turn(name, form, SELF_CHECK_TIMEOUT_S)
         except (NodeError, RaftError) as error:
             log.warning("acme: no certificate for %s: %s", name, error)
             failures = self._row(name).failures + 1
@@ -233,20 +235,20 @@ class CertificateOrders:
             if not (hosts := schedule.fallback_hosts(form, current, failed, time.time())):
                 break
             try:
-                return await self._ordered_in_turn(name, replace(form, hosts=hosts)), problem
+                return await self._ordered_in_turn(name, replace(form, hosts=hosts), RECHECK_TIMEOUT_S), problem
             except (NodeError, RaftError) as next_error:
                 error, problem = next_error, f"{problem}; {next_error}"
         return self._row(name), problem
 
-    async def _ordered_in_turn(self, name: str, form: AcmeEntry) -> AcmeCertificate:
+    async def _ordered_in_turn(self, name: str, form: AcmeEntry, check_s: float) -> AcmeCertificate:
         # Let's Encrypt returns an open order again for the same hosts, and only one key can finalize it.
         async with self._same_hosts.setdefault((form.url, frozenset(form.names)), asyncio.Lock()):
-            row = await self._ordered(name, form)
+            row = await self._ordered(name, form, check_s)
         log.info("acme: %s has a new certificate; next renewal at about %s", name, row.renew_at)
         return row
 
-    async def _ordered(self, name: str, form: AcmeEntry) -> AcmeCertificate:
-        """Return the row with a new certificate. Raises NodeError, RaftError."""
+    async def _ordered(self, name: str, form: AcmeEntry, check_s: float) -> AcmeCertificate:
+        """Return the row with a new certificate. ``check_s`` limits the self-check. Raises NodeError, RaftError."""
         from node.acme.directory import Directory, signing_request  # imported lazily: few servers need it
 
         external = self._external_key(name, form.external_account.hmac_key) if form.external_account else ""
@@ -263,7 +265,7 @@ class CertificateOrders:
                 await self._publish_records(name, form.dns or DnsSettings(), challenges, cleanup)
             elif challenges:
                 await self._write(SetAcmeCertificate(replace(self._row(name), challenges=challenges, retry_at="")))
-                await self._wait_for_gateways(name, challenges, form.challenge)
+                await self._wait_for_gateways(name, challenges, form.challenge, check_s)
             chain = await directory.finish(order)
         if problem := await asyncio.to_thread(key_problem, chain, key):
             raise schedule.OrderError(f"{form.url} issued an unusable certificate: {problem}", refused=False)
@@ -290,12 +292,14 @@ class CertificateOrders:
             raise schedule.hosts_failed(failed, refused=False)
         await asyncio.sleep(settings.propagation_seconds)
 
-    async def _wait_for_gateways(self, name: str, challenges: Iterable[AcmeChallenge], kind: str) -> None:
+    async def _wait_for_gateways(
+        self, name: str, challenges: Iterable[AcmeChallenge], kind: str, timeout_s: float
+    ) -> None:
         """Wait until the hosts resolve to gateways that serve the challenges, and report any problem meanwhile."""
         begun = time.time()
         while why := await self_check.challenge_problems(challenges, kind):
             waited_s = time.time() - begun
-            if waited_s > SELF_CHECK_TIMEOUT_S:
+            if waited_s > timeout_s:
                 return
             if waited_s > PROPAGATION_S and why != self._row(name).problem:
                 await self._write(SetAcmeCertificate(replace(self._row(name), problem=why)))

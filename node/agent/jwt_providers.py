@@ -71,6 +71,10 @@ class JwtProviders:
             if name in self._keys:
                 self._keys[name][1].miss()
 
+    def refresh_errors(self) -> dict[str, str]:
+        """Return, by provider, why the keys that are in use cannot be refreshed."""
+        return {name: keys.load_error for name, (_, keys, _) in self._keys.items() if keys.text and keys.load_error}
+
     def close(self) -> None:
         """Release all key sets; the views are released by their holder."""
         for name in tuple(self._keys):

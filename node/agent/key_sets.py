@@ -61,8 +61,8 @@ class KeySet(Observable):
         self._missed = asyncio.Event()
         """Set when a JWT is signed by a key that is not in the set."""
         self._refetch_limit = Allowance()
-        self._logged = ""
-        """The last fetch error that was logged."""
+        self.load_error = ""
+        """Why the last attempt to load the keys failed; empty if it succeeded."""
         self._task: asyncio.Task[None] | None = None
         if source.remote is not None:
             self._task = tasks.spawn(self._follow_url(source.remote))
@@ -95,14 +95,14 @@ class KeySet(Observable):
                 log.warning("JWTs are rejected: %s", problem)
             self.text, self.problem = text, problem
             self.notify()
-        self._logged = ""
+        self.load_error = ""
 
     def _fail(self, problem: str, what: str) -> None:
         if not self.text and problem != self.problem:
             self.problem = problem
             self.notify()
-        if problem != self._logged:
-            self._logged = problem
+        if problem != self.load_error:
+            self.load_error = problem
             log.warning(
                 "cannot load the JWKS from %s%s: %s",
                 what,

@@ -200,6 +200,7 @@ class SidecarFeed:
         return Dependencies(
             tuple(UpstreamState(upstream.name, upstream.service, upstream.error) for upstream in upstreams),
             {item.name: item.problem for item in self._sent.get("jwt_providers", ())},
+            self._providers.refresh_errors(),
         )
 
     def listener_addresses(self) -> dict[str, tuple[str, int]]:

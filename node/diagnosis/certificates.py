@@ -11,7 +11,6 @@ from node.diagnosis.evidence import Evidence
 from node.diagnosis.objects import Declared, Finding, failing, unknown
 from node.mesh.merge import time_text
 from node.mesh.problems import INFO, STOPPED
-from raftstate.chain.certificate_status import REMEDY
 from raftstate.chain.kinds.api_gateway import CERTIFICATE_KINDS
 from raftstate.chain.kinds.certificates import FILE_SYSTEM_CERTIFICATE, INLINE_CERTIFICATE
 from raftstate.chain.references import references_of_entry
@@ -48,7 +47,7 @@ def certificates(evidence: Evidence) -> Iterator[Declared]:
             status = ordered[name]  # its problem is listed with the others that `find_problems` knows
             finding = Finding(text=status.text)
             if not status.is_served or status.missing_hosts:
-                finding = failing("certificate", f"the certificate {name}: {status.text}", REMEDY, None)
+                finding = failing("certificate", f"the certificate {name}: {status.text}", status.remedy, None)
             yield Declared(kind, name, finding, details=_details(entry.get("Hosts", ()), status.expires))
         elif is_complete:
             yield Declared(kind, name, unknown(f"no running gateway has loaded the certificate {name}", "", None))

@@ -7,7 +7,7 @@ from collections.abc import Container, Iterator
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.objects import SERVICE, Declared, Finding, failing, object_id
 from node.diagnosis.references import needs_of, read_command, suggestion
-from node.mesh.problems import named
+from node.mesh.problems import DEGRADED, named
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
 from raftstate.chain.references import references_of_entry, references_of_intention
 from raftstate.state.intentions import described
@@ -16,16 +16,27 @@ from raftstate.state.intentions import described
 def jwt_providers(evidence: Evidence) -> Iterator[Declared]:
     """Yield each JWT provider, with the state of its keys on the hosts that use it."""
     reported: dict[str, dict[str, str]] = {}
+    stale: dict[str, dict[str, str]] = {}
     for proxy in evidence.proxies:
-        for name, problem in proxy.dependencies.key_sets.items() if proxy.dependencies is not None else ():
-            reported.setdefault(name, {})[proxy.node] = problem
+        if proxy.dependencies is not None:
+            for name, problem in proxy.dependencies.key_sets.items():
+                reported.setdefault(name, {})[proxy.node] = problem
+            for name, problem in proxy.dependencies.stale_key_sets.items():
+                stale.setdefault(name, {})[proxy.node] = problem
     for name in evidence.names_of([JWT_PROVIDER.name]):
         finding = Finding(text="its keys are loaded" if name in reported else "no running proxy uses it")
+        source = "JSONWebKeySet" if evidence.entries[JWT_PROVIDER.name, name].get("JSONWebKeySet") else "Issuer"
+        remedy = f"check its {source}: {read_command(JWT_PROVIDER.name, name)}"
         if failed := sorted((node, problem) for node, problem in reported.get(name, {}).items() if problem):
             nodes = named(node for node, _ in failed)
             text = f"jwt-provider {name} has no keys on {nodes}, so its JWTs are rejected: {failed[0][1]}"
-            remedy = f"check its JSONWebKeySet: {read_command(JWT_PROVIDER.name, name)}"
             finding = failing("token", text, remedy, node=failed[0][0])
+        elif failed := sorted(stale.get(name, {}).items()):
+            text = (
+                f"jwt-provider {name} cannot refresh its keys on {named(node for node, _ in failed)}, so only JWTs "
+                f"signed by a cached key are accepted: {failed[0][1]}"
+            )
+            finding = Finding(text=text, cause="token", remedy=remedy, level=DEGRADED, node=failed[0][0])
         yield Declared(JWT_PROVIDER.name, name, finding)
 
 

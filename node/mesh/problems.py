@@ -17,7 +17,7 @@ from node.mesh.older import Entries, unapplied_settings
 from node.mesh.pairs import errors_per_s, failing_per_s, failure_reason, refusal_of, refusals_per_s
 from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id, token_error, token_reason
 from node.mesh.why import CLOCK_REMEDY, EGRESS_REMEDY, limit_remedy, tests_remedy
-from raftstate.chain.certificate_status import REMEDY, CertificateStatus
+from raftstate.chain.certificate_status import CertificateStatus
 from raftstate.model.catalog import (
     ALL_GATEWAYS,
     CRITICAL,
@@ -431,7 +431,7 @@ def _notes(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
         if status.problem or status.missing_hosts or not status.is_served:
             level = DEGRADED if status.is_served else STOPPED if status.problem else INFO
             text = f"the certificate {status.name}: {status.text}"
-            yield Problem("certificate", level, text, REMEDY if status.problem else "")
+            yield Problem("certificate", level, text, status.remedy if status.problem else "")
     if mesh.exposed_keys is not None:
         for text, remedy in credentials.exposed_keys(mesh.exposed_keys, mesh.entries):
             yield Problem("exposed-key", DEGRADED, text, remedy)

@@ -229,7 +229,13 @@ def _errors(facts: Facts) -> Iterator[Reason]:
     for met in facts.met:
         if met.token:
             text = f"{met.service} rejects requests from {facts.source}: {met.token.rstrip('.')}"
-            yield Reason("token", text, "send a valid JWT with each request; see docs/tasks/jwt.md")
+            lacks_keys = "keys are unavailable" in met.token
+            remedy = (
+                "fix the jwt-provider that lictor status reports"
+                if lacks_keys
+                else "send a valid JWT with each request"
+            )
+            yield Reason("token", text, f"{remedy}; see docs/tasks/jwt.md")
         if met.errors >= ERRORS_MIN * met.calls > 0:
             share = f"{100 * met.errors / met.calls:.0f} %"
             remedy = (

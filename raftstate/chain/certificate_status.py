@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import Any
 
 import msgspec
 
 from raftstate.chain.gateway_status import Entries
-from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
+from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, AcmeEntry
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry
 from raftstate.model.acme import AcmeCertificate
-
-REMEDY = "check that its hosts resolve to the gateways, then run lictor acme renew: docs/tasks/automatic-https.md"
 
 
 class CertificateStatus(msgspec.Struct, frozen=True):
@@ -30,6 +28,19 @@ class CertificateStatus(msgspec.Struct, frozen=True):
     """The entry's hosts that the served certificate does not cover: they are new, or have failed validation."""
     expires: float = 0.0
     """When that certificate expires, in seconds since the epoch."""
+    remedy: str = ""
+    """What to do if orders fail."""
+
+
+def remedy_for(entry: Mapping[str, Any]) -> str:
+    """Return what to do if an entry's orders fail, which depends on its challenge type."""
+    if (entry.get("DNS") or {}).get("RFC2136"):
+        check = "check the name server and the TSIG key in DNS.RFC2136, and DNS.PropagationSeconds"
+    elif msgspec.convert(entry, AcmeEntry).uses_dns:
+        check = "check the acme_dns_hook program on every server, and DNS.PropagationSeconds"
+    else:
+        check = "check that its hosts resolve to the gateways"
+    return f"{check}, then run lictor acme renew: docs/tasks/automatic-https.md"
 
 
 def certificate_statuses(
@@ -41,7 +52,9 @@ def certificate_statuses(
     for kind, name in entries:
         if kind == ACME_CERTIFICATE.name:
             row = existing.get(name, AcmeCertificate(name))
-            yield _for_hosts(_status(row, now, named=name in named), row, entries[kind, name].get("Hosts") or ())
+            entry = entries[kind, name]
+            status = _for_hosts(_status(row, now, named=name in named), row, entry.get("Hosts") or ())
+            yield msgspec.structs.replace(status, remedy=remedy_for(entry))
 
 
 def _for_hosts(status: CertificateStatus, row: AcmeCertificate, hosts: Iterable[str]) -> CertificateStatus:
@@ -60,7 +73,9 @@ def _status(row: AcmeCertificate, now: float, *, named: bool) -> CertificateStat
     is_served = bool(row.certificate) and datetime.fromisoformat(row.expires_at).timestamp() > now
     if row.problem and named:
         again = (
-            f"the next attempt is at {_minute(row.retry_at)}" if row.retry_at else "the order is on hold until then"
+            f"the next attempt is at {_minute(row.retry_at)}"
+            if row.retry_at
+            else "the order waits up to two minutes for this to change"
         )
         until = f"; the current certificate expires on {_minute(row.expires_at)}" if is_served else ""
         return CertificateStatus(row.name, is_served, row.problem, f"{row.problem}; {again}{until}")

@@ -89,6 +89,8 @@ class Dependencies(Wire, frozen=True):
     upstreams: tuple[UpstreamState, ...] = ()
     key_sets: dict[str, str] = {}
     """By JWT provider: why it has no keys; empty if it has."""
+    stale_key_sets: dict[str, str] = {}
+    """By JWT provider: why its cached keys cannot be refreshed."""
 
 
 def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations:

@@ -22,7 +22,7 @@ from node.mesh.why import CAUSES, NOTHING
 from node.queries.gateways import certificate_statuses_of, entries_of
 from raftstate.acl import READ
 from raftstate.acl.rules import INTENTION
-from raftstate.chain.certificate_status import REMEDY, CertificateStatus, named_by_listeners
+from raftstate.chain.certificate_status import CertificateStatus, named_by_listeners
 from raftstate.chain.gateway_status import Entries
 from raftstate.chain.ingress_paths import IngressPath
 from raftstate.model.wire import from_fields_of
@@ -91,7 +91,9 @@ def _certificate(path: IngressPath, entries: Entries, unmet: Mapping[str, Certif
         return Reason("certificate", text, "write their configuration entries; see docs/tasks/ingress.md")
     for name in named_by_listeners(entries, path.gateway, path.listener):
         if (item := unmet.get(name)) is not None:
-            return Reason("certificate", f"{listener} is waiting for its certificate {name}: {item.text}", REMEDY)
+            return Reason(
+                "certificate", f"{listener} is waiting for its certificate {name}: {item.text}", item.remedy
+            )
     return None
 
 

@@ -117,6 +117,12 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "api rejects requests from web: its token has expired",
         "docs/tasks/jwt.md",
     ),
+    (
+        "token",
+        {"met": (RecentCalls("api", 50.0, token="cannot verify the token: its issuer's keys are unavailable"),)},
+        "keys are unavailable",
+        "fix the jwt-provider",
+    ),
     ("unclear", {"callees": _tried("draining")}, "does not accept the call", "log"),
     (
         "outside",

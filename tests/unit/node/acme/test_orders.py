@@ -236,7 +236,7 @@ async def test_entries_with_the_same_hosts_are_ordered_in_turn(
     """A directory may return the first order, while it is open, for the second request too."""
     steps: list[str] = []
 
-    async def ordered(_: CertificateOrders, name: str, form: Any) -> AcmeCertificate:
+    async def ordered(_: CertificateOrders, name: str, form: Any, check_s: float) -> AcmeCertificate:
         steps.append("begin")
         await asyncio.sleep(0)
         steps.append("end")
@@ -353,3 +353,21 @@ async def test_a_renewal_names_the_certificate_that_it_replaces(leader: Leader) 
             await running.renew(RenewAcmeCertificate("shop"))
             await eventually(lambda: leader.row.certificate != first)
     assert [call.args[2] for call in order.call_args_list] == ["", first]
+
+
+async def test_the_other_hosts_do_not_wait_for_a_second_full_self_check(
+    leader: Leader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def finish(self: directory.Directory, order: directory.Order) -> str:
+        if any(one.challenge.host == "dead.example" for one in order.challenges):
+            monkeypatch.setattr(orders, "SELF_CHECK_TIMEOUT_S", 3600.0)
+            raise hosts_failed({"dead.example": "no response"})
+        return await original(self, order)
+
+    original = directory.Directory.finish
+    monkeypatch.setattr(directory.Directory, "finish", finish)
+    monkeypatch.setattr(orders, "SELF_CHECK_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(orders, "RECHECK_TIMEOUT_S", 0.0)
+    leader.want("nowhere.example", "dead.example")
+    async with leader.leading():
+        await eventually(lambda: leader.row.hosts == ("nowhere.example",))

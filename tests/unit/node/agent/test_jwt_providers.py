@@ -8,6 +8,8 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from node.agent.key_sets import KeySets
 from node.login import fetch
 from raftstate.chain.kinds.jwt_provider import KeySource, LocalKeys, RemoteKeys
@@ -145,3 +147,27 @@ def test_keys_are_fetched_anew_a_few_times_in_a_row_then_once_in_a_while() -> No
     assert [allowance.take() for _ in range(fetch.AGAIN_MAX + 1)] == [True] * fetch.AGAIN_MAX + [False]
     now[0] += fetch.AGAIN_S
     assert [allowance.take(), allowance.take()] == [True, False]
+
+
+async def test_status_reports_keys_that_cannot_be_refreshed(tmp_path: Path) -> None:
+    path, keys = tmp_path / "keys", json.dumps({"keys": [Signer().jwk()]})
+    path.write_text(keys)
+    async with serving(tmp_path) as node:
+
+        async def until_reported(expected: bool) -> None:
+            for _ in range(200):
+                if ("cannot refresh its keys" in json.dumps(await node.get("/v1/mesh/status"))) == expected:
+                    return
+                await asyncio.sleep(0.1)
+            pytest.fail(f"the refresh error is {'not' if expected else 'still'} reported")
+
+        await register(node)
+        await node.put("/v1/config", {"Kind": "service-defaults", "Name": "echo-server", "Protocol": "http"})
+        await node.put("/v1/config", ENTRY | {"JSONWebKeySet": {"Local": {"Filename": str(path)}}})
+        await node.put("/v1/config", INTENTIONS)
+        stream = await open_stream(node, SIDECAR, SERVER_SIDECAR, pid="7")
+        await stream.until(lambda known: any(item.get("KeySet") for item in known.get("JwtProviders", ())))
+        path.unlink()
+        await until_reported(True)
+        path.write_text(keys)
+        await until_reported(False)

@@ -146,3 +146,37 @@ async def test_apply_replaces_a_changed_secret(
         assert (await apply(new, "-json"))[0] == 0
         assert stored() != first
         assert (await apply(new))[1].startswith("Nothing to do")
+
+
+@pytest.mark.parametrize("routed", [False, True])
+@pytest.mark.parametrize(
+    ("settings", "advice"),
+    [
+        ({}, "resolve to the gateways"),
+        (_with_tsig("c2VjcmV0"), "TSIG key"),
+        ({"Challenge": "dns-01"}, "acme_dns_hook"),
+    ],
+)
+async def test_why_and_status_report_a_failed_renewal_with_advice_for_its_challenge(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], settings: dict[str, object], advice: str, routed: bool
+) -> None:
+    failed = replace(ISSUED, problem="validation failed", failures=1, retry_at="2099-01-01T00:00:00Z")
+    async with serving(tmp_path) as node:
+        for entry in ({**ENTRY, **settings}, GATEWAY, *([ROUTE] if routed else [])):
+            await node.put("/v1/config", entry)
+        (await node.backend.apply(SetAcmeCertificate(failed))).unwrap()
+        for words in (["why", "shop"], ["status"]):
+            await asyncio.to_thread(main, [*words, "-http-addr", node.url])
+            text = " ".join(capsys.readouterr().out.split())
+            assert ("the certificate shop: validation failed" in text, advice in text) == (True, True), text
+
+
+async def test_why_shows_the_status_of_a_healthy_certificate(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with serving(tmp_path) as node:
+        for entry in (ENTRY, GATEWAY):
+            await node.put("/v1/config", entry)
+        (await node.backend.apply(SetAcmeCertificate(ISSUED))).unwrap()
+        assert await asyncio.to_thread(main, ["why", "shop", "-http-addr", node.url]) == 0
+    assert "the certificate shop: it expires on 2099-03-01" in capsys.readouterr().out
