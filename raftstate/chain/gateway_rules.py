@@ -18,7 +18,7 @@ from raftstate.chain.kinds.service_router import Destination
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import Backend, GatewayRoute, GatewayRule, HeaderChange, Match, QueryCondition, Route
-from raftstate.model.route_filters import RouteFilters, RouteMirror
+from raftstate.model.route_filters import PathModifier, RouteFilters, RouteMirror
 
 _ALL_REQUESTS = (Match(path_prefix="/"),)
 _NO_FILTERS = Route(Match(), "")
@@ -121,9 +121,20 @@ def _backends(rule: Rule) -> tuple[Backend, ...]:
 
 
 def _own_path(filters: Filters | None, rule: Rule) -> str:
-    """Return a service's rewrite in Consul's form. That of a rule's only service is part of the rule's action."""
-    path = filters.url_rewrite.path if filters is not None and filters.url_rewrite is not None else ""
-    return path if isinstance(path, str) and rule.services[1:] else ""
+    """Return a service's rewrite in Consul's form, unless the rule's action is enough to apply it.
+
+    The action, which release 0.3.0 also reads, has the rewrite of a rule's only service. The rule's own path modifier
+    and the service's redirect both discard that one.
+    """
+    path = _new_path(filters)
+    if filters is None or not isinstance(path, str):
+        return ""
+    discarded = filters.request_redirect is not None or not isinstance(_new_path(rule.filters), str)
+    return path if discarded or rule.services[1:] else ""
+
+
+def _new_path(filters: Filters | None) -> str | PathModifier:
+    return filters.url_rewrite.path if filters is not None and filters.url_rewrite is not None else ""
 
 
 def _route_filters(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from itertools import product
 from typing import Any
 
 import pytest
@@ -89,6 +90,37 @@ async def test_consuls_form_of_a_rewrite_does_not_depend_on_the_number_of_servic
             for path in ("/ax", "/b", "/c/x"):
                 await s.request(path)
         assert [one.path for one in s.server.seen] == ["/newx", "/new/", "/new/x"] * 2
+
+
+def rewrites_to(name: str) -> list[dict[str, Any]]:
+    """Return a rewrite of ``PREFIX/x`` to ``/NAME/x`` in each form."""
+    return [
+        {"Path": path} for path in (f"/{name}", {"ReplacePrefixMatch": f"/{name}"}, {"ReplaceFullPath": f"/{name}/x"})
+    ]
+
+
+async def test_a_services_rewrite_takes_precedence_in_every_form(case) -> None:
+    pairs = list(product(rewrites_to("service"), rewrites_to("rule")))
+    rules = [rule(f"/{n}", own={"URLRewrite": own}, URLRewrite=other) for n, (own, other) in enumerate(pairs)]
+    async with stage(case) as s:
+        for count in (1, 2):
+            await s.rules(*({**one, "Services": one["Services"] * count} for one in rules))
+            for n in range(len(rules)):
+                await s.request(f"/{n}/x")
+        assert [one.path for one in s.server.seen] == ["/service/x"] * 2 * len(rules)
+
+
+async def test_a_services_redirect_does_not_reveal_the_rules_rewrite(case) -> None:
+    redirect = {"RequestRedirect": {"Scheme": "https"}}
+    rules = [
+        rule(f"/{n}", own=redirect, URLRewrite={**rewrite, "Hostname": "inner.example"})
+        for n, rewrite in enumerate(rewrites_to("inner"))
+    ]
+    rules.append(rule("/3", own={**redirect, "URLRewrite": {"Path": "/own"}}, URLRewrite={"Path": "/inner"}))
+    async with stage(case) as s:
+        await s.rules(*rules)
+        locations = [(await s.request(f"/{n}/x")).headers["location"] for n in range(len(rules))]
+        assert locations == [f"https://api/{prefix}/x" for prefix in ("0", "1", "2", "own")]
 
 
 async def test_redirects_by_path_and_status(case) -> None:
